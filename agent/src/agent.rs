@@ -168,29 +168,50 @@ impl Agent {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let aside = data_dir.join(format!("ledger.key.damaged-{}", env.clock.now().0));
                 tracing::error!(%error, moved_to = %aside.display(), "the ledger key is corrupt; generating a new one");
-                fs::rename(&key, &aside).and_then(|()| Sealer::from_file(&key, Arc::clone(&env.entropy)))
+                fs::rename(&key, &aside)
+                    .and_then(|()| Sealer::from_file(&key, Arc::clone(&env.entropy)))
             }
             other => other,
         };
-        let sealer = sealer.map_err(|source| AgentError::File { step: "open", path: key, source })?;
+        let sealer = sealer.map_err(|source| AgentError::File {
+            step: "open",
+            path: key,
+            source,
+        })?;
         let (writer, ledger_state) = ledger::open(&data_dir, &sealer, &env)?;
 
-        let node_config = node::config::read(&data_dir).await.map_err(|source| AgentError::File {
-            step: "read",
-            path: data_dir.join("node.toml"),
-            source,
-        })?;
+        let node_config =
+            node::config::read(&data_dir)
+                .await
+                .map_err(|source| AgentError::File {
+                    step: "read",
+                    path: data_dir.join("node.toml"),
+                    source,
+                })?;
         let volumes_dir = data_dir.join(VOLUMES);
         let devices = Devices::new(node_config.devices.clone());
-        let node_info = ConfiguredFacts { name, address, ports, labels, data_dir: data_dir.clone(), node_config };
+        let node_info = ConfiguredFacts {
+            name,
+            address,
+            ports,
+            labels,
+            data_dir: data_dir.clone(),
+            node_config,
+        };
         let build = node_info.node_config.build.clone();
-        let node = node_info.name.clone().unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
+        let node = node_info.name.clone().unwrap_or_else(|| {
+            rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned()
+        });
         let artifacts_dir = data_dir.join(ARTIFACTS);
-        let artifacts = Artifacts::open(&artifacts_dir, env.clone()).map_err(|source| AgentError::File {
-            step: "open",
-            path: artifacts_dir,
-            source,
-        })?;
+        let artifacts =
+            Artifacts::open(&artifacts_dir, env.clone()).map_err(|source| AgentError::File {
+                step: "open",
+                path: artifacts_dir,
+                source,
+            })?;
         let container = ContainerConfig {
             socket: container_engine,
             address: node_info.address.clone(),
@@ -206,10 +227,24 @@ impl Agent {
             artifacts: Arc::clone(&artifacts),
         };
         let container = ContainerDriver::new(container, env.clone()).await;
-        let container = Arc::new(container.map_err(|source| AgentError::File { step: "write to", path: data_dir.clone(), source })?);
-        let backups = Backups::new(&data_dir, &volumes_dir, &cgroup_owner, node_info.node_config.backup.clone());
-        let files = ConfigFileRenderer::new(&cgroup_owner, Some((data_dir.clone(), sealer.clone())));
-        let toolchains = Toolchains::open(node_info.node_config.toolchains.clone(), &data_dir, &cgroup_owner);
+        let container = Arc::new(container.map_err(|source| AgentError::File {
+            step: "write to",
+            path: data_dir.clone(),
+            source,
+        })?);
+        let backups = Backups::new(
+            &data_dir,
+            &volumes_dir,
+            &cgroup_owner,
+            node_info.node_config.backup.clone(),
+        );
+        let files =
+            ConfigFileRenderer::new(&cgroup_owner, Some((data_dir.clone(), sealer.clone())));
+        let toolchains = Toolchains::open(
+            node_info.node_config.toolchains.clone(),
+            &data_dir,
+            &cgroup_owner,
+        );
         let builds = BuildConfig {
             toolchains: Arc::clone(&toolchains),
             data_dir: data_dir.clone(),
@@ -220,7 +255,11 @@ impl Agent {
             artifacts: Arc::clone(&artifacts),
             container: Arc::clone(&container),
         };
-        let builds = Builds::open(builds).map_err(|source| AgentError::File { step: "open", path: data_dir.join("builds"), source })?;
+        let builds = Builds::open(builds).map_err(|source| AgentError::File {
+            step: "open",
+            path: data_dir.join("builds"),
+            source,
+        })?;
         let parent_cgroups = [containers_cgroup(&cgroup_owner), cgroup_owner.clone()];
         let process = ProcessConfig {
             toolchains: Arc::clone(&toolchains),
@@ -238,14 +277,31 @@ impl Agent {
         let process = Arc::new(ProcessDriver::new(process, env.clone()));
         // The proxy must start after the process driver, which may move the agent into a leaf cgroup.
         let proxy = match proxy {
-            Some(proxy) => Some(Proxy::start(proxy, &allocs_dir, allow_unenforced, sealer.clone(), env.clone()).await),
+            Some(proxy) => Some(
+                Proxy::start(
+                    proxy,
+                    &allocs_dir,
+                    allow_unenforced,
+                    sealer.clone(),
+                    env.clone(),
+                )
+                .await,
+            ),
             None => None,
         };
-        let mut facts =
-            fingerprint::gather(&node_info, process.cgroup(), &[process.fingerprint(), container.fingerprint()], BTreeMap::new());
+        let mut facts = fingerprint::gather(
+            &node_info,
+            process.cgroup(),
+            &[process.fingerprint(), container.fingerprint()],
+            BTreeMap::new(),
+        );
         facts.proxy = proxy.as_ref().map(|proxy| proxy.facts().borrow().clone());
 
-        let history = HistoryConfig { dir: data_dir.join("metrics"), keep: METRICS_RETENTION, bytes_max: METRICS_BYTES_MAX };
+        let history = HistoryConfig {
+            dir: data_dir.join("metrics"),
+            keep: METRICS_RETENTION,
+            bytes_max: METRICS_BYTES_MAX,
+        };
         // A collector failure is not fatal: workloads then run without metrics.
         let metrics = Collector::start(history, SAMPLE_INTERVAL, Arc::clone(&env.clock))
             .inspect_err(|error| tracing::error!(%error, "failed to start the metrics collector; this node will report no metrics"))
@@ -267,18 +323,47 @@ impl Agent {
             networks: RunNetworks(proxy),
         });
         // The mock replaces the process driver. Only the agent's configuration can enable it, never a spec.
-        let runs: Arc<dyn Driver> = if mock { Arc::new(MockDriver::new(ctx.runtime.env.clone())) } else { Arc::clone(&process) as _ };
-        let drivers = BTreeMap::from([(process.name(), runs), (container.name(), Arc::clone(&container) as Arc<dyn Driver>)]);
+        let runs: Arc<dyn Driver> = if mock {
+            Arc::new(MockDriver::new(ctx.runtime.env.clone()))
+        } else {
+            Arc::clone(&process) as _
+        };
+        let drivers = BTreeMap::from([
+            (process.name(), runs),
+            (container.name(), Arc::clone(&container) as Arc<dyn Driver>),
+        ]);
         // The facts must be set first: config files of recovered allocations can refer to them.
         let facts = Arc::new(NodeFacts::new(facts, Arc::clone(&ctx.files)));
         let manager = Manager::start(Arc::clone(&ctx), drivers, sealer.clone(), ledger_state).await;
-        let source = Arc::new(NodeSource { manager: Arc::clone(&manager), ctx: Arc::clone(&ctx) });
-        let otlp = Exporter::start(node, &data_dir, &ctx.allocs_dir, sealer, ctx.runtime.clone(), source);
+        let source = Arc::new(NodeSource {
+            manager: Arc::clone(&manager),
+            ctx: Arc::clone(&ctx),
+        });
+        let otlp = Exporter::start(
+            node,
+            &data_dir,
+            &ctx.allocs_dir,
+            sealer,
+            ctx.runtime.clone(),
+            source,
+        );
         let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds, otlp);
         let owners = Arc::clone(&manager);
-        backup::wal::listen(&data_dir, &ctx.backups, Arc::new(move |pid| owners.owner_of(pid)), &ctx.runtime);
+        backup::wal::listen(
+            &data_dir,
+            &ctx.backups,
+            Arc::new(move |pid| owners.owner_of(pid)),
+            &ctx.runtime,
+        );
         ctx.backups.run_pending_hooks(&ctx.for_backups());
-        let agent = Agent { handlers, ctx, manager, process, container, _lock: lock };
+        let agent = Agent {
+            handlers,
+            ctx,
+            manager,
+            process,
+            container,
+            _lock: lock,
+        };
         agent.spawn_fingerprint_task(node_info, toolchains, facts);
         agent.spawn_protection_task(parent_cgroups);
         Ok(agent)
@@ -298,7 +383,12 @@ impl Agent {
 
     /// Spawns the task that reports container engine availability, node conditions, proxy facts and installed toolchains
     /// to the control plane. The toolchain scan runs in the background, so only workloads that need a toolchain wait for it.
-    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts, toolchains: Arc<Toolchains>, published: Arc<NodeFacts>) {
+    fn spawn_fingerprint_task(
+        &self,
+        node_info: ConfiguredFacts,
+        toolchains: Arc<Toolchains>,
+        published: Arc<NodeFacts>,
+    ) {
         let process = Arc::clone(&self.process);
         let container = Arc::clone(&self.container);
         let detach = self.ctx.runtime.detach.clone();
@@ -367,7 +457,9 @@ impl Agent {
 
     /// Returns a deadline for [`Agent::stop_all`] that gives every workload its full grace period.
     pub fn stop_deadline(&self) -> Duration {
-        self.manager.longest_stop_grace().saturating_add(STOP_ALL_MARGIN)
+        self.manager
+            .longest_stop_grace()
+            .saturating_add(STOP_ALL_MARGIN)
     }
 
     /// Stops all workloads with their own grace periods, kills any that remain at `deadline`, and removes the cgroups.
@@ -400,7 +492,10 @@ impl Agent {
     pub async fn detach(self) {
         self.ctx.runtime.detach.cancel();
         if !self.join_tasks(DETACH_DEADLINE).await {
-            tracing::error!(tasks = self.ctx.runtime.tasks.len(), "timed out waiting for agent tasks to stop");
+            tracing::error!(
+                tasks = self.ctx.runtime.tasks.len(),
+                "timed out waiting for agent tasks to stop"
+            );
         }
         if let Some(proxy) = &self.ctx.networks.0 {
             proxy.close().await;
@@ -421,15 +516,25 @@ impl Agent {
 fn validate_config(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Result<(), AgentError> {
     let invalid = |field, why: String| Err(AgentError::Config { field, why });
     if ports.0 == 0 || ports.0 > ports.1 {
-        return invalid("ports", format!("{}-{} is not a valid port range", ports.0, ports.1));
+        return invalid(
+            "ports",
+            format!("{}-{} is not a valid port range", ports.0, ports.1),
+        );
     }
     let simple = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if cgroup_owner.is_empty() || cgroup_owner.starts_with('.') || !cgroup_owner.chars().all(simple) {
-        return invalid("cgroup_owner", format!("{cgroup_owner:?} is not a plain directory name"));
+    if cgroup_owner.is_empty() || cgroup_owner.starts_with('.') || !cgroup_owner.chars().all(simple)
+    {
+        return invalid(
+            "cgroup_owner",
+            format!("{cgroup_owner:?} is not a plain directory name"),
+        );
     }
     match fs::metadata(runner) {
         Ok(meta) if meta.is_file() && meta.permissions().mode() & 0o111 != 0 => Ok(()),
-        Ok(_) => invalid("runner", format!("{} is not an executable file", runner.display())),
+        Ok(_) => invalid(
+            "runner",
+            format!("{} is not an executable file", runner.display()),
+        ),
         Err(error) => invalid("runner", format!("{}: {error}", runner.display())),
     }
 }
@@ -454,11 +559,24 @@ fn create_dirs(data_dir: &Path) -> Result<PathBuf, AgentError> {
 
 pub(crate) fn lock_data_dir(data_dir: &Path) -> Result<File, AgentError> {
     let path = data_dir.join("lock");
-    let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
-    let file = opened.map_err(|source| AgentError::File { step: "open", path: path.clone(), source })?;
+    let opened = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(&path);
+    let file = opened.map_err(|source| AgentError::File {
+        step: "open",
+        path: path.clone(),
+        source,
+    })?;
     match optimus_host::files::lock(&file) {
         Ok(true) => Ok(file),
         Ok(false) => Err(AgentError::InUse(data_dir.to_owned())),
-        Err(source) => Err(AgentError::File { step: "lock", path, source }),
+        Err(source) => Err(AgentError::File {
+            step: "lock",
+            path,
+            source,
+        }),
     }
 }

@@ -25,14 +25,21 @@ pub fn alloc_dir(allocs_dir: &Path, alloc: AllocId) -> PathBuf {
 
 /// Returns the directory where a workload's containers put WAL files.
 pub fn wal_inbox(data_dir: &Path, key: &WorkloadKey) -> PathBuf {
-    data_dir.join("handed-over").join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
+    data_dir
+        .join("handed-over")
+        .join(key.project.as_str())
+        .join(key.environment.as_str())
+        .join(key.workload.as_str())
 }
 
 /// Creates the inbox where a workload's containers put WAL files. Only they and the agent can reach it. It is
 /// world-writable, because the image decides their user.
 pub fn create_wal_inbox(data_dir: &Path, key: &WorkloadKey) -> io::Result<PathBuf> {
     let dir = wal_inbox(data_dir, key);
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&dir)?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777))?;
     Ok(dir)
 }

@@ -20,11 +20,18 @@ pub struct Runtime {
 
 impl Runtime {
     pub fn new(env: Env) -> Self {
-        Runtime { env, detach: CancellationToken::new(), leave: CancellationToken::new(), tasks: TaskTracker::new() }
+        Runtime {
+            env,
+            detach: CancellationToken::new(),
+            leave: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        }
     }
 
     /// Spawns a task that the agent waits for at shutdown.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
+        self.env
+            .spawn
+            .spawn(name, Box::pin(self.tasks.track_future(task)));
     }
 }

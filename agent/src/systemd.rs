@@ -14,7 +14,9 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the name of the delegated unit in which workloads run, if the agent's unit names one.
 pub fn workloads_unit() -> Option<String> {
-    std::env::var(WORKLOADS_UNIT_ENV).ok().filter(|unit| !unit.is_empty())
+    std::env::var(WORKLOADS_UNIT_ENV)
+        .ok()
+        .filter(|unit| !unit.is_empty())
 }
 
 /// Returns the environment that lets a runner or the proxy move itself into the workloads unit.
@@ -25,14 +27,24 @@ pub(crate) fn supervisor_env() -> Option<(&'static str, String)> {
 /// Runs `systemctl` and returns its trimmed output.
 pub async fn systemctl(args: &[&str], timeout: Duration) -> io::Result<String> {
     let mut command = Command::new("systemctl");
-    command.arg("--no-ask-password").args(args).env_remove(NOTIFY_SOCKET_ENV).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .arg("--no-ask-password")
+        .args(args)
+        .env_remove(NOTIFY_SOCKET_ENV)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     let cause = match tokio::time::timeout(timeout, command.output()).await {
-        Ok(Ok(output)) if output.status.success() => return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        Ok(Ok(output)) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+        }
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no response within {}s", timeout.as_secs()),
     };
-    Err(io::Error::other(format!("`systemctl {}` failed: {cause}", args.join(" "))))
+    Err(io::Error::other(format!(
+        "`systemctl {}` failed: {cause}",
+        args.join(" ")
+    )))
 }
 
 /// Whether systemd is about to stop the workloads too, because the host is shutting down or their unit is stopping.
@@ -69,11 +81,26 @@ mod tests {
     #[test]
     fn only_a_shutdown_or_a_job_of_the_workloads_unit_stops_workloads() {
         let unit = Some("optimus-workloads.service");
-        assert!(jobs_stop_workloads("  7 reboot.target start waiting\n 12 shutdown.target start waiting", None));
-        assert!(jobs_stop_workloads("3 optimus-workloads.service stop waiting", unit));
-        assert!(jobs_stop_workloads("3 optimus-workloads.service restart waiting", unit));
-        assert!(!jobs_stop_workloads("3 optimus-workloads.service stop waiting", None));
-        assert!(!jobs_stop_workloads("4 optimus-agent.service restart running\n5 optimus-workloads.service start waiting", unit));
+        assert!(jobs_stop_workloads(
+            "  7 reboot.target start waiting\n 12 shutdown.target start waiting",
+            None
+        ));
+        assert!(jobs_stop_workloads(
+            "3 optimus-workloads.service stop waiting",
+            unit
+        ));
+        assert!(jobs_stop_workloads(
+            "3 optimus-workloads.service restart waiting",
+            unit
+        ));
+        assert!(!jobs_stop_workloads(
+            "3 optimus-workloads.service stop waiting",
+            None
+        ));
+        assert!(!jobs_stop_workloads(
+            "4 optimus-agent.service restart running\n5 optimus-workloads.service start waiting",
+            unit
+        ));
         assert!(!jobs_stop_workloads("No jobs running.\n", unit));
     }
 }

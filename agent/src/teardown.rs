@@ -12,7 +12,9 @@ use optimus_runner::Request;
 
 use crate::agent::{AgentError, lock_data_dir};
 use crate::data_dir::{ALLOCS, ARTIFACTS, PROXY, VOLUMES};
-use crate::driver::container::{CONTAINER_FILE, ContainerConfig, ContainerDriver, WATCHDOG_DIR, remove_cgroup_dirs};
+use crate::driver::container::{
+    CONTAINER_FILE, ContainerConfig, ContainerDriver, WATCHDOG_DIR, remove_cgroup_dirs,
+};
 use crate::driver::process::supervisor::{self, RunDirState};
 use crate::isolation::CgroupRoot;
 use crate::proxy;
@@ -33,7 +35,9 @@ pub enum TeardownError {
     NotAnAgent(PathBuf),
     #[error("{} is in use by a running agent; stop that agent first", .0.display())]
     AgentRunning(PathBuf),
-    #[error("the container engine is not responding; start it, so that this agent's containers can be removed")]
+    #[error(
+        "the container engine is not responding; start it, so that this agent's containers can be removed"
+    )]
     EngineDown,
     #[error("a file system is mounted at {}; unmount it before deleting the data", .0.display())]
     Mounted(PathBuf),
@@ -48,7 +52,10 @@ pub enum TeardownError {
 }
 
 fn failed_to(step: impl Into<String>) -> impl FnOnce(io::Error) -> TeardownError {
-    move |source| TeardownError::Io { step: step.into(), source }
+    move |source| TeardownError::Io {
+        step: step.into(),
+        source,
+    }
 }
 
 /// The data directory of a stopped agent. No agent can start on it while this value exists.
@@ -63,11 +70,16 @@ impl Teardown {
         let read_error = || failed_to(format!("read {}", data_dir.display()));
         let data_dir = fs::canonicalize(data_dir).map_err(read_error())?;
         let mut entries = fs::read_dir(&data_dir).map_err(read_error())?.flatten();
-        if !data_dir.join(ALLOCS).is_dir() && !entries.all(|entry| UNUSED_ENTRIES.iter().any(|name| entry.file_name() == *name)) {
+        if !data_dir.join(ALLOCS).is_dir()
+            && !entries.all(|entry| UNUSED_ENTRIES.iter().any(|name| entry.file_name() == *name))
+        {
             return Err(TeardownError::NotAnAgent(data_dir));
         }
         match lock_data_dir(&data_dir) {
-            Ok(lock) => Ok(Teardown { data_dir, _lock: lock }),
+            Ok(lock) => Ok(Teardown {
+                data_dir,
+                _lock: lock,
+            }),
             Err(AgentError::InUse(dir)) => Err(TeardownError::AgentRunning(dir)),
             Err(error) => Err(TeardownError::Lock(error)),
         }
@@ -75,18 +87,28 @@ impl Teardown {
 
     /// Removes the agent's processes, containers, proxy, cgroups and config files. Their mounts and network namespaces
     /// end with them. Blocks while processes exit.
-    pub async fn remove_workloads(&self, cgroup_owner: &str, engine: Option<PathBuf>, env: Env) -> Result<(), TeardownError> {
+    pub async fn remove_workloads(
+        &self,
+        cgroup_owner: &str,
+        engine: Option<PathBuf>,
+        env: Env,
+    ) -> Result<(), TeardownError> {
         let allocs_dir = self.data_dir.join(ALLOCS);
         if !allocs_dir.is_dir() {
             return Ok(()); // the agent has never started
         }
-        let run_dirs: Vec<PathBuf> = subdirectories(&allocs_dir).flat_map(|alloc| subdirectories(&alloc)).collect();
+        let run_dirs: Vec<PathBuf> = subdirectories(&allocs_dir)
+            .flat_map(|alloc| subdirectories(&alloc))
+            .collect();
         stop_runners(&run_dirs);
         let engine_responded = self.remove_containers(cgroup_owner, engine, env).await?;
-        proxy::shut_down_unsupervised(&self.data_dir.join(PROXY)).await.map_err(failed_to("stop the proxy"))?;
+        proxy::shut_down_unsupervised(&self.data_dir.join(PROXY))
+            .await
+            .map_err(failed_to("stop the proxy"))?;
         for root in CgroupRoot::existing(cgroup_owner) {
             root.sweep(&BTreeSet::new());
-            root.remove().map_err(failed_to(format!("remove the cgroup {cgroup_owner}")))?;
+            root.remove()
+                .map_err(failed_to(format!("remove the cgroup {cgroup_owner}")))?;
         }
         remove_cgroup_dirs(cgroup_owner);
         TmpfsRoot::remove_everywhere(cgroup_owner);
@@ -97,7 +119,12 @@ impl Teardown {
     }
 
     /// Returns false if the host has a container engine that does not respond.
-    async fn remove_containers(&self, cgroup_owner: &str, socket: Option<PathBuf>, env: Env) -> Result<bool, TeardownError> {
+    async fn remove_containers(
+        &self,
+        cgroup_owner: &str,
+        socket: Option<PathBuf>,
+        env: Env,
+    ) -> Result<bool, TeardownError> {
         let config = ContainerConfig {
             socket,
             data_dir: self.data_dir.clone(),
@@ -110,9 +137,12 @@ impl Teardown {
             cgroup_owner: cgroup_owner.to_owned(),
             devices: Default::default(),
             volumes_dir: self.data_dir.join(VOLUMES),
-            artifacts: Artifacts::open(&self.data_dir.join(ARTIFACTS), env.clone()).map_err(failed_to("open the artifact cache"))?,
+            artifacts: Artifacts::open(&self.data_dir.join(ARTIFACTS), env.clone())
+                .map_err(failed_to("open the artifact cache"))?,
         };
-        let driver = ContainerDriver::new(config, env).await.map_err(failed_to("look for containers"))?;
+        let driver = ContainerDriver::new(config, env)
+            .await
+            .map_err(failed_to("look for containers"))?;
         driver.remove_all().await;
         let engine_responded = driver.engine_available() != Some(false);
         driver.close().await;
@@ -122,26 +152,48 @@ impl Teardown {
     /// Deletes the data directory, including volumes and local backups. A directory that is a mount point is emptied.
     pub fn purge(self) -> Result<(), TeardownError> {
         let mounts = procfs::process::Process::myself().and_then(|process| process.mountinfo());
-        let mut mount_points = mounts.map_err(io::Error::other).map_err(failed_to("list the mounts"))?.into_iter().map(|m| m.mount_point);
-        if let Some(nested) = mount_points.find(|point| point.starts_with(&self.data_dir) && *point != self.data_dir) {
+        let mut mount_points = mounts
+            .map_err(io::Error::other)
+            .map_err(failed_to("list the mounts"))?
+            .into_iter()
+            .map(|m| m.mount_point);
+        if let Some(nested) =
+            mount_points.find(|point| point.starts_with(&self.data_dir) && *point != self.data_dir)
+        {
             return Err(TeardownError::Mounted(nested));
         }
         match fs::remove_dir_all(&self.data_dir) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && subdirectories(&self.data_dir).next().is_none() => Ok(()),
+            Err(error)
+                if error.kind() == io::ErrorKind::ResourceBusy
+                    && subdirectories(&self.data_dir).next().is_none() =>
+            {
+                Ok(())
+            }
             removed => removed.map_err(failed_to(format!("delete {}", self.data_dir.display()))),
         }
     }
 }
 
 fn subdirectories(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir())).map(|entry| entry.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()))
+        .map(|entry| entry.path())
 }
 
 /// Stops the runs in these directories and their lease watchdogs, and waits until their runners have exited. Blocking.
 fn stop_runners(run_dirs: &[PathBuf]) {
-    let stop = Request::Stop { signal: libc::SIGTERM, grace_ms: GRACE.as_millis() as u64 };
+    let stop = Request::Stop {
+        signal: libc::SIGTERM,
+        grace_ms: GRACE.as_millis() as u64,
+    };
     let mut runners = Vec::new();
-    for (dir, request) in run_dirs.iter().flat_map(|dir| [(dir.clone(), stop), (dir.join(WATCHDOG_DIR), Request::Kill)]) {
+    for (dir, request) in run_dirs
+        .iter()
+        .flat_map(|dir| [(dir.clone(), stop), (dir.join(WATCHDOG_DIR), Request::Kill)])
+    {
         if let RunDirState::Alive(runner) = supervisor::find(&dir) {
             let _ = supervisor::send_request(&dir, request); // a runner that does not respond is killed below
             runners.push(runner.pidfd);

@@ -9,7 +9,9 @@ pub const SYSTEM_DIR: &str = "/var/lib/optimus";
 
 /// Reads a path from an environment variable. Relative paths are ignored, as the XDG specification requires.
 pub fn absolute_env(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
+    std::env::var_os(name)
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute())
 }
 
 /// Returns the data directory of a role: `/var/lib/optimus/ROLE` for root, otherwise under `$XDG_DATA_HOME`.
@@ -37,5 +39,7 @@ pub fn system_data_dir(role: &str) -> PathBuf {
 /// Returns the container engine socket from `OPTIMUS_CONTAINER_ENGINE`, for a non-standard location.
 #[cfg(feature = "host")]
 pub fn container_engine() -> Option<PathBuf> {
-    std::env::var_os("OPTIMUS_CONTAINER_ENGINE").filter(|path| !path.is_empty()).map(PathBuf::from)
+    std::env::var_os("OPTIMUS_CONTAINER_ENGINE")
+        .filter(|path| !path.is_empty())
+        .map(PathBuf::from)
 }

@@ -25,7 +25,14 @@ pub struct GlobalArgs {
     #[arg(long, global = true)]
     pub quiet: bool,
     /// When to use colour: auto (default), always or never
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto", hide_default_value = true, hide_possible_values = true)]
+    #[arg(
+        long,
+        global = true,
+        value_name = "WHEN",
+        default_value = "auto",
+        hide_default_value = true,
+        hide_possible_values = true
+    )]
     pub color: ColorChoice,
 }
 
@@ -45,7 +52,10 @@ pub struct ScopeArgs {
 
 impl ScopeArgs {
     pub fn scope(&self) -> Scope {
-        Scope { project: self.project.clone(), environment: self.environment.clone() }
+        Scope {
+            project: self.project.clone(),
+            environment: self.environment.clone(),
+        }
     }
 }
 

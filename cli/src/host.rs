@@ -18,10 +18,20 @@ pub fn run(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(
         Command::Agent(args) => block_on_daemon(daemon::agent(args.config()?)),
         Command::Proxy(args) => block_on_daemon(daemon::proxy(args)),
         Command::Wal(args) => commands::wal::run(&args),
-        Command::BackupWorker { thaw: Some(switches), .. } => Ok(optimus_backup_engine::worker::thaw(&switches)?),
-        Command::BackupWorker { keep: Some(directory), .. } => Ok(optimus_backup_engine::worker::serve_repository(&directory)?),
+        Command::BackupWorker {
+            thaw: Some(switches),
+            ..
+        } => Ok(optimus_backup_engine::worker::thaw(&switches)?),
+        Command::BackupWorker {
+            keep: Some(directory),
+            ..
+        } => Ok(optimus_backup_engine::worker::serve_repository(&directory)?),
         Command::BackupWorker { follow: true, .. } => Ok(optimus_backup_engine::worker::follow()?),
-        Command::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup_engine::worker::run() {
+        Command::BackupWorker {
+            thaw: None,
+            keep: None,
+            follow: false,
+        } => match optimus_backup_engine::worker::run() {
             true => Ok(()),
             false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
         },
@@ -35,7 +45,10 @@ pub fn run(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(
 
 /// Runs the server or agent on a multi-threaded runtime.
 fn block_on_daemon(work: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime
+        .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?;
     Ok(runtime.block_on(work)?)
 }

@@ -3,7 +3,10 @@
 //! This crate parses the command line, calls the API and prints the response. It makes no decisions about workloads;
 //! the server and agent live in their own crates, which only the default `host` feature links.
 
-#![allow(clippy::result_large_err, reason = "a command fails at most once, so the size of its error does not matter")]
+#![allow(
+    clippy::result_large_err,
+    reason = "a command fails at most once, so the size of its error does not matter"
+)]
 
 #[cfg(feature = "host")]
 mod bootstrap;
@@ -33,7 +36,10 @@ use ui::output::Terminal;
 
 fn main() -> ExitCode {
     // Disable core dumps: this process handles keys and secrets. Lowering a limit always succeeds.
-    let none = Rlimit { current: Some(0), maximum: Some(0) };
+    let none = Rlimit {
+        current: Some(0),
+        maximum: Some(0),
+    };
     let lowered = setrlimit(Resource::Core, none);
     debug_assert!(lowered.is_ok(), "lowering a limit needs no privilege");
     let words: Vec<_> = std::env::args_os().collect();
@@ -57,7 +63,8 @@ fn main() -> ExitCode {
         ui::wait::enable_notices(terminal);
     }
     #[cfg(feature = "host")]
-    let result = host::run(cli.global, cli.verb, terminal).map_err(|failure| commands::config_file::add_origins(failure, &settings));
+    let result = host::run(cli.global, cli.verb, terminal)
+        .map_err(|failure| commands::config_file::add_origins(failure, &settings));
     #[cfg(not(feature = "host"))]
     let result = run_client(cli.global, cli.verb, terminal);
     let exit = match result {
@@ -87,7 +94,11 @@ fn run_client(global: GlobalArgs, command: Command, terminal: Terminal) -> Resul
 }
 
 /// Dispatches the commands that may call a server.
-async fn run_async(global: GlobalArgs, command: Command, terminal: Terminal) -> Result<(), Failure> {
+async fn run_async(
+    global: GlobalArgs,
+    command: Command,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     match command {
         Command::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
         Command::Plan(args) => commands::plan::run(&args, &global, terminal).await,
@@ -106,11 +117,21 @@ async fn run_async(global: GlobalArgs, command: Command, terminal: Terminal) -> 
         Command::Deployments(args) => commands::deployments::run(&args, &global, terminal).await,
         Command::Releases(args) => commands::releases::run(&args, &global, terminal).await,
         Command::Promote(args) => commands::promote::run(&args, &global, terminal).await,
-        Command::Pause(args) => commands::rollout::run(RolloutAction::Pause, &args, &global, terminal).await,
-        Command::Resume(args) => commands::rollout::run(RolloutAction::Resume, &args, &global, terminal).await,
-        Command::Abort(args) => commands::rollout::run(RolloutAction::Abort, &args, &global, terminal).await,
-        Command::Retry(args) => commands::rollout::run(RolloutAction::Retry, &args, &global, terminal).await,
-        Command::Approve(args) => commands::rollout::run(RolloutAction::Approve, &args, &global, terminal).await,
+        Command::Pause(args) => {
+            commands::rollout::run(RolloutAction::Pause, &args, &global, terminal).await
+        }
+        Command::Resume(args) => {
+            commands::rollout::run(RolloutAction::Resume, &args, &global, terminal).await
+        }
+        Command::Abort(args) => {
+            commands::rollout::run(RolloutAction::Abort, &args, &global, terminal).await
+        }
+        Command::Retry(args) => {
+            commands::rollout::run(RolloutAction::Retry, &args, &global, terminal).await
+        }
+        Command::Approve(args) => {
+            commands::rollout::run(RolloutAction::Approve, &args, &global, terminal).await
+        }
         Command::Rollback(args) => commands::rollout::rollback(&args, &global, terminal).await,
         Command::Stop(args) => commands::stop::run(&args, &global, terminal).await,
         Command::Rm(args) => commands::rm::run(&args, &global, terminal).await,
@@ -127,7 +148,9 @@ async fn run_async(global: GlobalArgs, command: Command, terminal: Terminal) -> 
         Command::Secret(args) => commands::secret::run(&args, &global, terminal).await,
         Command::Domains(args) => commands::domains::run(&args, &global, terminal).await,
         Command::Config(args) => commands::config::run(&args, &global, terminal).await,
-        Command::SupportBundle(args) => commands::support_bundle::run(&args, &global, terminal).await,
+        Command::SupportBundle(args) => {
+            commands::support_bundle::run(&args, &global, terminal).await
+        }
         Command::Projects(args) => commands::projects::run(&args, &global, terminal).await,
         Command::Env(args) => commands::env::run(&args, &global, terminal).await,
         Command::Volume(args) => commands::volume::run(&args, &global, terminal).await,
@@ -139,7 +162,9 @@ async fn run_async(global: GlobalArgs, command: Command, terminal: Terminal) -> 
         Command::Whoami(_) => commands::login::whoami(&global, terminal).await,
         Command::Access(args) => commands::access::run(&args, &global, terminal).await,
         Command::Audit(args) => commands::audit::run(&args, &global, terminal).await,
-        Command::Notifications(args) => commands::notifications::run(&args, &global, terminal).await,
+        Command::Notifications(args) => {
+            commands::notifications::run(&args, &global, terminal).await
+        }
         Command::Alerts(args) => commands::alerts::run(&args, &global, terminal).await,
         Command::Webhooks(args) => commands::webhooks::run(&args, &global, terminal).await,
         Command::Otlp(args) => commands::otlp::run(&args, &global, terminal).await,
@@ -175,6 +200,10 @@ async fn run_async(global: GlobalArgs, command: Command, terminal: Terminal) -> 
 
 /// Runs a client command on a single-threaded runtime.
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?.block_on(work)
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?
+        .block_on(work)
 }

@@ -26,7 +26,9 @@ pub const DEFAULT_WORKLOAD_RULES: [&str; 9] = [
 ];
 
 /// How urgent an alert is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = AlertSeverity)]
 pub enum Severity {
@@ -66,7 +68,16 @@ pub enum Condition {
 impl Condition {
     pub const ALL: [Condition; 8] = {
         use Condition::*;
-        [NodeDown, QuorumAtRisk, Unavailable, CrashLoop, OutOfMemory, BackupOverdue, RestoreTestFailed, CertificateExpiring]
+        [
+            NodeDown,
+            QuorumAtRisk,
+            Unavailable,
+            CrashLoop,
+            OutOfMemory,
+            BackupOverdue,
+            RestoreTestFailed,
+            CertificateExpiring,
+        ]
     };
 
     pub fn as_str(self) -> &'static str {
@@ -144,12 +155,21 @@ impl AlertRuleSpec {
         let message = match (self.metric, self.condition) {
             (Some(_), Some(_)) => "a rule has either `metric` or `condition`, not both".to_owned(),
             (None, None) if !self.disabled => "a rule needs `metric` or `condition`".to_owned(),
-            (Some(metric), None) if thresholds != 1 => format!("a rule on `{metric}` needs either `above` or `below`"),
+            (Some(metric), None) if thresholds != 1 => {
+                format!("a rule on `{metric}` needs either `above` or `below`")
+            }
             (None, _) if thresholds > 0 => "`above` and `below` need `metric`".to_owned(),
-            _ if self.above.is_some_and(|above| above.get() < 0.0) => "`above` must not be negative".to_owned(),
-            _ if self.below.is_some_and(|below| below.get() <= 0.0) => "`below` must be greater than 0".to_owned(),
+            _ if self.above.is_some_and(|above| above.get() < 0.0) => {
+                "`above` must not be negative".to_owned()
+            }
+            _ if self.below.is_some_and(|below| below.get() <= 0.0) => {
+                "`below` must be greater than 0".to_owned()
+            }
             _ if self.duration > DURATION_MAX => format!("`for` must be at most {DURATION_MAX}"),
-            _ if self.next_step.as_ref().is_some_and(|text| text.len() > NEXT_STEP_MAX || text.contains(char::is_control)) => {
+            _ if self.next_step.as_ref().is_some_and(|text| {
+                text.len() > NEXT_STEP_MAX || text.contains(char::is_control)
+            }) =>
+            {
                 format!("`next_step` must be one line of at most {NEXT_STEP_MAX} bytes")
             }
             _ => return None,
@@ -159,6 +179,7 @@ impl AlertRuleSpec {
 
     /// Returns whether the metric or condition exists for workloads.
     pub fn applies_to_workloads(&self) -> bool {
-        self.metric.is_none_or(Gauge::applies_to_workloads) && self.condition.is_none_or(Condition::applies_to_workloads)
+        self.metric.is_none_or(Gauge::applies_to_workloads)
+            && self.condition.is_none_or(Condition::applies_to_workloads)
     }
 }

@@ -67,7 +67,11 @@ impl FromStr for Digest {
     fn from_str(text: &str) -> Result<Self, ParseDigestError> {
         let bad = || ParseDigestError(text.chars().filter(|c| !c.is_control()).take(80).collect());
         let digits = text.as_bytes();
-        if digits.len() != 64 || !digits.iter().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f')) {
+        if digits.len() != 64
+            || !digits
+                .iter()
+                .all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
+        {
             return Err(bad());
         }
         let mut bytes = [0; 32];
@@ -86,7 +90,9 @@ impl Serialize for Digest {
 }
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -100,7 +106,13 @@ mod tests {
         let digest = Digest(std::array::from_fn(|n| (n * 7) as u8));
         let text = digest.to_string();
         assert_eq!(text.parse::<Digest>().unwrap(), digest);
-        for bad in [text.to_uppercase(), text[1..].to_owned(), format!("{text}0"), "../../../etc/passwd".into(), "é".repeat(32)] {
+        for bad in [
+            text.to_uppercase(),
+            text[1..].to_owned(),
+            format!("{text}0"),
+            "../../../etc/passwd".into(),
+            "é".repeat(32),
+        ] {
             assert!(bad.parse::<Digest>().is_err(), "{bad}");
         }
     }

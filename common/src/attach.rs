@@ -125,7 +125,9 @@ impl std::str::FromStr for Signal {
     fn from_str(text: &str) -> Result<Self, String> {
         let upper = text.to_ascii_uppercase();
         let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-        let found = Self::ALL.iter().find(|(_, n, number)| *n == name || number.to_string() == name);
+        let found = Self::ALL
+            .iter()
+            .find(|(_, n, number)| *n == name || number.to_string() == name);
         found.map(|found| found.0).ok_or_else(|| {
             let names: Vec<_> = Self::ALL.iter().map(|(_, name, _)| *name).collect();
             format!("`{text}` is not one of {}", names.join(", "))
@@ -144,7 +146,10 @@ mod tests {
     #[test]
     fn signal_names_and_numbers_round_trip() {
         for (at, (signal, name, number)) in Signal::ALL.into_iter().enumerate() {
-            assert_eq!((signal as usize, signal.name(), signal.number()), (at, name, number));
+            assert_eq!(
+                (signal as usize, signal.name(), signal.number()),
+                (at, name, number)
+            );
             assert_eq!(name.parse(), Ok(signal));
             assert_eq!(format!("sig{}", name.to_lowercase()).parse(), Ok(signal));
             assert_eq!(serde_json::to_value(signal).unwrap(), name);
@@ -154,7 +159,13 @@ mod tests {
 
     #[test]
     fn attach_exit_serializes_as_documented() {
-        assert_eq!(serde_json::to_string(&AttachExit::Code(3)).unwrap(), r#"{"code":3}"#);
-        assert_eq!(serde_json::to_string(&AttachExit::Error("no".into())).unwrap(), r#"{"error":"no"}"#);
+        assert_eq!(
+            serde_json::to_string(&AttachExit::Code(3)).unwrap(),
+            r#"{"code":3}"#
+        );
+        assert_eq!(
+            serde_json::to_string(&AttachExit::Error("no".into())).unwrap(),
+            r#"{"error":"no"}"#
+        );
     }
 }

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// An IP network in CIDR notation, such as `10.0.0.0/8`, or a single address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
 #[serde(try_from = "String", into = "String")]
 #[schema(value_type = String, example = "10.0.0.0/8")]
 #[schema(as = Network)]
@@ -24,7 +26,9 @@ impl FromStr for Cidr {
 
     fn from_str(text: &str) -> Result<Self, ParseCidrError> {
         let bad = || ParseCidrError(text.chars().take(60).collect());
-        let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
+        let (address, bits) = text
+            .split_once('/')
+            .map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.parse().map_err(|_| bad())?;
         let max_bits = if address.is_ipv4() { 32 } else { 128 };
         let bits = bits.map_or(Ok(max_bits), str::parse).map_err(|_| bad())?;
@@ -51,7 +55,11 @@ impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (address, bits) = self.0;
         let max_bits = if address.is_ipv4() { 32 } else { 128 };
-        if bits == max_bits { address.fmt(f) } else { write!(f, "{address}/{bits}") }
+        if bits == max_bits {
+            address.fmt(f)
+        } else {
+            write!(f, "{address}/{bits}")
+        }
     }
 }
 
@@ -63,11 +71,16 @@ impl Cidr {
             let full_bytes = usize::from(bits / 8);
             let extra_bits = bits % 8;
             network[..full_bytes] == candidate[..full_bytes]
-                && (extra_bits == 0 || (network[full_bytes] ^ candidate[full_bytes]) >> (8 - extra_bits) == 0)
+                && (extra_bits == 0
+                    || (network[full_bytes] ^ candidate[full_bytes]) >> (8 - extra_bits) == 0)
         };
         match (network, address.to_canonical()) {
-            (IpAddr::V4(network), IpAddr::V4(candidate)) => prefix_matches(&network.octets(), &candidate.octets()),
-            (IpAddr::V6(network), IpAddr::V6(candidate)) => prefix_matches(&network.octets(), &candidate.octets()),
+            (IpAddr::V4(network), IpAddr::V4(candidate)) => {
+                prefix_matches(&network.octets(), &candidate.octets())
+            }
+            (IpAddr::V6(network), IpAddr::V6(candidate)) => {
+                prefix_matches(&network.octets(), &candidate.octets())
+            }
             _ => false,
         }
     }
@@ -91,12 +104,21 @@ mod tests {
     use super::*;
     #[test]
     fn networks_are_parsed_and_matched() {
-        let in_network = |network: &str, address: &str| network.parse::<Cidr>().unwrap().contains(address.parse().unwrap());
+        let in_network = |network: &str, address: &str| {
+            network
+                .parse::<Cidr>()
+                .unwrap()
+                .contains(address.parse().unwrap())
+        };
         assert!(in_network("10.0.0.0/9", "10.127.0.1") && !in_network("10.0.0.0/9", "10.128.0.1"));
         assert!(in_network("192.0.2.1", "192.0.2.1") && !in_network("192.0.2.1", "192.0.2.2"));
         assert!(in_network("0.0.0.0/0", "1.2.3.4") && !in_network("0.0.0.0/0", "::1"));
         assert!(in_network("10.0.0.0/8", "::ffff:10.1.1.1"));
-        for (text, shown) in [("10.0.0.0/8", "10.0.0.0/8"), ("192.0.2.1/32", "192.0.2.1"), ("::1", "::1")] {
+        for (text, shown) in [
+            ("10.0.0.0/8", "10.0.0.0/8"),
+            ("192.0.2.1/32", "192.0.2.1"),
+            ("::1", "::1"),
+        ] {
             assert_eq!(text.parse::<Cidr>().unwrap().to_string(), shown);
         }
         for bad in ["", "10.0.0.0/33", "10.0.0/8", "x", "::/129", "10.0.0.0/-1"] {

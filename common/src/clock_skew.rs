@@ -35,7 +35,11 @@ impl ClockSkew {
     }
 
     fn best(&self) -> Option<(u64, i64)> {
-        self.samples.iter().rev().min_by_key(|(rtt, _)| *rtt).copied()
+        self.samples
+            .iter()
+            .rev()
+            .min_by_key(|(rtt, _)| *rtt)
+            .copied()
     }
 
     /// Returns `Some(new)` if the currently reported skew should be replaced with `new`.
@@ -44,13 +48,16 @@ impl ClockSkew {
     /// discounted.
     pub fn significant_change(&self, reported: Option<i64>) -> Option<Option<i64>> {
         let (rtt, skew) = self.best()?;
-        let min_skew = skew.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
+        let min_skew = skew
+            .saturating_abs()
+            .saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
         match reported {
             None => (min_skew > REPORT_THRESHOLD_MS).then_some(Some(skew)),
             Some(_) if skew.saturating_abs() < CLEAR_THRESHOLD_MS => Some(None),
             Some(reported) => {
                 let delta = skew.saturating_sub(reported).saturating_abs();
-                (delta > REPORT_THRESHOLD_MS && delta > reported.saturating_abs() / 2).then_some(Some(skew))
+                (delta > REPORT_THRESHOLD_MS && delta > reported.saturating_abs() / 2)
+                    .then_some(Some(skew))
             }
         }
     }
@@ -79,7 +86,10 @@ mod tests {
     #[test]
     fn estimate_compensates_for_shortest_round_trip() {
         let mut clock = ClockSkew::default();
-        assert_eq!((clock.estimate(), clock.significant_change(None)), (None, None));
+        assert_eq!(
+            (clock.estimate(), clock.significant_change(None)),
+            (None, None)
+        );
         clock.sample(40, 100_000, 113_980); // the response was in transit for 20 ms
         assert_eq!(clock.estimate(), Some(14_000));
         clock.sample(4_000, 110_000, 125_500); // queueing delay on the outbound path
@@ -103,25 +113,46 @@ mod tests {
         assert_eq!(at(1_001).significant_change(None), Some(Some(1_001)));
         let mut slow = ClockSkew::default();
         slow.sample(1_000, 1_000_000, 1_000_900); // 1.4 s ahead, or 0.9 s
-        assert_eq!((slow.estimate(), slow.significant_change(None)), (Some(1_400), None));
+        assert_eq!(
+            (slow.estimate(), slow.significant_change(None)),
+            (Some(1_400), None)
+        );
         assert_eq!(at(-2_500).significant_change(None), Some(Some(-2_500)));
-        assert_eq!(at(-700).significant_change(Some(-800)), None, "the skew is still above the clear threshold");
+        assert_eq!(
+            at(-700).significant_change(Some(-800)),
+            None,
+            "the skew is still above the clear threshold"
+        );
         assert_eq!(at(-499).significant_change(Some(-2_500)), Some(None));
         assert_eq!(at(14_300).significant_change(Some(14_000)), None);
-        assert_eq!(at(60_000).significant_change(Some(14_000)), Some(Some(60_000)));
-        assert_eq!(at(-14_000).significant_change(Some(14_000)), Some(Some(-14_000)));
+        assert_eq!(
+            at(60_000).significant_change(Some(14_000)),
+            Some(Some(60_000))
+        );
+        assert_eq!(
+            at(-14_000).significant_change(Some(14_000)),
+            Some(Some(-14_000))
+        );
         let drift = (1_001..9_000).scan(None, |reported, ms| {
             let change = at(ms).significant_change(*reported);
             *reported = change.unwrap_or(*reported);
             Some(change)
         });
-        assert!(drift.flatten().count() < 6, "a drifting clock should be reported only a few times");
+        assert!(
+            drift.flatten().count() < 6,
+            "a drifting clock should be reported only a few times"
+        );
     }
 
     #[test]
     fn skew_is_formatted_for_display() {
         assert_eq!(
-            [format_skew(14_200), format_skew(-2_400), format_skew(-200_000), format_skew(11_000_000)],
+            [
+                format_skew(14_200),
+                format_skew(-2_400),
+                format_skew(-200_000),
+                format_skew(11_000_000)
+            ],
             ["14 s ahead", "2 s behind", "3 min behind", "3 h ahead"]
         );
     }

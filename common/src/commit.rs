@@ -22,5 +22,8 @@ impl CommitInfo {
 
 /// Returns whether `text` is a full SHA-1 or SHA-256 commit hash in lowercase.
 pub fn is_commit_hash(text: &str) -> bool {
-    matches!(text.len(), 40 | 64) && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    matches!(text.len(), 40 | 64)
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -74,7 +74,12 @@ pub struct ResourceMaximum {
     /// The maximum memory limit per replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bytes>,
-    #[serde(rename = "copies", default, alias = "replicas", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "copies",
+        default,
+        alias = "replicas",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub replicas: Option<u32>,
 }
 
@@ -131,11 +136,20 @@ pub enum MaximumExceeded {
 impl fmt::Display for MaximumExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MaximumExceeded::Cpu { requested, limit } => write!(f, "cpu: requested {requested}, maximum {limit}"),
-            MaximumExceeded::Memory { requested, limit } => {
-                write!(f, "memory: requested {}, maximum {}", requested.human(), limit.human())
+            MaximumExceeded::Cpu { requested, limit } => {
+                write!(f, "cpu: requested {requested}, maximum {limit}")
             }
-            MaximumExceeded::Replicas { requested, limit } => write!(f, "replicas: requested {requested}, maximum {limit}"),
+            MaximumExceeded::Memory { requested, limit } => {
+                write!(
+                    f,
+                    "memory: requested {}, maximum {}",
+                    requested.human(),
+                    limit.human()
+                )
+            }
+            MaximumExceeded::Replicas { requested, limit } => {
+                write!(f, "replicas: requested {requested}, maximum {limit}")
+            }
         }
     }
 }
@@ -163,26 +177,50 @@ impl EnvironmentRules {
     /// Returns the end time and reason of the freeze that is active at `now`. Another freeze may start before it ends.
     pub fn frozen_at(&self, now: Timestamp) -> Option<FrozenUntil> {
         let one_off = self.frozen.clone().filter(|frozen| frozen.until > now);
-        let active_freeze =
-            |window: &FreezeWindow| Some(FrozenUntil { until: window.last_end(now - window.duration, now)?, why: window.why.clone() });
-        one_off.into_iter().chain(self.windows.iter().filter_map(active_freeze)).max_by_key(|frozen| frozen.until)
+        let active_freeze = |window: &FreezeWindow| {
+            Some(FrozenUntil {
+                until: window.last_end(now - window.duration, now)?,
+                why: window.why.clone(),
+            })
+        };
+        one_off
+            .into_iter()
+            .chain(self.windows.iter().filter_map(active_freeze))
+            .max_by_key(|frozen| frozen.until)
     }
 
     /// Returns when the last freeze ended, or `since` if none ended after that. No freeze may be active at `now`.
     pub fn thawed_at(&self, since: Timestamp, now: Timestamp) -> Timestamp {
-        let ends = self.windows.iter().filter_map(|window| window.last_end(since - window.duration, now));
+        let ends = self
+            .windows
+            .iter()
+            .filter_map(|window| window.last_end(since - window.duration, now));
         let ends = ends.chain(self.frozen.as_ref().map(|frozen| frozen.until));
         ends.filter(|end| *end <= now).fold(since, Timestamp::max)
     }
 
     /// Applies the environment's defaults to the inherited fields of a spec.
     pub fn apply_defaults(&self, spec: &mut WorkloadSpec, inherited: InheritedFields) {
-        let ResourceDefaults { cpu, memory_request, memory_limit } = self.defaults;
-        let Resources { cpu: own_cpu, memory_request: own_request, memory_limit: own_limit, pids: _, io: _ } = &mut spec.resources;
+        let ResourceDefaults {
+            cpu,
+            memory_request,
+            memory_limit,
+        } = self.defaults;
+        let Resources {
+            cpu: own_cpu,
+            memory_request: own_request,
+            memory_limit: own_limit,
+            pids: _,
+            io: _,
+        } = &mut spec.resources;
         if let Some(cpu) = cpu.filter(|_| inherited.cpu) {
             *own_cpu = cpu;
         }
-        if let Some((request, limit)) = memory_request.or(memory_limit).zip(memory_limit.or(memory_request)).filter(|_| inherited.memory) {
+        if let Some((request, limit)) = memory_request
+            .or(memory_limit)
+            .zip(memory_limit.or(memory_request))
+            .filter(|_| inherited.memory)
+        {
             *own_request = request;
             *own_limit = limit;
         }
@@ -190,51 +228,110 @@ impl EnvironmentRules {
 
     /// Returns the first resource that exceeds the maximum, if any.
     pub fn exceeded_maximum(&self, resources: &Resources, copies: u32) -> Option<MaximumExceeded> {
-        let ResourceMaximum { cpu, memory, replicas: limit } = self.maximum;
+        let ResourceMaximum {
+            cpu,
+            memory,
+            replicas: limit,
+        } = self.maximum;
         if let Some(limit) = cpu.filter(|limit| resources.cpu > *limit) {
-            return Some(MaximumExceeded::Cpu { requested: resources.cpu, limit });
+            return Some(MaximumExceeded::Cpu {
+                requested: resources.cpu,
+                limit,
+            });
         }
         if let Some(limit) = memory.filter(|limit| resources.memory_limit > *limit) {
-            return Some(MaximumExceeded::Memory { requested: resources.memory_limit, limit });
+            return Some(MaximumExceeded::Memory {
+                requested: resources.memory_limit,
+                limit,
+            });
         }
-        limit.filter(|limit| copies > *limit).map(|limit| MaximumExceeded::Replicas { requested: copies, limit })
+        limit
+            .filter(|limit| copies > *limit)
+            .map(|limit| MaximumExceeded::Replicas {
+                requested: copies,
+                limit,
+            })
     }
 
     /// Returns the rules' errors as (field, message) pairs.
     pub fn validation_errors(&self) -> Vec<(String, String)> {
         let mut errors = Vec::new();
         let mut add = |field: &str, why: String| errors.push((field.to_owned(), why));
-        let texts = [("description", Some(&self.description)), ("frozen/why", self.frozen.as_ref().and_then(|f| f.why.as_ref()))];
-        let windows = self.windows.iter().enumerate().map(|(n, window)| (format!("windows/{n}"), window));
-        for (field, text) in texts.into_iter().filter_map(|(field, text)| Some((field.to_owned(), text?))) {
+        let texts = [
+            ("description", Some(&self.description)),
+            (
+                "frozen/why",
+                self.frozen.as_ref().and_then(|f| f.why.as_ref()),
+            ),
+        ];
+        let windows = self
+            .windows
+            .iter()
+            .enumerate()
+            .map(|(n, window)| (format!("windows/{n}"), window));
+        for (field, text) in texts
+            .into_iter()
+            .filter_map(|(field, text)| Some((field.to_owned(), text?)))
+        {
             if !is_valid_line(text) {
-                add(&field, format!("must be a single line of at most {TEXT_MAX} bytes"));
+                add(
+                    &field,
+                    format!("must be a single line of at most {TEXT_MAX} bytes"),
+                );
             }
         }
         if self.windows.len() > WINDOWS_MAX {
-            add("windows", format!("must have at most {WINDOWS_MAX} entries"));
+            add(
+                "windows",
+                format!("must have at most {WINDOWS_MAX} entries"),
+            );
         }
         for (field, window) in windows.take(WINDOWS_MAX) {
             if let Err(why) = CronSchedule::parse(&window.schedule()) {
                 add(&field, why.to_string());
             }
             if window.duration == Span(0) || window.duration > WINDOW_MAX {
-                add(&format!("{field}/duration"), format!("must be greater than 0s and at most {WINDOW_MAX}"));
+                add(
+                    &format!("{field}/duration"),
+                    format!("must be greater than 0s and at most {WINDOW_MAX}"),
+                );
             }
             if window.why.as_ref().is_some_and(|why| !is_valid_line(why)) {
-                add(&format!("{field}/why"), format!("must be a single line of at most {TEXT_MAX} bytes"));
+                add(
+                    &format!("{field}/why"),
+                    format!("must be a single line of at most {TEXT_MAX} bytes"),
+                );
             }
         }
         if self.approve_within == Span(0) {
             add("approve_within", "must be greater than 0s".into());
         }
-        let ResourceDefaults { cpu, memory_request, memory_limit } = self.defaults;
-        if memory_request.zip(memory_limit).is_some_and(|(request, limit)| request > limit) {
-            add("defaults/memory_request", "must not exceed the memory limit".into());
+        let ResourceDefaults {
+            cpu,
+            memory_request,
+            memory_limit,
+        } = self.defaults;
+        if memory_request
+            .zip(memory_limit)
+            .is_some_and(|(request, limit)| request > limit)
+        {
+            add(
+                "defaults/memory_request",
+                "must not exceed the memory limit".into(),
+            );
         }
-        let zero_checks = [("cpu", cpu == Some(Millicores(0))), ("memory_limit", memory_request.or(memory_limit) == Some(Bytes(0)))];
+        let zero_checks = [
+            ("cpu", cpu == Some(Millicores(0))),
+            (
+                "memory_limit",
+                memory_request.or(memory_limit) == Some(Bytes(0)),
+            ),
+        ];
         for (field, _) in zero_checks.iter().filter(|(_, is_zero)| *is_zero) {
-            add(&format!("defaults/{field}"), "must be greater than 0".into());
+            add(
+                &format!("defaults/{field}"),
+                "must be greater than 0".into(),
+            );
         }
         let resources = Resources {
             cpu: cpu.unwrap_or(Millicores(0)),
@@ -244,7 +341,10 @@ impl EnvironmentRules {
             io: Default::default(),
         };
         if let Some(exceeded) = self.exceeded_maximum(&resources, 0) {
-            add("defaults", format!("exceeds the environment's own maximum: {exceeded}"));
+            add(
+                "defaults",
+                format!("exceeds the environment's own maximum: {exceeded}"),
+            );
         }
         errors
     }
@@ -256,7 +356,10 @@ fn is_valid_line(text: &str) -> bool {
 
 impl FreezeWindow {
     fn schedule(&self) -> Schedule {
-        Schedule { timezone: self.timezone.clone(), ..Schedule::from_cron(self.cron.clone()) }
+        Schedule {
+            timezone: self.timezone.clone(),
+            ..Schedule::from_cron(self.cron.clone())
+        }
     }
 
     /// Returns the end of the latest window that started after `after` and no later than `now`.
@@ -271,7 +374,11 @@ impl FreezeWindow {
 impl fmt::Display for FreezeWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} for {}", self.cron, self.duration)?;
-        if self.timezone == "UTC" { Ok(()) } else { write!(f, " in {}", self.timezone) }
+        if self.timezone == "UTC" {
+            Ok(())
+        } else {
+            write!(f, " in {}", self.timezone)
+        }
     }
 }
 
@@ -279,12 +386,21 @@ impl FromStr for FreezeWindow {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let syntax_error =
-            || "expected `CRON for DURATION`, followed by `in ZONE` if not UTC, such as `0 18 * * 5 for 62h in Europe/Berlin`".to_owned();
+        let syntax_error = || {
+            "expected `CRON for DURATION`, followed by `in ZONE` if not UTC, such as `0 18 * * 5 for 62h in Europe/Berlin`".to_owned()
+        };
         let (cron, rest) = text.split_once(" for ").ok_or_else(syntax_error)?;
         let (duration, timezone) = rest.split_once(" in ").unwrap_or((rest, "UTC"));
-        let duration = duration.trim().parse().map_err(|error: crate::time::SpanError| error.to_string())?;
-        let window = FreezeWindow { cron: cron.trim().to_owned(), timezone: timezone.trim().to_owned(), duration, why: None };
+        let duration = duration
+            .trim()
+            .parse()
+            .map_err(|error: crate::time::SpanError| error.to_string())?;
+        let window = FreezeWindow {
+            cron: cron.trim().to_owned(),
+            timezone: timezone.trim().to_owned(),
+            duration,
+            why: None,
+        };
         CronSchedule::parse(&window.schedule()).map_err(|error| error.to_string())?;
         Ok(window)
     }
@@ -301,14 +417,21 @@ mod tests {
 
     /// From Friday evening to Monday morning in Berlin.
     fn weekend() -> EnvironmentRules {
-        EnvironmentRules { windows: vec!["0 18 * * 5 for 62h in Europe/Berlin".parse().unwrap()], ..EnvironmentRules::default() }
+        EnvironmentRules {
+            windows: vec!["0 18 * * 5 for 62h in Europe/Berlin".parse().unwrap()],
+            ..EnvironmentRules::default()
+        }
     }
 
     #[test]
     fn window_freezes_for_its_duration_in_its_time_zone() {
         let rules = weekend();
         let until = |text: &str| rules.frozen_at(at(text)).map(|frozen| frozen.until);
-        assert_eq!(until("2026-12-18T16:59:59Z"), None, "a second before 18:00 in Berlin");
+        assert_eq!(
+            until("2026-12-18T16:59:59Z"),
+            None,
+            "a second before 18:00 in Berlin"
+        );
         let monday = Some(at("2026-12-21T07:00:00Z"));
         assert_eq!(until("2026-12-18T17:00:00Z"), monday);
         assert_eq!(until("2026-12-21T06:59:59Z"), monday);
@@ -317,40 +440,97 @@ mod tests {
 
     #[test]
     fn latest_freeze_is_reported_and_thaw_time_follows_it() {
-        let frozen = Some(FrozenUntil { until: at("2027-01-04T00:00:00Z"), why: Some("holidays".into()) });
-        let rules = EnvironmentRules { frozen, ..weekend() };
-        assert_eq!(rules.frozen_at(at("2026-12-19T00:00:00Z")).unwrap().why.as_deref(), Some("holidays"));
+        let frozen = Some(FrozenUntil {
+            until: at("2027-01-04T00:00:00Z"),
+            why: Some("holidays".into()),
+        });
+        let rules = EnvironmentRules {
+            frozen,
+            ..weekend()
+        };
+        assert_eq!(
+            rules
+                .frozen_at(at("2026-12-19T00:00:00Z"))
+                .unwrap()
+                .why
+                .as_deref(),
+            Some("holidays")
+        );
         let requested_at = at("2026-12-20T00:00:00Z");
-        assert_eq!(rules.thawed_at(requested_at, at("2027-01-05T01:00:00Z")), at("2027-01-04T07:00:00Z"));
-        assert_eq!(weekend().thawed_at(requested_at, at("2026-12-21T08:00:00Z")), at("2026-12-21T07:00:00Z"));
-        assert_eq!(weekend().thawed_at(at("2026-12-22T00:00:00Z"), at("2026-12-22T08:00:00Z")), at("2026-12-22T00:00:00Z"));
+        assert_eq!(
+            rules.thawed_at(requested_at, at("2027-01-05T01:00:00Z")),
+            at("2027-01-04T07:00:00Z")
+        );
+        assert_eq!(
+            weekend().thawed_at(requested_at, at("2026-12-21T08:00:00Z")),
+            at("2026-12-21T07:00:00Z")
+        );
+        assert_eq!(
+            weekend().thawed_at(at("2026-12-22T00:00:00Z"), at("2026-12-22T08:00:00Z")),
+            at("2026-12-22T00:00:00Z")
+        );
     }
 
     #[test]
     fn freeze_window_round_trips_through_text() {
-        for valid in ["0 18 * * 5 for 2d14h in Europe/Berlin", "*/5 9-17 * * * for 5m"] {
+        for valid in [
+            "0 18 * * 5 for 2d14h in Europe/Berlin",
+            "*/5 9-17 * * * for 5m",
+        ] {
             assert_eq!(valid.parse::<FreezeWindow>().unwrap().to_string(), valid);
         }
-        for bad in ["", "0 18 * * 5", "0 18 * * for 1h", "0 18 * * 5 for ever", "0 18 * * 5 for 1h in Atlantis"] {
+        for bad in [
+            "",
+            "0 18 * * 5",
+            "0 18 * * for 1h",
+            "0 18 * * 5 for ever",
+            "0 18 * * 5 for 1h in Atlantis",
+        ] {
             assert!(bad.parse::<FreezeWindow>().is_err(), "{bad}");
         }
     }
 
     #[test]
     fn invalid_rules_are_reported_by_field() {
-        let window = FreezeWindow { cron: "x".into(), timezone: "UTC".into(), duration: Span(0), why: Some("a\nb".into()) };
+        let window = FreezeWindow {
+            cron: "x".into(),
+            timezone: "UTC".into(),
+            duration: Span(0),
+            why: Some("a\nb".into()),
+        };
         let rules = EnvironmentRules {
             description: "x".repeat(TEXT_MAX + 1),
-            defaults: ResourceDefaults { cpu: Some(Millicores(2000)), memory_request: Some(Bytes(2)), memory_limit: Some(Bytes(1)) },
-            maximum: ResourceMaximum { cpu: Some(Millicores(1000)), ..ResourceMaximum::default() },
+            defaults: ResourceDefaults {
+                cpu: Some(Millicores(2000)),
+                memory_request: Some(Bytes(2)),
+                memory_limit: Some(Bytes(1)),
+            },
+            maximum: ResourceMaximum {
+                cpu: Some(Millicores(1000)),
+                ..ResourceMaximum::default()
+            },
             approve_within: Span(0),
             windows: vec![window],
             ..EnvironmentRules::default()
         };
-        let fields: Vec<String> = rules.validation_errors().into_iter().map(|(field, _)| field).collect();
-        let expected =
-            ["description", "windows/0", "windows/0/duration", "windows/0/why", "approve_within", "defaults/memory_request", "defaults"];
+        let fields: Vec<String> = rules
+            .validation_errors()
+            .into_iter()
+            .map(|(field, _)| field)
+            .collect();
+        let expected = [
+            "description",
+            "windows/0",
+            "windows/0/duration",
+            "windows/0/why",
+            "approve_within",
+            "defaults/memory_request",
+            "defaults",
+        ];
         assert_eq!(fields, expected);
-        assert!(weekend().validation_errors().is_empty() && EnvironmentRules::default().validation_errors().is_empty());
+        assert!(
+            weekend().validation_errors().is_empty()
+                && EnvironmentRules::default().validation_errors().is_empty()
+        );
     }
 }

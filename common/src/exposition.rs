@@ -21,7 +21,17 @@ const FAMILY_OVERHEAD: usize = 192;
 const SAMPLE_OVERHEAD: usize = 48;
 
 /// The labels that identify the source of a series. A workload cannot set them.
-const RESERVED_LABELS: [&str; 9] = ["node", "project", "environment", "workload", "replica", "release", "allocation", "job", "instance"];
+const RESERVED_LABELS: [&str; 9] = [
+    "node",
+    "project",
+    "environment",
+    "workload",
+    "replica",
+    "release",
+    "allocation",
+    "job",
+    "instance",
+];
 const RENAMED_PREFIX: &str = "exported_";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +99,8 @@ impl Labels {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find_map(|(label, value)| (label == name).then_some(value))
+        self.iter()
+            .find_map(|(label, value)| (label == name).then_some(value))
     }
 }
 
@@ -113,14 +124,20 @@ pub struct Family {
 impl Family {
     /// Estimates the memory that the family occupies. Its encoding is smaller.
     pub fn size(&self) -> usize {
-        let samples: usize = self.samples.iter().map(|sample| SAMPLE_OVERHEAD + sample.labels.0.len()).sum();
+        let samples: usize = self
+            .samples
+            .iter()
+            .map(|sample| SAMPLE_OVERHEAD + sample.labels.0.len())
+            .sum();
         FAMILY_OVERHEAD + self.name.len() + self.help.len() + samples
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    #[error("more than {0} series; remove labels that have many values, or raise `metrics.max_series`")]
+    #[error(
+        "more than {0} series; remove labels that have many values, or raise `metrics.max_series`"
+    )]
     TooManySeries(u32),
     #[error("the response exceeds {} MiB, or its series need more than {} MiB; expose fewer series", BODY_MAX >> 20, SIZE_MAX >> 20)]
     TooLarge,
@@ -144,7 +161,10 @@ pub struct Parser {
 
 impl Parser {
     pub fn new(max_series: u32) -> Self {
-        Parser { max_series, ..Parser::default() }
+        Parser {
+            max_series,
+            ..Parser::default()
+        }
     }
 
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), ParseError> {
@@ -154,7 +174,10 @@ impl Parser {
                 return Err(ParseError::TooLarge);
             }
             if self.pending.len() + piece.len() > LINE_MAX {
-                return Err(ParseError::Syntax { line: self.lines + 1, why: "the line is longer than 16 KiB" });
+                return Err(ParseError::Syntax {
+                    line: self.lines + 1,
+                    why: "the line is longer than 16 KiB",
+                });
             }
             self.pending.extend_from_slice(piece);
             if piece.ends_with(b"\n") {
@@ -167,8 +190,14 @@ impl Parser {
     /// Returns the families that have samples, sorted by name.
     pub fn finish(mut self) -> Result<Vec<Family>, ParseError> {
         self.end_line()?;
-        let mut families: Vec<Family> = self.families.into_values().filter(|family| !family.samples.is_empty()).collect();
-        families.iter_mut().for_each(|family| family.samples.shrink_to_fit());
+        let mut families: Vec<Family> = self
+            .families
+            .into_values()
+            .filter(|family| !family.samples.is_empty())
+            .collect();
+        families
+            .iter_mut()
+            .for_each(|family| family.samples.shrink_to_fit());
         Ok(families)
     }
 
@@ -180,34 +209,56 @@ impl Parser {
             Some(comment) => self.comment(comment),
             None => self.sample(text.trim_ascii()),
         };
-        parsed.map_err(|why| ParseError::Syntax { line: self.lines, why })?;
+        parsed.map_err(|why| ParseError::Syntax {
+            line: self.lines,
+            why,
+        })?;
         bytes.clear();
         self.pending = bytes;
         if self.series.len() > self.max_series as usize {
             return Err(ParseError::TooManySeries(self.max_series));
         }
-        if self.size > SIZE_MAX { Err(ParseError::TooLarge) } else { Ok(()) }
+        if self.size > SIZE_MAX {
+            Err(ParseError::TooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     fn family(&mut self, name: &str) -> &mut Family {
         self.families.entry(name.to_owned()).or_insert_with(|| {
             self.size += FAMILY_OVERHEAD + 2 * name.len();
-            Family { name: name.to_owned(), ..Family::default() }
+            Family {
+                name: name.to_owned(),
+                ..Family::default()
+            }
         })
     }
 
     fn comment(&mut self, text: &str) -> Result<(), &'static str> {
-        let (keyword @ ("HELP" | "TYPE"), rest) = split_word(text) else { return Ok(()) };
+        let (keyword @ ("HELP" | "TYPE"), rest) = split_word(text) else {
+            return Ok(());
+        };
         let (name, rest) = split_word(rest);
-        let Some((name, "")) = split_name(name, true) else { return Err("the metric name is invalid") };
+        let Some((name, "")) = split_name(name, true) else {
+            return Err("the metric name is invalid");
+        };
         let family = self.family(&metric_name(name));
         if keyword == "HELP" && family.help.is_empty() {
             family.help = unescape(rest).chars().take(HELP_MAX).collect();
             let length = family.help.len();
             self.size += length;
         } else if keyword == "TYPE" && family.samples.is_empty() {
-            let kinds = [FamilyKind::Counter, FamilyKind::Gauge, FamilyKind::Histogram, FamilyKind::Summary];
-            family.kind = kinds.into_iter().find(|kind| kind.as_str() == rest).unwrap_or_default();
+            let kinds = [
+                FamilyKind::Counter,
+                FamilyKind::Gauge,
+                FamilyKind::Histogram,
+                FamilyKind::Summary,
+            ];
+            family.kind = kinds
+                .into_iter()
+                .find(|kind| kind.as_str() == rest)
+                .unwrap_or_default();
         }
         Ok(())
     }
@@ -222,26 +273,51 @@ impl Parser {
             None if rest.starts_with([' ', '\t']) => (Labels::default(), rest),
             None => return Err("expected labels or a value after the metric name"),
         };
-        let value = split_word(rest).0.parse().map_err(|_| "the value is not a number")?;
+        let value = split_word(rest)
+            .0
+            .parse()
+            .map_err(|_| "the value is not a number")?;
         let name = metric_name(name);
         let in_family = |suffix: &Suffix| {
             let base = name.strip_suffix(suffix.as_str())?;
-            self.families.get(base)?.kind.suffixes().contains(suffix).then_some((base, *suffix))
+            self.families
+                .get(base)?
+                .kind
+                .suffixes()
+                .contains(suffix)
+                .then_some((base, *suffix))
         };
-        let (base, suffix) = FamilyKind::Histogram.suffixes().iter().find_map(in_family).unwrap_or((name.as_str(), Suffix::None));
+        let (base, suffix) = FamilyKind::Histogram
+            .suffixes()
+            .iter()
+            .find_map(in_family)
+            .unwrap_or((name.as_str(), Suffix::None));
         let is_number = |label| labels.get(label).map(|text| text.parse::<f64>().is_ok());
         let is_valid = match (self.family(base).kind, suffix) {
             (FamilyKind::Histogram, Suffix::None) => false,
-            (FamilyKind::Histogram, _) => is_number("le") == (suffix == Suffix::Bucket).then_some(true),
-            (FamilyKind::Summary, _) => is_number("quantile") == (suffix == Suffix::None).then_some(true),
+            (FamilyKind::Histogram, _) => {
+                is_number("le") == (suffix == Suffix::Bucket).then_some(true)
+            }
+            (FamilyKind::Summary, _) => {
+                is_number("quantile") == (suffix == Suffix::None).then_some(true)
+            }
             _ => true,
         };
         if !is_valid {
-            return Err("a histogram bucket needs a numeric `le` label, and a summary quantile a numeric `quantile` label");
+            return Err(
+                "a histogram bucket needs a numeric `le` label, and a summary quantile a numeric `quantile` label",
+            );
         }
-        if self.series.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one((&name, &labels))) {
+        if self
+            .series
+            .insert(BuildHasherDefault::<DefaultHasher>::default().hash_one((&name, &labels)))
+        {
             self.size += SAMPLE_OVERHEAD + labels.0.len();
-            self.family(base).samples.push(Sample { suffix, labels, value });
+            self.family(base).samples.push(Sample {
+                suffix,
+                labels,
+                value,
+            });
         }
         Ok(())
     }
@@ -250,18 +326,22 @@ impl Parser {
 /// Returns the name under which a workload's metric is exported.
 fn metric_name(name: &str) -> String {
     // A histogram named `optimus` has a sample named `optimus_count`.
-    let is_reserved = name.starts_with("optimus_") || matches!(name, "optimus" | "up" | "ALERTS" | "ALERTS_FOR_STATE");
+    let is_reserved = name.starts_with("optimus_")
+        || matches!(name, "optimus" | "up" | "ALERTS" | "ALERTS_FOR_STATE");
     [if is_reserved { RENAMED_PREFIX } else { "" }, name].concat()
 }
 
 fn split_word(text: &str) -> (&str, &str) {
     let text = text.trim_ascii_start();
-    text.split_once([' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_ascii_start()))
+    text.split_once([' ', '\t'])
+        .map_or((text, ""), |(word, rest)| (word, rest.trim_ascii_start()))
 }
 
 /// Splits off a leading metric or label name.
 fn split_name(text: &str, is_metric: bool) -> Option<(&str, &str)> {
-    let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_' || (is_metric && c == ':'))).unwrap_or(text.len());
+    let end = text
+        .find(|c: char| !(c.is_ascii_alphanumeric() || c == '_' || (is_metric && c == ':')))
+        .unwrap_or(text.len());
     (end > 0 && !text.starts_with(|c: char| c.is_ascii_digit())).then(|| text.split_at(end))
 }
 
@@ -274,22 +354,37 @@ fn parse_labels(mut rest: &str) -> Result<(Labels, &str), &'static str> {
             break rest;
         }
         let (name, after) = split_name(rest, false).ok_or("expected a label name")?;
-        let quoted = after.trim_ascii_start().strip_prefix('=').and_then(|after| after.trim_ascii_start().strip_prefix('"'));
+        let quoted = after
+            .trim_ascii_start()
+            .strip_prefix('=')
+            .and_then(|after| after.trim_ascii_start().strip_prefix('"'));
         let quoted = quoted.ok_or("expected a quoted label value")?;
         let end = closing_quote(quoted).ok_or("a label value has no closing quote")?;
-        if labels.insert(name.to_owned(), unescape(&quoted[..end])).is_some() {
+        if labels
+            .insert(name.to_owned(), unescape(&quoted[..end]))
+            .is_some()
+        {
             return Err("a label is repeated");
         }
         if labels.len() > LABELS_MAX {
             return Err("the series has more than 64 labels");
         }
         rest = quoted[end + 1..].trim_ascii_start();
-        rest = rest.strip_prefix(',').or(rest.starts_with('}').then_some(rest)).ok_or("expected `,` or `}` after a label")?;
+        rest = rest
+            .strip_prefix(',')
+            .or(rest.starts_with('}').then_some(rest))
+            .ok_or("expected `,` or `}` after a label")?;
     };
     // In Prometheus, an empty label is the same as none.
     labels.retain(|_, value| !value.is_empty());
-    let is_reserved = |name: &&String| name.starts_with("__") || RESERVED_LABELS.contains(&name.as_str());
-    for mut name in labels.keys().filter(is_reserved).cloned().collect::<Vec<_>>() {
+    let is_reserved =
+        |name: &&String| name.starts_with("__") || RESERVED_LABELS.contains(&name.as_str());
+    for mut name in labels
+        .keys()
+        .filter(is_reserved)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         let value = labels.remove(&name).unwrap_or_default();
         name.insert_str(0, RENAMED_PREFIX);
         while labels.contains_key(&name) {
@@ -297,7 +392,10 @@ fn parse_labels(mut rest: &str) -> Result<(Labels, &str), &'static str> {
         }
         labels.insert(name, value);
     }
-    let joined: String = labels.iter().flat_map(|(name, value)| [name.as_str(), "\0", value.as_str(), "\0"]).collect();
+    let joined: String = labels
+        .iter()
+        .flat_map(|(name, value)| [name.as_str(), "\0", value.as_str(), "\0"])
+        .collect();
     Ok((Labels(joined.into()), rest))
 }
 
@@ -316,7 +414,9 @@ fn unescape(text: &str) -> String {
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         out.push(match c {
-            '\\' => chars.next_if(|next| matches!(next, 'n' | '\\' | '"')).map_or(c, |next| if next == 'n' { '\n' } else { next }),
+            '\\' => chars
+                .next_if(|next| matches!(next, 'n' | '\\' | '"'))
+                .map_or(c, |next| if next == 'n' { '\n' } else { next }),
             '\0' => char::REPLACEMENT_CHARACTER,
             c => c,
         });
@@ -355,16 +455,36 @@ odd{kind=""} NaN
 
     fn parse(text: &[u8], chunk: usize) -> Result<Vec<Family>, ParseError> {
         let mut parser = Parser::new(1000);
-        text.chunks(chunk).try_for_each(|chunk| parser.feed(chunk))?;
+        text.chunks(chunk)
+            .try_for_each(|chunk| parser.feed(chunk))?;
         parser.finish()
     }
 
     fn series(text: &str, chunk: usize) -> Vec<String> {
         let mut lines = Vec::new();
-        for Family { name, kind, samples, .. } in parse(text.as_bytes(), chunk).unwrap() {
-            for Sample { suffix, labels, value } in samples {
-                let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-                lines.push(format!("{} {name}{} [{}] {value:?}", kind.as_str(), suffix.as_str(), labels.join(" ")));
+        for Family {
+            name,
+            kind,
+            samples,
+            ..
+        } in parse(text.as_bytes(), chunk).unwrap()
+        {
+            for Sample {
+                suffix,
+                labels,
+                value,
+            } in samples
+            {
+                let labels: Vec<String> = labels
+                    .iter()
+                    .map(|(name, value)| format!("{name}={value}"))
+                    .collect();
+                lines.push(format!(
+                    "{} {name}{} [{}] {value:?}",
+                    kind.as_str(),
+                    suffix.as_str(),
+                    labels.join(" ")
+                ));
             }
         }
         lines
@@ -387,13 +507,19 @@ odd{kind=""} NaN
         for chunk in [1, 7, 4096] {
             assert_eq!(series(PYTHON, chunk), expected);
         }
-        assert_eq!(parse(PYTHON.as_bytes(), 64).unwrap()[1].help, "Orders placed.\nA \\ too.");
+        assert_eq!(
+            parse(PYTHON.as_bytes(), 64).unwrap()[1].help,
+            "Orders placed.\nA \\ too."
+        );
     }
 
     #[test]
     fn timestamps_exemplars_duplicates_and_loose_syntax_are_accepted() {
         let text = "# note\r\n\r\n a { y = \"2\", x=\"1\", }\t1 17\r\nb 2 # {id=\"3\"} 4\na{x=\"1\",y=\"2\"} 9\n# EOF";
-        assert_eq!(series(text, 64), ["untyped a [x=1 y=2] 1.0", "untyped b [] 2.0"]);
+        assert_eq!(
+            series(text, 64),
+            ["untyped a [x=1 y=2] 1.0", "untyped b [] 2.0"]
+        );
     }
 
     #[test]
@@ -422,8 +548,13 @@ odd{kind=""} NaN
             ("h_bucket{le=\"x\"} 1", "numeric `le`"),
             (&*"a".repeat(LINE_MAX + 1), "longer than 16 KiB"),
         ] {
-            let found = parse(format!("# TYPE h histogram\n{text}").as_bytes(), 64).unwrap_err().to_string();
-            assert!(found.starts_with("line 2 ") && found.contains(error), "{error}: {found}");
+            let found = parse(format!("# TYPE h histogram\n{text}").as_bytes(), 64)
+                .unwrap_err()
+                .to_string();
+            assert!(
+                found.starts_with("line 2 ") && found.contains(error),
+                "{error}: {found}"
+            );
         }
     }
 
@@ -431,13 +562,27 @@ odd{kind=""} NaN
     fn endless_input_fails_at_a_limit() {
         let first_error = |line: &dyn Fn(usize) -> String| {
             let mut parser = Parser::new(1000);
-            (0..100_000).find_map(|n| Some((n, parser.feed(line(n).as_bytes()).err()?))).unwrap()
+            (0..100_000)
+                .find_map(|n| Some((n, parser.feed(line(n).as_bytes()).err()?)))
+                .unwrap()
         };
         let long = "x".repeat(10_000);
-        assert_eq!(first_error(&|n| format!("a{{id=\"{n}\"}} 1\n")), (1000, ParseError::TooManySeries(1000)));
-        assert_eq!(first_error(&|n| format!("a{{id=\"{n}{long}\"}} 1\n")).1, ParseError::TooLarge);
-        assert_eq!(first_error(&|n| format!("# TYPE a{n}{long} gauge\n")).1, ParseError::TooLarge);
-        assert_eq!(first_error(&|_| format!("# {long}\n")).1, ParseError::TooLarge);
+        assert_eq!(
+            first_error(&|n| format!("a{{id=\"{n}\"}} 1\n")),
+            (1000, ParseError::TooManySeries(1000))
+        );
+        assert_eq!(
+            first_error(&|n| format!("a{{id=\"{n}{long}\"}} 1\n")).1,
+            ParseError::TooLarge
+        );
+        assert_eq!(
+            first_error(&|n| format!("# TYPE a{n}{long} gauge\n")).1,
+            ParseError::TooLarge
+        );
+        assert_eq!(
+            first_error(&|_| format!("# {long}\n")).1,
+            ParseError::TooLarge
+        );
     }
 
     proptest! {

@@ -93,10 +93,16 @@ gauges! {
 impl Gauge {
     /// Formats a value of this gauge with its unit.
     pub fn format(self, value: f64) -> String {
-        let number = if value.abs() >= 100.0 { value.round() } else { (value * 10.0).round() / 10.0 };
+        let number = if value.abs() >= 100.0 {
+            value.round()
+        } else {
+            (value * 10.0).round() / 10.0
+        };
         match self.unit() {
             GaugeUnit::Millicores => format!("{} millicores", value.round()),
-            GaugeUnit::Bytes if value >= f64::from(1 << 30) => format!("{:.1} GiB", value / f64::from(1 << 30)),
+            GaugeUnit::Bytes if value >= f64::from(1 << 30) => {
+                format!("{:.1} GiB", value / f64::from(1 << 30))
+            }
             GaugeUnit::Bytes => format!("{:.0} MiB", value / f64::from(1 << 20)),
             GaugeUnit::Percent => format!("{number}%"),
             GaugeUnit::Count => format!("{number}"),
@@ -115,7 +121,11 @@ impl fmt::Display for Gauge {
 impl std::str::FromStr for Gauge {
     type Err = crate::metric::UnknownMetric;
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        Gauge::ALL.iter().copied().find(|gauge| gauge.as_str() == name).ok_or_else(|| crate::metric::UnknownMetric(name.to_owned()))
+        Gauge::ALL
+            .iter()
+            .copied()
+            .find(|gauge| gauge.as_str() == name)
+            .ok_or_else(|| crate::metric::UnknownMetric(name.to_owned()))
     }
 }
 
@@ -140,7 +150,9 @@ impl Gauges {
 
     /// Returns the gauges that have a value.
     pub fn iter(&self) -> impl Iterator<Item = (Gauge, f64)> + '_ {
-        Gauge::ALL.iter().filter_map(|gauge| Some((*gauge, self.get(*gauge)?)))
+        Gauge::ALL
+            .iter()
+            .filter_map(|gauge| Some((*gauge, self.get(*gauge)?)))
     }
 }
 
@@ -154,7 +166,11 @@ impl Eq for Finite {}
 impl Finite {
     /// Replaces NaN with zero and clamps infinities.
     pub fn new(value: f64) -> Self {
-        Finite(if value.is_nan() { 0.0 } else { value.clamp(f64::MIN, f64::MAX) })
+        Finite(if value.is_nan() {
+            0.0
+        } else {
+            value.clamp(f64::MIN, f64::MAX)
+        })
     }
 
     pub fn get(self) -> f64 {
@@ -182,7 +198,9 @@ mod tests {
 
     #[test]
     fn division_by_zero_is_not_a_measurement() {
-        let gauges = Gauges::default().with(Gauge::Cpu, 250.0).with(Gauge::ErrorPercent, f64::NAN);
+        let gauges = Gauges::default()
+            .with(Gauge::Cpu, 250.0)
+            .with(Gauge::ErrorPercent, f64::NAN);
         assert_eq!(gauges.iter().collect::<Vec<_>>(), [(Gauge::Cpu, 250.0)]);
     }
 }

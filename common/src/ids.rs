@@ -95,8 +95,13 @@ impl Name {
     /// Validates `text` as a name.
     pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
-        let Some(first) = text.chars().next() else { return Err(NameError::Empty) };
-        if let Some(found) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
+        let Some(first) = text.chars().next() else {
+            return Err(NameError::Empty);
+        };
+        if let Some(found) = text
+            .chars()
+            .find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-'))
+        {
             return Err(NameError::Character { name: text, found });
         }
         if !first.is_ascii_lowercase() {
@@ -167,7 +172,10 @@ impl fmt::Debug for WorkloadKey {
 pub mod as_text {
     use super::*;
 
-    pub fn serialize<T: fmt::Display, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<T: fmt::Display, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_str(value)
     }
     pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
@@ -176,7 +184,9 @@ pub mod as_text {
         T::Err: fmt::Display,
         D: Deserializer<'de>,
     {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -189,7 +199,18 @@ mod tests {
         for valid in ["a", "web", "web-2", &"a".repeat(63)] {
             assert!(Name::new(valid).is_ok(), "{valid}");
         }
-        for bad in ["", "2web", "-web", "web-", "Web", "we b", "wéb", "a/b", "..", &"a".repeat(64)] {
+        for bad in [
+            "",
+            "2web",
+            "-web",
+            "web-",
+            "Web",
+            "we b",
+            "wéb",
+            "a/b",
+            "..",
+            &"a".repeat(64),
+        ] {
             assert!(Name::new(bad).is_err(), "{bad}");
         }
     }

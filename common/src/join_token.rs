@@ -72,8 +72,18 @@ pub struct JoinToken {
 
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JoinToken { servers, ca_sha256: _, role, id, secret: _, expires_at } = self;
-        write!(f, "JoinToken({id}, {role:?}, servers {servers:?}, expires {expires_at}, secret withheld)")
+        let JoinToken {
+            servers,
+            ca_sha256: _,
+            role,
+            id,
+            secret: _,
+            expires_at,
+        } = self;
+        write!(
+            f,
+            "JoinToken({id}, {role:?}, servers {servers:?}, expires {expires_at}, secret withheld)"
+        )
     }
 }
 
@@ -84,7 +94,9 @@ pub enum JoinTokenError {
     Empty,
     #[error("not a join token: it must start with `{PREFIX}`")]
     Prefix,
-    #[error("the join token contains the invalid character {found:?}; copy it again, on one line and without quotes")]
+    #[error(
+        "the join token contains the invalid character {found:?}; copy it again, on one line and without quotes"
+    )]
     Character { found: char },
     #[error("the join token is truncated; copy the whole line")]
     CutOff,
@@ -92,12 +104,19 @@ pub enum JoinTokenError {
     Checksum,
     #[error("the join token is longer than {TEXT_MAX} characters")]
     TooLong,
-    #[error("the join token uses format {0}, which this version does not support; upgrade optimus on this host")]
+    #[error(
+        "the join token uses format {0}, which this version does not support; upgrade optimus on this host"
+    )]
     Format(u8),
     #[error("the join token is malformed: {0}")]
     Malformed(String),
-    #[error("the join token expired at {at}, {ago} ago; create a new one with `optimus nodes join-token`")]
-    Expired { at: Timestamp, ago: crate::time::Span },
+    #[error(
+        "the join token expired at {at}, {ago} ago; create a new one with `optimus nodes join-token`"
+    )]
+    Expired {
+        at: Timestamp,
+        ago: crate::time::Span,
+    },
 }
 
 /// Bytes encoded as MessagePack binary instead of an array of numbers, to keep tokens short enough to paste.
@@ -142,7 +161,14 @@ struct TokenPayload {
 impl JoinToken {
     /// Encodes the token as the text to give to the new node.
     pub fn encode(&self) -> String {
-        let JoinToken { servers, ca_sha256, role, id, secret, expires_at } = self;
+        let JoinToken {
+            servers,
+            ca_sha256,
+            role,
+            id,
+            secret,
+            expires_at,
+        } = self;
         let wire = TokenPayload {
             v: FORMAT,
             servers: servers.clone(),
@@ -152,7 +178,10 @@ impl JoinToken {
             secret: secret.clone(),
             until: expires_at.0,
         };
-        let body = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(codec::to_msgpack(&wire)));
+        let body = format!(
+            "{PREFIX}{}",
+            URL_SAFE_NO_PAD.encode(codec::to_msgpack(&wire))
+        );
         let sum = crc32fast::hash(body.as_bytes());
         format!("{body}_{sum:08x}")
     }
@@ -168,9 +197,16 @@ impl JoinToken {
         }
         let Some(rest) = text.strip_prefix(PREFIX) else {
             // A partial prefix such as `opt_jo` is a truncated token.
-            return Err(if PREFIX.starts_with(text) { JoinTokenError::CutOff } else { JoinTokenError::Prefix });
+            return Err(if PREFIX.starts_with(text) {
+                JoinTokenError::CutOff
+            } else {
+                JoinTokenError::Prefix
+            });
         };
-        if let Some(found) = rest.chars().find(|c| !matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_')) {
+        if let Some(found) = rest
+            .chars()
+            .find(|c| !matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_'))
+        {
             return Err(JoinTokenError::Character { found });
         }
         // The body can contain `_` too, so a truncated token may still have a last part, but with the wrong shape.
@@ -183,7 +219,9 @@ impl JoinToken {
             return Err(JoinTokenError::Checksum);
         }
         let malformed = |what: String| JoinTokenError::Malformed(what);
-        let bytes = URL_SAFE_NO_PAD.decode(payload).map_err(|e| malformed(e.to_string()))?;
+        let bytes = URL_SAFE_NO_PAD
+            .decode(payload)
+            .map_err(|e| malformed(e.to_string()))?;
         /// Only the format number, so that a newer format is reported as unsupported instead of malformed.
         #[derive(Deserialize)]
         struct Head {
@@ -193,16 +231,33 @@ impl JoinToken {
         if head.v != FORMAT {
             return Err(JoinTokenError::Format(head.v));
         }
-        let wire: TokenPayload = codec::from_msgpack(&bytes).map_err(|e| malformed(e.to_string()))?;
-        let ca_sha256: [u8; 32] = wire.ca.0.try_into().map_err(|_| malformed("the CA fingerprint is not 32 bytes long".into()))?;
+        let wire: TokenPayload =
+            codec::from_msgpack(&bytes).map_err(|e| malformed(e.to_string()))?;
+        let ca_sha256: [u8; 32] = wire
+            .ca
+            .0
+            .try_into()
+            .map_err(|_| malformed("the CA fingerprint is not 32 bytes long".into()))?;
         if wire.servers.is_empty() || wire.servers.len() > SERVERS_MAX {
-            return Err(malformed(format!("it lists {} servers, expected 1 to {SERVERS_MAX}", wire.servers.len())));
+            return Err(malformed(format!(
+                "it lists {} servers, expected 1 to {SERVERS_MAX}",
+                wire.servers.len()
+            )));
         }
-        if let Some(bad) = wire.servers.iter().find(|s| s.len() > ADDRESS_MAX || !is_host_port(s)) {
-            return Err(malformed(format!("`{bad}` is not an address of the form host:port")));
+        if let Some(bad) = wire
+            .servers
+            .iter()
+            .find(|s| s.len() > ADDRESS_MAX || !is_host_port(s))
+        {
+            return Err(malformed(format!(
+                "`{bad}` is not an address of the form host:port"
+            )));
         }
         if wire.secret.is_empty() || wire.secret.len() > SECRET_MAX {
-            return Err(malformed(format!("its secret is {} characters long", wire.secret.len())));
+            return Err(malformed(format!(
+                "its secret is {} characters long",
+                wire.secret.len()
+            )));
         }
         Ok(JoinToken {
             servers: wire.servers,
@@ -217,7 +272,10 @@ impl JoinToken {
     /// Fails if the token has expired by the local clock. The servers check again with their own clocks.
     pub fn check_expiry(&self, now: Timestamp) -> Result<(), JoinTokenError> {
         if now >= self.expires_at {
-            return Err(JoinTokenError::Expired { at: self.expires_at, ago: now.since(self.expires_at) });
+            return Err(JoinTokenError::Expired {
+                at: self.expires_at,
+                ago: now.since(self.expires_at),
+            });
         }
         Ok(())
     }
@@ -225,10 +283,19 @@ impl JoinToken {
 
 /// True for `name:port`, `1.2.3.4:port` and `[::1]:port`.
 pub fn is_host_port(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let Some((host, port)) = text.rsplit_once(':') else {
+        return false;
+    };
     let host_ok = match host.strip_prefix('[') {
-        Some(v6) => v6.strip_suffix(']').is_some_and(|v6| v6.parse::<std::net::Ipv6Addr>().is_ok()),
-        None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')),
+        Some(v6) => v6
+            .strip_suffix(']')
+            .is_some_and(|v6| v6.parse::<std::net::Ipv6Addr>().is_ok()),
+        None => {
+            !host.is_empty()
+                && host
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'))
+        }
     };
     host_ok && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
@@ -252,7 +319,11 @@ mod tests {
     #[test]
     fn a_token_survives_the_round_trip() {
         let text = token().encode();
-        assert!(text.len() < 300, "{} characters are too many to paste", text.len());
+        assert!(
+            text.len() < 300,
+            "{} characters are too many to paste",
+            text.len()
+        );
         assert_eq!(JoinToken::decode(&format!("  {text}\n")).unwrap(), token());
     }
 
@@ -261,9 +332,15 @@ mod tests {
         let text = token().encode();
         for end in 1..text.len() {
             let error = JoinToken::decode(&text[..end]).unwrap_err();
-            assert!(matches!(error, JoinTokenError::CutOff | JoinTokenError::Checksum), "cut at {end}: {error}");
+            assert!(
+                matches!(error, JoinTokenError::CutOff | JoinTokenError::Checksum),
+                "cut at {end}: {error}"
+            );
         }
-        assert_eq!(JoinToken::decode(&text[..text.len() - 3]), Err(JoinTokenError::CutOff));
+        assert_eq!(
+            JoinToken::decode(&text[..text.len() - 3]),
+            Err(JoinTokenError::CutOff)
+        );
     }
 
     #[test]
@@ -272,19 +349,37 @@ mod tests {
         for i in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[i] = if bytes[i] == b'x' { b'y' } else { b'x' };
-            assert!(JoinToken::decode(std::str::from_utf8(&bytes).unwrap()).is_err(), "character {i}");
+            assert!(
+                JoinToken::decode(std::str::from_utf8(&bytes).unwrap()).is_err(),
+                "character {i}"
+            );
         }
     }
 
     #[test]
     fn invalid_tokens_give_specific_errors() {
         assert_eq!(JoinToken::decode("  "), Err(JoinTokenError::Empty));
-        assert_eq!(JoinToken::decode("K10abc::server:1"), Err(JoinTokenError::Prefix));
-        assert_eq!(JoinToken::decode("opt_join_\"abc\""), Err(JoinTokenError::Character { found: '"' }));
-        assert_eq!(JoinToken::decode(&"a".repeat(TEXT_MAX + 1)), Err(JoinTokenError::TooLong));
+        assert_eq!(
+            JoinToken::decode("K10abc::server:1"),
+            Err(JoinTokenError::Prefix)
+        );
+        assert_eq!(
+            JoinToken::decode("opt_join_\"abc\""),
+            Err(JoinTokenError::Character { found: '"' })
+        );
+        assert_eq!(
+            JoinToken::decode(&"a".repeat(TEXT_MAX + 1)),
+            Err(JoinTokenError::TooLong)
+        );
         let late = Timestamp(1_800_000_060_000);
         assert!(token().check_expiry(Timestamp(1_799_999_999_999)).is_ok());
-        assert!(token().check_expiry(late).unwrap_err().to_string().contains("1m ago"));
+        assert!(
+            token()
+                .check_expiry(late)
+                .unwrap_err()
+                .to_string()
+                .contains("1m ago")
+        );
     }
 
     #[test]

@@ -19,5 +19,7 @@ pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum remaining lease time for starting a replica.
 pub const MIN_LEASE_TO_START: Duration = Duration::from_secs(4);
 
-const _: () =
-    assert!(FENCED_AFTER.as_secs() >= LEASE.as_secs() + 2, "FENCED_AFTER must leave time to kill a replica after its lease expires");
+const _: () = assert!(
+    FENCED_AFTER.as_secs() >= LEASE.as_secs() + 2,
+    "FENCED_AFTER must leave time to kill a replica after its lease expires"
+);

@@ -42,7 +42,10 @@ pub mod user_name;
 pub mod wal;
 
 pub use cidr::Cidr;
-pub use ids::{AllocId, BuildId, ClusterId, DeploymentId, KeyId, Name, NodeId, RunId, SessionId, TokenId, WorkloadId, WorkloadKey};
+pub use ids::{
+    AllocId, BuildId, ClusterId, DeploymentId, KeyId, Name, NodeId, RunId, SessionId, TokenId,
+    WorkloadId, WorkloadKey,
+};
 pub use metric::Metric;
 pub use reason::Reason;
 pub use stats::ResourceStats;

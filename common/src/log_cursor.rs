@@ -27,7 +27,10 @@ impl LogCursor {
 
     /// Prepares for a new read of the same log, which repeats earlier lines.
     pub fn resume(&mut self) {
-        self.repeats_left = self.last.and_then(|(_, text)| self.occurrences.get(&text).copied()).unwrap_or(0);
+        self.repeats_left = self
+            .last
+            .and_then(|(_, text)| self.occurrences.get(&text).copied())
+            .unwrap_or(0);
     }
 
     /// Advances past a line. Returns `false` if the line is a repeat at the start of a resumed read.
@@ -58,7 +61,11 @@ mod tests {
 
     fn read(cursor: &mut LogCursor, lines: &[(u64, &str)]) -> String {
         cursor.resume();
-        lines.iter().filter(|(at, text)| cursor.advance(Timestamp(*at), text)).map(|(_, text)| *text).collect()
+        lines
+            .iter()
+            .filter(|(at, text)| cursor.advance(Timestamp(*at), text))
+            .map(|(_, text)| *text)
+            .collect()
     }
 
     #[test]
@@ -68,7 +75,11 @@ mod tests {
             for second in 0..=log.len() {
                 let mut cursor = LogCursor::default();
                 let lines = [first, second, log.len()].map(|end| read(&mut cursor, &log[..end]));
-                assert_eq!(lines.concat(), "abcbbb", "interrupted after {first} and {second} lines");
+                assert_eq!(
+                    lines.concat(),
+                    "abcbbb",
+                    "interrupted after {first} and {second} lines"
+                );
             }
         }
     }

@@ -91,7 +91,11 @@ impl fmt::Display for Metric {
 impl std::str::FromStr for Metric {
     type Err = UnknownMetric;
     fn from_str(name: &str) -> Result<Self, UnknownMetric> {
-        Metric::ALL.iter().copied().find(|m| m.as_str() == name).ok_or_else(|| UnknownMetric(name.to_owned()))
+        Metric::ALL
+            .iter()
+            .copied()
+            .find(|m| m.as_str() == name)
+            .ok_or_else(|| UnknownMetric(name.to_owned()))
     }
 }
 

@@ -21,7 +21,11 @@ pub struct OtlpScope {
 
 impl OtlpScope {
     pub fn contains(&self, key: &WorkloadKey) -> bool {
-        self.project == key.project && self.environment.as_ref().is_none_or(|environment| *environment == key.environment)
+        self.project == key.project
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|environment| *environment == key.environment)
     }
 }
 
@@ -38,8 +42,14 @@ impl FromStr for OtlpScope {
     type Err = NameError;
     fn from_str(text: &str) -> Result<Self, NameError> {
         Ok(match text.split_once('/') {
-            Some((project, environment)) => OtlpScope { project: project.parse()?, environment: Some(environment.parse()?) },
-            None => OtlpScope { project: text.parse()?, environment: None },
+            Some((project, environment)) => OtlpScope {
+                project: project.parse()?,
+                environment: Some(environment.parse()?),
+            },
+            None => OtlpScope {
+                project: text.parse()?,
+                environment: None,
+            },
         })
     }
 }

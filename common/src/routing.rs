@@ -29,7 +29,12 @@ pub struct RoutingTable {
 
 impl RoutingTable {
     pub fn apply(&mut self, update: TableUpdate) {
-        let TableUpdate { generation, replace, put, remove } = update;
+        let TableUpdate {
+            generation,
+            replace,
+            put,
+            remove,
+        } = update;
         self.generation = generation;
         if replace {
             self.entries.clear();
@@ -37,12 +42,18 @@ impl RoutingTable {
         for key in &remove {
             self.entries.remove(key);
         }
-        self.entries.extend(put.into_iter().map(|entry| (entry.key(), entry)));
+        self.entries
+            .extend(put.into_iter().map(|entry| (entry.key(), entry)));
     }
 
     /// Returns the update that turns any table into this one.
     pub fn to_update(&self) -> TableUpdate {
-        TableUpdate { generation: self.generation, replace: true, put: self.entries.values().cloned().collect(), remove: vec![] }
+        TableUpdate {
+            generation: self.generation,
+            replace: true,
+            put: self.entries.values().cloned().collect(),
+            remove: vec![],
+        }
     }
 
     pub fn services(&self) -> impl Iterator<Item = &Service> {
@@ -75,7 +86,10 @@ pub enum EntryKey {
 
 /// One row of a routing table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::large_enum_variant, reason = "most entries are services, the largest variant")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "most entries are services, the largest variant"
+)]
 pub enum Entry {
     Settings(Settings),
     Node(Peer),
@@ -160,7 +174,8 @@ pub struct Service {
 impl Service {
     /// Whether `caller` may connect by service name.
     pub fn admits(&self, caller: &WorkloadKey) -> bool {
-        self.shares_environment_with(caller) || self.allow_from.iter().any(|grant| grant.admits(caller))
+        self.shares_environment_with(caller)
+            || self.allow_from.iter().any(|grant| grant.admits(caller))
     }
 
     pub fn shares_environment_with(&self, caller: &WorkloadKey) -> bool {
@@ -266,7 +281,9 @@ pub struct RequestCounts {
 
 impl RequestCounts {
     pub fn requests(&self) -> u64 {
-        self.statuses.iter().fold(0, |sum, count| sum.saturating_add(*count))
+        self.statuses
+            .iter()
+            .fold(0, |sum, count| sum.saturating_add(*count))
     }
 
     /// Returns the number of 5xx responses, including those that the proxy sent for a failed request.
@@ -276,14 +293,23 @@ impl RequestCounts {
 
     pub fn record(&mut self, status: u16, latency: std::time::Duration) {
         self.statuses[usize::from(status / 100).clamp(1, 5) - 1] += 1;
-        let bucket = latency.as_millis().checked_ilog2().map_or(0, |log| log as usize + 1);
+        let bucket = latency
+            .as_millis()
+            .checked_ilog2()
+            .map_or(0, |log| log as usize + 1);
         self.latency[bucket.min(LATENCY_BUCKETS - 1)] += 1;
-        self.latency_sum_us = self.latency_sum_us.saturating_add(latency.as_micros() as u64);
+        self.latency_sum_us = self
+            .latency_sum_us
+            .saturating_add(latency.as_micros() as u64);
     }
 
     /// Adds the counts of `more`, saturating on overflow.
     pub fn add(&mut self, more: &RequestCounts) {
-        let pairs = self.statuses.iter_mut().zip(&more.statuses).chain(self.latency.iter_mut().zip(&more.latency));
+        let pairs = self
+            .statuses
+            .iter_mut()
+            .zip(&more.statuses)
+            .chain(self.latency.iter_mut().zip(&more.latency));
         for (sum, count) in pairs.chain([(&mut self.latency_sum_us, &more.latency_sum_us)]) {
             *sum = sum.saturating_add(*count);
         }
@@ -292,7 +318,10 @@ impl RequestCounts {
 
 /// Returns the long form of a service name, such as `db.prod.shop.internal`.
 pub fn internal_name(key: &WorkloadKey) -> String {
-    format!("{}.{}.{}.internal", key.workload, key.environment, key.project)
+    format!(
+        "{}.{}.{}.internal",
+        key.workload, key.environment, key.project
+    )
 }
 
 /// Returns the ID under which nodes store a workload's access log, and serve it like the log of an allocation.

@@ -21,7 +21,10 @@ pub struct SecretValue(Zeroizing<String>);
 ///
 /// # Errors
 /// Returns the serializer's errors.
-pub fn sent<T: SerializeSecret, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+pub fn sent<T: SerializeSecret, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     value.serialize_secret(serializer)
 }
 
@@ -122,13 +125,19 @@ mod tests {
 
     #[test]
     fn secret_is_validated_and_redacted() {
-        for (text, bad) in
-            [("", InvalidSecret::Empty), ("a\0b", InvalidSecret::NotText), (&*"x".repeat(SECRET_MAX + 1), InvalidSecret::TooLong)]
-        {
+        for (text, bad) in [
+            ("", InvalidSecret::Empty),
+            ("a\0b", InvalidSecret::NotText),
+            (&*"x".repeat(SECRET_MAX + 1), InvalidSecret::TooLong),
+        ] {
             assert_eq!(SecretValue::new(text.to_owned()), Err(bad));
         }
-        let value = SecretValue::new("hunter2 é\n".to_owned()).expect("the value is a valid secret");
-        assert_eq!((format!("{value:?}").as_str(), value.reveal()), ("***", "hunter2 é\n"));
+        let value =
+            SecretValue::new("hunter2 é\n".to_owned()).expect("the value is a valid secret");
+        assert_eq!(
+            (format!("{value:?}").as_str(), value.reveal()),
+            ("***", "hunter2 é\n")
+        );
         assert!(serde_json::from_str::<SecretValue>("\"\"").is_err());
     }
 }

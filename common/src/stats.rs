@@ -83,7 +83,8 @@ pub struct StatChange {
 impl ResourceStats {
     /// Returns the working set: memory that cannot be reclaimed without harm.
     pub fn memory_working(&self) -> Option<u64> {
-        self.memory.map(|used| used.saturating_sub(self.inactive_file.unwrap_or(0)))
+        self.memory
+            .map(|used| used.saturating_sub(self.inactive_file.unwrap_or(0)))
     }
 }
 
@@ -93,11 +94,24 @@ mod tests {
 
     #[test]
     fn applying_changes_reproduces_the_sample() {
-        let before = ResourceStats { cpu_usec: Some(5), memory: Some(7), fds: Some(1), ..ResourceStats::default() };
-        let after = ResourceStats { cpu_usec: Some(6), memory: Some(7), fds: None, ..ResourceStats::default() };
+        let before = ResourceStats {
+            cpu_usec: Some(5),
+            memory: Some(7),
+            fds: Some(1),
+            ..ResourceStats::default()
+        };
+        let after = ResourceStats {
+            cpu_usec: Some(6),
+            memory: Some(7),
+            fds: None,
+            ..ResourceStats::default()
+        };
         let mut changes = after.since(&before);
         assert_eq!(changes.len(), 2);
-        changes.push(StatChange { metric: 250, value: Some(1) }); // a field from a newer agent
+        changes.push(StatChange {
+            metric: 250,
+            value: Some(1),
+        }); // a field from a newer agent
         let mut applied = before;
         applied.take(&changes);
         assert_eq!(applied, after);

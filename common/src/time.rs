@@ -23,7 +23,9 @@ pub const SPAN_MAX: Span = Span(366 * 24 * 3_600_000);
 /// An error from parsing a [`Span`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpanError {
-    #[error("`{0}` is not a duration; write a number with ms, s, m, h or d, such as `30s` or `1m30s`")]
+    #[error(
+        "`{0}` is not a duration; write a number with ms, s, m, h or d, such as `30s` or `1m30s`"
+    )]
     Shape(String),
     #[error("`{0}` is longer than a year")]
     TooLong(String),
@@ -49,7 +51,10 @@ impl Sub<Span> for Timestamp {
 }
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match i64::try_from(self.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+        match i64::try_from(self.0)
+            .ok()
+            .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+        {
             Some(at) => write!(f, "{at:.3}"),
             None => write!(f, "{}ms", self.0),
         }
@@ -62,7 +67,11 @@ impl fmt::Debug for Timestamp {
 }
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        if s.is_human_readable() { s.collect_str(self) } else { s.serialize_u64(self.0) }
+        if s.is_human_readable() {
+            s.collect_str(self)
+        } else {
+            s.serialize_u64(self.0)
+        }
     }
 }
 impl<'de> Deserialize<'de> for Timestamp {
@@ -72,7 +81,9 @@ impl<'de> Deserialize<'de> for Timestamp {
         }
         let text = String::deserialize(d)?;
         let at: jiff::Timestamp = text.parse().map_err(de::Error::custom)?;
-        u64::try_from(at.as_millisecond()).map(Timestamp).map_err(|_| de::Error::custom("timestamp is before 1970"))
+        u64::try_from(at.as_millisecond())
+            .map(Timestamp)
+            .map_err(|_| de::Error::custom("timestamp is before 1970"))
     }
 }
 
@@ -93,7 +104,13 @@ impl From<Duration> for Span {
     }
 }
 
-const SPAN_UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+const SPAN_UNITS: [(&str, u64); 5] = [
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("m", 60_000),
+    ("s", 1000),
+    ("ms", 1),
+];
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,14 +146,22 @@ impl FromStr for Span {
             let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(bad)?;
             let number: u64 = rest[..digits].parse().map_err(|_| bad())?;
             rest = &rest[digits..];
-            let letters = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
+            let letters = rest
+                .find(|c: char| c.is_ascii_digit())
+                .unwrap_or(rest.len());
             let (unit, after) = rest.split_at(letters);
-            let &(_, factor) = SPAN_UNITS.iter().find(|(name, _)| *name == unit.trim()).ok_or_else(bad)?;
+            let &(_, factor) = SPAN_UNITS
+                .iter()
+                .find(|(name, _)| *name == unit.trim())
+                .ok_or_else(bad)?;
             if factor >= previous {
                 return Err(bad()); // units must descend: reject `5s1m` and `1s2s`
             }
             previous = factor;
-            total = number.checked_mul(factor).and_then(|ms| total.checked_add(ms)).ok_or_else(|| SpanError::TooLong(s.to_owned()))?;
+            total = number
+                .checked_mul(factor)
+                .and_then(|ms| total.checked_add(ms))
+                .ok_or_else(|| SpanError::TooLong(s.to_owned()))?;
             rest = after;
         }
         if total > SPAN_MAX.0 {
@@ -147,7 +172,11 @@ impl FromStr for Span {
 }
 impl Serialize for Span {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        if s.is_human_readable() { s.collect_str(self) } else { s.serialize_u64(self.0) }
+        if s.is_human_readable() {
+            s.collect_str(self)
+        } else {
+            s.serialize_u64(self.0)
+        }
     }
 }
 impl<'de> Deserialize<'de> for Span {
@@ -166,11 +195,28 @@ mod tests {
 
     #[test]
     fn spans_round_trip_through_text() {
-        for (text, ms) in [("30s", 30_000), ("1m30s", 90_000), ("250ms", 250), ("2h", 7_200_000), ("1d", 86_400_000), ("1s500ms", 1500)] {
+        for (text, ms) in [
+            ("30s", 30_000),
+            ("1m30s", 90_000),
+            ("250ms", 250),
+            ("2h", 7_200_000),
+            ("1d", 86_400_000),
+            ("1s500ms", 1500),
+        ] {
             assert_eq!(text.parse::<Span>().unwrap(), Span(ms));
             assert_eq!(Span(ms).to_string(), text);
         }
-        for bad in ["", "s", "30", "30 parsecs", "-1s", "1s1m", "1s1s", "1.5s", "400d"] {
+        for bad in [
+            "",
+            "s",
+            "30",
+            "30 parsecs",
+            "-1s",
+            "1s1m",
+            "1s1s",
+            "1.5s",
+            "400d",
+        ] {
             assert!(bad.parse::<Span>().is_err(), "{bad}");
         }
     }

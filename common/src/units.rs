@@ -54,12 +54,21 @@ impl fmt::Display for Millicores {
 impl FromStr for Millicores {
     type Err = UnitError;
     fn from_str(s: &str) -> Result<Self, Self::Err> {
-        let cores: f64 = s.trim().parse().map_err(|_| UnitError::Cores(s.to_owned()))?;
+        let cores: f64 = s
+            .trim()
+            .parse()
+            .map_err(|_| UnitError::Cores(s.to_owned()))?;
         Millicores::from_cores(cores)
     }
 }
 
-const SIZE_UNITS: [(&str, u64); 5] = [("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10), ("", 1)];
+const SIZE_UNITS: [(&str, u64); 5] = [
+    ("T", 1 << 40),
+    ("G", 1 << 30),
+    ("M", 1 << 20),
+    ("K", 1 << 10),
+    ("", 1),
+];
 
 impl fmt::Display for Bytes {
     /// Uses the largest unit that divides the number exactly: `64M`, `1536M` or `1000` (bytes).
@@ -77,7 +86,9 @@ impl FromStr for Bytes {
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         let bad = || UnitError::Size(s.to_owned());
         let text = s.trim();
-        let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+        let digits = text
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let factor: u64 = match unit.trim().to_ascii_uppercase().as_str() {
             "" | "B" => 1,
@@ -88,7 +99,10 @@ impl FromStr for Bytes {
             _ => return Err(bad()),
         };
         if let Ok(whole) = number.parse::<u64>() {
-            return whole.checked_mul(factor).map(Bytes).ok_or_else(|| UnitError::SizeTooLarge(s.to_owned()));
+            return whole
+                .checked_mul(factor)
+                .map(Bytes)
+                .ok_or_else(|| UnitError::SizeTooLarge(s.to_owned()));
         }
         let number: f64 = number.parse().map_err(|_| bad())?;
         let bytes = number * factor as f64;
@@ -122,7 +136,11 @@ impl Bytes {
 
 impl Serialize for Millicores {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        if s.is_human_readable() { s.serialize_f64(self.cores()) } else { s.serialize_u32(self.0) }
+        if s.is_human_readable() {
+            s.serialize_f64(self.cores())
+        } else {
+            s.serialize_u32(self.0)
+        }
     }
 }
 impl<'de> Deserialize<'de> for Millicores {
@@ -131,7 +149,11 @@ impl<'de> Deserialize<'de> for Millicores {
             // Spec validation enforces the range for requests. Totals and remainders can be any value from zero.
             let millicores = (f64::deserialize(d)? * 1000.0).round();
             let in_range = (0.0..=f64::from(u32::MAX)).contains(&millicores);
-            if in_range { Ok(Millicores(millicores as u32)) } else { Err(de::Error::custom("not a number of cores")) }
+            if in_range {
+                Ok(Millicores(millicores as u32))
+            } else {
+                Err(de::Error::custom("not a number of cores"))
+            }
         } else {
             u32::deserialize(d).map(Millicores)
         }
@@ -155,10 +177,27 @@ mod tests {
 
     #[test]
     fn sizes_are_parsed_and_formatted() {
-        for (text, bytes) in [("0", 0), ("64M", 64 << 20), ("1.5G", 3 << 29), ("2 KiB", 2048), ("7b", 7), ("1t", 1 << 40)] {
+        for (text, bytes) in [
+            ("0", 0),
+            ("64M", 64 << 20),
+            ("1.5G", 3 << 29),
+            ("2 KiB", 2048),
+            ("7b", 7),
+            ("1t", 1 << 40),
+        ] {
             assert_eq!(text.parse::<Bytes>().unwrap(), Bytes(bytes), "{text}");
         }
-        for bad in ["", "M", "-1M", "1.5", "1X", "1..2M", "64 M M", "99999999999T", "1e3M"] {
+        for bad in [
+            "",
+            "M",
+            "-1M",
+            "1.5",
+            "1X",
+            "1..2M",
+            "64 M M",
+            "99999999999T",
+            "1e3M",
+        ] {
             assert!(bad.parse::<Bytes>().is_err(), "{bad}");
         }
         assert_eq!(Bytes(64 << 20).to_string(), "64M");
@@ -168,7 +207,10 @@ mod tests {
 
     #[test]
     fn zero_cores_are_valid_in_json() {
-        assert_eq!(serde_json::from_str::<Millicores>("0.0").unwrap(), Millicores(0));
+        assert_eq!(
+            serde_json::from_str::<Millicores>("0.0").unwrap(),
+            Millicores(0)
+        );
         for bad in ["-1", "1e300", "\"1\""] {
             assert!(serde_json::from_str::<Millicores>(bad).is_err(), "{bad}");
         }
@@ -176,7 +218,10 @@ mod tests {
 
     #[test]
     fn cores_have_a_range() {
-        assert_eq!(["0.5", "0.001"].map(|text| text.parse::<Millicores>().unwrap()), [Millicores(500), Millicores(1)]);
+        assert_eq!(
+            ["0.5", "0.001"].map(|text| text.parse::<Millicores>().unwrap()),
+            [Millicores(500), Millicores(1)]
+        );
         for bad in ["0", "-1", "nan", "inf", "0.0001", "5000", "half"] {
             assert!(bad.parse::<Millicores>().is_err(), "{bad}");
         }

@@ -17,7 +17,9 @@ pub struct UserName(Arc<str>);
 
 /// An error from parsing a [`UserName`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a username must be 1 to {USER_NAME_MAX} characters from a-z, 0-9 and . _ @ + -, and start with a letter or digit")]
+#[error(
+    "a username must be 1 to {USER_NAME_MAX} characters from a-z, 0-9 and . _ @ + -, and start with a letter or digit"
+)]
 pub struct InvalidUserName;
 
 impl UserName {
@@ -30,7 +32,11 @@ impl UserName {
         let valid = (1..=USER_NAME_MAX).contains(&text.len())
             && text.bytes().all(|b| plain(b) || b"._@+-".contains(&b))
             && text.bytes().next().is_some_and(plain);
-        if valid { Ok(UserName(text.into())) } else { Err(InvalidUserName) }
+        if valid {
+            Ok(UserName(text.into()))
+        } else {
+            Err(InvalidUserName)
+        }
     }
 
     pub fn as_str(&self) -> &str {
@@ -71,10 +77,28 @@ mod tests {
 
     #[test]
     fn only_canonical_user_names_are_valid() {
-        for valid in ["a", "ana", "ana@example.com", "0day", "a.b_c+d-e", &"a".repeat(USER_NAME_MAX)] {
+        for valid in [
+            "a",
+            "ana",
+            "ana@example.com",
+            "0day",
+            "a.b_c+d-e",
+            &"a".repeat(USER_NAME_MAX),
+        ] {
             assert!(UserName::new(valid).is_ok(), "{valid}");
         }
-        for bad in ["", "Ana", "ana ", "-a", ".", "a/b", "ána", "a\n", "a:b", &"a".repeat(USER_NAME_MAX + 1)] {
+        for bad in [
+            "",
+            "Ana",
+            "ana ",
+            "-a",
+            ".",
+            "a/b",
+            "ána",
+            "a\n",
+            "a:b",
+            &"a".repeat(USER_NAME_MAX + 1),
+        ] {
             assert!(UserName::new(bad).is_err(), "{bad}");
         }
     }

@@ -110,19 +110,28 @@ pub fn is_valid_path(path: &str) -> bool {
 
 /// Returns the name of the WAL file that this partial file belongs to, or `None` for a complete file.
 pub fn complete_file_name(name: &str) -> Option<&str> {
-    name.split_once(UNFINISHED_INFIX).or_else(|| name.split_once(DELTA_INFIX)).map(|(whole, _)| whole)
+    name.split_once(UNFINISHED_INFIX)
+        .or_else(|| name.split_once(DELTA_INFIX))
+        .map(|(whole, _)| whole)
 }
 
 /// Returns whether a file is kept regardless of age. Timeline histories and restore markers are small, and record what
 /// must not be reused.
 pub fn is_kept_forever(path: &str) -> bool {
-    path.contains(".history") || path.starts_with(RESTORED_PREFIX) || path.starts_with(UNDONE_PREFIX) || path == RECIPIENT
+    path.contains(".history")
+        || path.starts_with(RESTORED_PREFIX)
+        || path.starts_with(UNDONE_PREFIX)
+        || path == RECIPIENT
 }
 
 /// Returns whether a file is an SQLite marker (see [`SqliteSegment`]). The newest marker is kept regardless of age,
 /// because it identifies the database.
 pub fn is_mark(path: &str) -> bool {
-    let name = path.rsplit('/').next().and_then(|name| name.strip_suffix(ENCRYPTED_SUFFIX)).unwrap_or_default();
+    let name = path
+        .rsplit('/')
+        .next()
+        .and_then(|name| name.strip_suffix(ENCRYPTED_SUFFIX))
+        .unwrap_or_default();
     SqliteSegment::parse(name).is_some_and(SqliteSegment::is_mark)
 }
 
@@ -139,12 +148,23 @@ pub struct SqliteSegment {
 impl SqliteSegment {
     pub fn parse(name: &str) -> Option<Self> {
         let (from, until) = name.split_once('-')?;
-        let parse_time = |text: &str| text.parse().ok().filter(|_| text.len() == 13).map(Timestamp);
-        Some(SqliteSegment { from: parse_time(from)?, until: parse_time(until)? })
+        let parse_time = |text: &str| {
+            text.parse()
+                .ok()
+                .filter(|_| text.len() == 13)
+                .map(Timestamp)
+        };
+        Some(SqliteSegment {
+            from: parse_time(from)?,
+            until: parse_time(until)?,
+        })
     }
 
     pub fn mark(at: Timestamp) -> Self {
-        SqliteSegment { from: at, until: at }
+        SqliteSegment {
+            from: at,
+            until: at,
+        }
     }
 
     pub fn is_mark(self) -> bool {
@@ -157,7 +177,9 @@ impl SqliteSegment {
         segments.sort_by_key(|segment| (segment.until, segment.from));
         let mut contiguous: Option<SqliteSegment> = None;
         for SqliteSegment { from, until } in segments {
-            let since = contiguous.filter(|range| from <= range.until || from != until).map_or(from, |range| range.from);
+            let since = contiguous
+                .filter(|range| from <= range.until || from != until)
+                .map_or(from, |range| range.from);
             contiguous = Some(SqliteSegment { from: since, until });
         }
         contiguous.map(|range| range.from)
@@ -176,40 +198,82 @@ mod tests {
 
     #[test]
     fn wal_names_and_paths_are_validated() {
-        assert!(is_valid_name("000000010000000000000003.00000028.backup") && is_valid_name("00000002.history"));
+        assert!(
+            is_valid_name("000000010000000000000003.00000028.backup")
+                && is_valid_name("00000002.history")
+        );
         for bad in ["", "..", ".x", "a/b", "a\0", "a b", &"x".repeat(65)] {
             assert!(!is_valid_name(bad) && !is_valid_path(bad), "{bad:?}");
         }
-        let unfinished = format!("7/000000010000000000000003{UNFINISHED_INFIX}1777897800250{ENCRYPTED_SUFFIX}");
-        assert!(is_valid_path(&unfinished) && !is_kept_forever(&unfinished) && is_kept_forever("undone-7"));
-        let delta = format!("7/000000010000000000000003{DELTA_INFIX}1777897800250-131071{ENCRYPTED_SUFFIX}");
+        let unfinished =
+            format!("7/000000010000000000000003{UNFINISHED_INFIX}1777897800250{ENCRYPTED_SUFFIX}");
+        assert!(
+            is_valid_path(&unfinished)
+                && !is_kept_forever(&unfinished)
+                && is_kept_forever("undone-7")
+        );
+        let delta = format!(
+            "7/000000010000000000000003{DELTA_INFIX}1777897800250-131071{ENCRYPTED_SUFFIX}"
+        );
         assert!(
             is_valid_path(&delta)
                 && complete_file_name(&delta) == Some("7/000000010000000000000003")
                 && complete_file_name(&delta) == complete_file_name(&unfinished)
         );
-        assert_eq!(complete_file_name("7/000000010000000000000003.zst.age"), None);
+        assert_eq!(
+            complete_file_name("7/000000010000000000000003.zst.age"),
+            None
+        );
         assert!(is_valid_path("restored-7") && is_valid_path("731/00000002.history.zst.age"));
-        assert!(!is_valid_path("a/b") && !is_valid_path("7/../b") && !is_valid_path("7/") && !is_valid_path("7/8/9"));
+        assert!(
+            !is_valid_path("a/b")
+                && !is_valid_path("7/../b")
+                && !is_valid_path("7/")
+                && !is_valid_path("7/8/9")
+        );
     }
 
     #[test]
     fn contiguous_segments_form_one_range() {
-        let segment = |from, until| SqliteSegment { from: Timestamp(from), until: Timestamp(until) };
+        let segment = |from, until| SqliteSegment {
+            from: Timestamp(from),
+            until: Timestamp(until),
+        };
         let one = segment(1_777_897_800_250, 1_777_897_830_251);
         assert_eq!(SqliteSegment::parse(&one.to_string()), Some(one));
-        assert!(is_valid_path(&format!("7/{one}{ENCRYPTED_SUFFIX}")) && !is_kept_forever(&format!("7/{one}{ENCRYPTED_SUFFIX}")));
         assert!(
-            is_mark(&format!("7/{}{ENCRYPTED_SUFFIX}", SqliteSegment::mark(one.from))) && !is_mark(&format!("7/{one}{ENCRYPTED_SUFFIX}"))
+            is_valid_path(&format!("7/{one}{ENCRYPTED_SUFFIX}"))
+                && !is_kept_forever(&format!("7/{one}{ENCRYPTED_SUFFIX}"))
+        );
+        assert!(
+            is_mark(&format!(
+                "7/{}{ENCRYPTED_SUFFIX}",
+                SqliteSegment::mark(one.from)
+            )) && !is_mark(&format!("7/{one}{ENCRYPTED_SUFFIX}"))
         );
         for other in ["000000010000000000000003", "00000002.history", "1-2", ""] {
             assert_eq!(SqliteSegment::parse(other), None, "{other}");
         }
-        let since = |all: &[SqliteSegment]| SqliteSegment::contiguous_since(all.to_vec()).map(|at| at.0);
+        let since =
+            |all: &[SqliteSegment]| SqliteSegment::contiguous_since(all.to_vec()).map(|at| at.0);
         assert_eq!((since(&[]), since(&[segment(5, 5)])), (None, Some(5)));
-        assert_eq!(since(&[segment(9, 12), segment(1, 4), segment(4, 9)]), Some(1));
-        assert_eq!(since(&[segment(1, 4), segment(4, 9), segment(4, 12)]), Some(1), "segments may overlap");
-        assert_eq!(since(&[segment(1, 4), segment(5, 5), segment(5, 9)]), Some(5));
-        assert_eq!(since(&[segment(1, 1), segment(6, 9)]), Some(1), "a gap without a marker means that old segments were pruned");
+        assert_eq!(
+            since(&[segment(9, 12), segment(1, 4), segment(4, 9)]),
+            Some(1)
+        );
+        assert_eq!(
+            since(&[segment(1, 4), segment(4, 9), segment(4, 12)]),
+            Some(1),
+            "segments may overlap"
+        );
+        assert_eq!(
+            since(&[segment(1, 4), segment(5, 5), segment(5, 9)]),
+            Some(5)
+        );
+        assert_eq!(
+            since(&[segment(1, 1), segment(6, 9)]),
+            Some(1),
+            "a gap without a marker means that old segments were pruned"
+        );
     }
 }

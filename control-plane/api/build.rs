@@ -20,17 +20,23 @@ const CARGO_CHECKOUT_MARKER: &str = ".cargo-ok";
 const OPENAPI_DOCUMENT: &str = "docs/reference/openapi-v1.json";
 
 fn main() -> io::Result<()> {
-    let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("../..");
+    let root =
+        PathBuf::from(env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("../..");
     let out = PathBuf::from(env::var("OUT_DIR").map_err(io::Error::other)?);
     let dist = root.join("web/dist");
     println!("cargo:rerun-if-changed={}", dist.display());
     let mut site = dist.join("site");
-    if !site.join("index.html").exists() && root.join(CARGO_CHECKOUT_MARKER).exists() && !is_set(SKIP_CONSOLE_ENV) {
+    if !site.join("index.html").exists()
+        && root.join(CARGO_CHECKOUT_MARKER).exists()
+        && !is_set(SKIP_CONSOLE_ENV)
+    {
         match build_console(&root, &out.join("source")) {
             Ok(built) => site = built,
             Err(error) => {
                 println!("cargo::error=cannot build the console: {error}");
-                println!("cargo::error=it needs Node.js 20.19 or later and npm; to install without the console, set {SKIP_CONSOLE_ENV}=1");
+                println!(
+                    "cargo::error=it needs Node.js 20.19 or later and npm; to install without the console, set {SKIP_CONSOLE_ENV}=1"
+                );
                 return Ok(());
             }
         }
@@ -41,7 +47,9 @@ fn main() -> io::Result<()> {
         files.sort();
     }
     if is_set(REQUIRE_CONSOLE_ENV) && files.is_empty() {
-        println!("cargo::error=the console is not built, but {REQUIRE_CONSOLE_ENV} is set; run `scripts/web build`, then build again");
+        println!(
+            "cargo::error=the console is not built, but {REQUIRE_CONSOLE_ENV} is set; run `scripts/web build`, then build again"
+        );
     }
     // Embed copies, because the console may be rebuilt while this crate compiles.
     let copies = out.join("console");
@@ -52,7 +60,8 @@ fn main() -> io::Result<()> {
         let copy = copies.join(path);
         fs::create_dir_all(copy.parent().unwrap_or(&copies))?;
         fs::copy(file, &copy)?;
-        let with_extension = |file: &Path| PathBuf::from(format!("{}.{BROTLI_EXTENSION}", file.display()));
+        let with_extension =
+            |file: &Path| PathBuf::from(format!("{}.{BROTLI_EXTENSION}", file.display()));
         let compressed = match with_extension(file).exists() {
             true => {
                 fs::copy(with_extension(file), with_extension(&copy))?;
@@ -61,7 +70,10 @@ fn main() -> io::Result<()> {
             false => "None".to_owned(),
         };
         let path = path.display().to_string();
-        let line = writeln!(table, "    File {{ path: {path:?}, bytes: include_bytes!({copy:?}), brotli: {compressed} }},");
+        let line = writeln!(
+            table,
+            "    File {{ path: {path:?}, bytes: include_bytes!({copy:?}), brotli: {compressed} }},"
+        );
         line.map_err(io::Error::other)?;
     }
     table.push_str("];\n");
@@ -88,7 +100,16 @@ fn build_console(root: &Path, copy: &Path) -> io::Result<PathBuf> {
     // Tailwind skips the sources that git ignores. Marking a repository root keeps the ignore files of parent directories out.
     fs::create_dir(copy.join(".git"))?;
     let web = copy.join("web");
-    npm(&web, &["install", "--include=dev", "--no-save", "--no-audit", "--no-fund"])?;
+    npm(
+        &web,
+        &[
+            "install",
+            "--include=dev",
+            "--no-save",
+            "--no-audit",
+            "--no-fund",
+        ],
+    )?;
     npm(&web, &["run", "types"])?;
     npm(&web, &["run", "build"])?;
     fs::remove_dir_all(web.join("node_modules"))?;
@@ -102,10 +123,18 @@ fn npm(dir: &Path, args: &[&str]) -> io::Result<()> {
         return Ok(());
     }
     // Cargo hides the other output of a script that reports its own errors.
-    for line in [output.stdout, output.stderr].iter().flat_map(|bytes| bytes.split(|byte| *byte == b'\n')).filter(|line| !line.is_empty()) {
+    for line in [output.stdout, output.stderr]
+        .iter()
+        .flat_map(|bytes| bytes.split(|byte| *byte == b'\n'))
+        .filter(|line| !line.is_empty())
+    {
         println!("cargo::error={}", String::from_utf8_lossy(line));
     }
-    Err(io::Error::other(format!("`npm {}` failed ({})", args.join(" "), output.status)))
+    Err(io::Error::other(format!(
+        "`npm {}` failed ({})",
+        args.join(" "),
+        output.status
+    )))
 }
 
 fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
@@ -113,7 +142,10 @@ fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
         let path = entry?.path();
         if path.is_dir() {
             walk(&path, files)?;
-        } else if path.extension().is_none_or(|extension| extension != BROTLI_EXTENSION) {
+        } else if path
+            .extension()
+            .is_none_or(|extension| extension != BROTLI_EXTENSION)
+        {
             files.push(path);
         }
     }

@@ -9,7 +9,8 @@ use futures_util::stream::{self, BoxStream};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape, ScrapeRequest, VolumeDeleteRequest,
+    Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape,
+    ScrapeRequest, VolumeDeleteRequest,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -37,18 +38,21 @@ pub enum AgentCallError {
 }
 
 /// A response that arrives as a bounded stream of log chunks. The channel closes when the response is complete.
-pub type LogCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<LogChunk>, AgentCallError>> + Send + 'a>>;
+pub type LogCall<'a> =
+    Pin<Box<dyn Future<Output = Result<mpsc::Receiver<LogChunk>, AgentCallError>> + Send + 'a>>;
 
 pub type UsagesCall<'a> = Pin<Box<dyn Future<Output = Vec<(NodeId, NodeUsage)>> + Send + 'a>>;
 
 pub type RequestCountersCall<'a> = Pin<Box<dyn Future<Output = Vec<RequestCounters>> + Send + 'a>>;
 
-pub type HistoryCall<'a> = Pin<Box<dyn Future<Output = Result<HistoryResponse, AgentCallError>> + Send + 'a>>;
+pub type HistoryCall<'a> =
+    Pin<Box<dyn Future<Output = Result<HistoryResponse, AgentCallError>> + Send + 'a>>;
 
 /// The latest scrapes of a node's replicas. The stream ends early if the request fails.
 pub type ScrapeCall<'a> = BoxStream<'a, Scrape>;
 
-pub type OtlpCall<'a> = Pin<Box<dyn Future<Output = Result<OtlpProgress, AgentCallError>> + Send + 'a>>;
+pub type OtlpCall<'a> =
+    Pin<Box<dyn Future<Output = Result<OtlpProgress, AgentCallError>> + Send + 'a>>;
 
 /// An attach stream to a replica. Dropping it ends the remote operation.
 pub struct AttachStream {
@@ -56,15 +60,18 @@ pub struct AttachStream {
     pub from_agent: FrameReader,
 }
 
-pub type AttachCall<'a> = Pin<Box<dyn Future<Output = Result<AttachStream, AgentCallError>> + Send + 'a>>;
+pub type AttachCall<'a> =
+    Pin<Box<dyn Future<Output = Result<AttachStream, AgentCallError>> + Send + 'a>>;
 
 /// Progress events of a backup operation. The last event is the result.
-pub type BackupCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BackupEvent>, AgentCallError>> + Send + 'a>>;
+pub type BackupCall<'a> =
+    Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BackupEvent>, AgentCallError>> + Send + 'a>>;
 
 pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>> + Send + 'a>>;
 
 /// Progress updates of a build. The last update is the result.
-pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BuildUpdate>, AgentCallError>> + Send + 'a>>;
+pub type BuildCall<'a> =
+    Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BuildUpdate>, AgentCallError>> + Send + 'a>>;
 
 /// Sends requests to agents. No method has a default, so a forgotten one does not compile.
 pub trait AgentCalls: Send + Sync + 'static {

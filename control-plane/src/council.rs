@@ -25,8 +25,15 @@ pub const DIAGNOSES_MAX: usize = 20;
 
 /// Returns every workload and node, and the cluster.
 pub fn all_subjects(state: &State) -> Vec<CouncilSubject> {
-    let workloads = state.workloads.keys().cloned().map(CouncilSubject::Workload);
-    workloads.chain(state.nodes.keys().copied().map(CouncilSubject::Node)).chain([CouncilSubject::Cluster]).collect()
+    let workloads = state
+        .workloads
+        .keys()
+        .cloned()
+        .map(CouncilSubject::Workload);
+    workloads
+        .chain(state.nodes.keys().copied().map(CouncilSubject::Node))
+        .chain([CouncilSubject::Cluster])
+        .collect()
 }
 
 /// Calls `read` on a blocking thread, because reading the history blocks. A panic in `read` continues in the caller.
@@ -39,10 +46,16 @@ pub async fn read_sources<T: Send + 'static>(
     let telemetry = telemetry.clone();
     let task = tokio::task::spawn_blocking(move || {
         let observation = telemetry.latest(now);
-        let history = |subject: &Measured, gauges: &[Gauge], from: Timestamp, to: Timestamp, step: Span| {
-            telemetry.history(subject, gauges, from, to, step)
-        };
-        read(Sources { state: &state, observation: observation.as_deref(), history: &history, now })
+        let history =
+            |subject: &Measured, gauges: &[Gauge], from: Timestamp, to: Timestamp, step: Span| {
+                telemetry.history(subject, gauges, from, to, step)
+            };
+        read(Sources {
+            state: &state,
+            observation: observation.as_deref(),
+            history: &history,
+            now,
+        })
     });
     match task.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(value) => value,
@@ -61,14 +74,28 @@ pub async fn run_round(
 ) -> Result<(CouncilRound, Vec<CouncilSubject>), ProposeError> {
     let state = store.state();
     let now = store.env.clock.now();
-    let (subjects, suspects) = read_sources(state.clone(), telemetry, now, move |sources| select_suspects(sources, subjects)).await;
-    let findings = join_all(suspects.iter().map(|key| diagnose(&state, agents, telemetry, key, now))).await;
+    let (subjects, suspects) = read_sources(state.clone(), telemetry, now, move |sources| {
+        select_suspects(sources, subjects)
+    })
+    .await;
+    let findings = join_all(
+        suspects
+            .iter()
+            .map(|key| diagnose(&state, agents, telemetry, key, now)),
+    )
+    .await;
     let mut findings: BTreeMap<_, _> = suspects.into_iter().zip(findings).collect();
     let ((commands, round), subjects) = read_sources(state, telemetry, now, move |sources| {
         let mut changes = Changes::default();
         for subject in &subjects {
-            let findings = subject.workload().and_then(|key| findings.remove(key)).unwrap_or_default();
-            changes.add(sources.state, council::snapshot(sources, subject.clone(), findings));
+            let findings = subject
+                .workload()
+                .and_then(|key| findings.remove(key))
+                .unwrap_or_default();
+            changes.add(
+                sources.state,
+                council::snapshot(sources, subject.clone(), findings),
+            );
         }
         (changes.into_commands(sources.state), subjects)
     })
@@ -81,10 +108,16 @@ pub async fn run_round(
 
 /// Returns the subjects to deliberate on, and the workloads among them that need a diagnosis. A workload with symptoms
 /// is skipped if it cannot get one, because it would look healthy.
-fn select_suspects(sources: Sources<'_>, mut subjects: Vec<CouncilSubject>) -> (Vec<CouncilSubject>, Vec<WorkloadKey>) {
+fn select_suspects(
+    sources: Sources<'_>,
+    mut subjects: Vec<CouncilSubject>,
+) -> (Vec<CouncilSubject>, Vec<WorkloadKey>) {
     let mut suspects = Vec::new();
     subjects.retain(|subject| {
-        let Some(key) = subject.workload().filter(|key| is_suspect(sources.state, sources.observation, key, sources.now)) else {
+        let Some(key) = subject
+            .workload()
+            .filter(|key| is_suspect(sources.state, sources.observation, key, sources.now))
+        else {
             return true;
         };
         let is_selected = suspects.len() < DIAGNOSES_MAX;

@@ -37,12 +37,26 @@ const REPLICA_METRICS: &[Metric] = &[
     Metric::PressureCpu,
     Metric::PressureIo,
 ];
-const HOST_METRICS: &[Metric] = &[Metric::Cpu, Metric::PressureCpu, Metric::IoRead, Metric::IoWrite];
+const HOST_METRICS: &[Metric] = &[
+    Metric::Cpu,
+    Metric::PressureCpu,
+    Metric::IoRead,
+    Metric::IoWrite,
+];
 
 /// Returns the findings for a workload, the most likely cause first. They contain no log text and name no workload of
 /// another environment, so they may be stored and shown to any viewer of the workload.
-pub async fn diagnose(state: &State, agents: &dyn AgentCalls, telemetry: &Telemetry, key: &WorkloadKey, now: Timestamp) -> Vec<Finding> {
-    diagnose_with_logs(state, agents, telemetry, key, &|_| false, now).await.map(|diagnosis| diagnosis.findings).unwrap_or_default()
+pub async fn diagnose(
+    state: &State,
+    agents: &dyn AgentCalls,
+    telemetry: &Telemetry,
+    key: &WorkloadKey,
+    now: Timestamp,
+) -> Vec<Finding> {
+    diagnose_with_logs(state, agents, telemetry, key, &|_| false, now)
+        .await
+        .map(|diagnosis| diagnosis.findings)
+        .unwrap_or_default()
 }
 
 /// Like [`diagnose`], with the supporting log lines. `may_name` decides which workloads of other environments the
@@ -63,7 +77,10 @@ pub async fn diagnose_with_logs(
         }
     }
     let gaps = join_all(pending).await.into_iter().flatten().collect();
-    Some(Diagnosis { gaps, ..diagnosis::diagnose(&case) })
+    Some(Diagnosis {
+        gaps,
+        ..diagnosis::diagnose(&case)
+    })
 }
 
 /// Fills in a replica's logs and metrics. Returns a description of what is missing, if anything.
@@ -75,27 +92,65 @@ async fn collect(agents: &dyn AgentCalls, replica: &mut Replica<'_>) -> Option<S
     let end = run.end - SECOND;
     let recent = run.start.max(end - RECENT);
     let memory_start = run.start.max(end - MEMORY_SPAN_MAX);
-    let memory_step = Span::secs(end.since(memory_start).0.div_ceil(MEMORY_STEPS * SECOND.0).max(1));
+    let memory_step = Span::secs(
+        end.since(memory_start)
+            .0
+            .div_ceil(MEMORY_STEPS * SECOND.0)
+            .max(1),
+    );
     let calls = async {
         tokio::join!(
             logs(agents, node, alloc, run.start, run.end),
-            history(agents, node, Some(alloc), REPLICA_METRICS, recent, end, SECOND),
+            history(
+                agents,
+                node,
+                Some(alloc),
+                REPLICA_METRICS,
+                recent,
+                end,
+                SECOND
+            ),
             history(agents, node, None, HOST_METRICS, recent, end, SECOND),
-            history(agents, node, Some(alloc), &[Metric::MemoryWorking], memory_start, end, memory_step),
+            history(
+                agents,
+                node,
+                Some(alloc),
+                &[Metric::MemoryWorking],
+                memory_start,
+                end,
+                memory_step
+            ),
         )
     };
     let error = match tokio::time::timeout(COLLECT_TIMEOUT, calls).await {
         Ok((logs, usage, host, memory)) => {
-            let error = logs.as_ref().err().or(usage.as_ref().err()).or(host.as_ref().err()).or(memory.as_ref().err()).cloned();
+            let error = logs
+                .as_ref()
+                .err()
+                .or(usage.as_ref().err())
+                .or(host.as_ref().err())
+                .or(memory.as_ref().err())
+                .cloned();
             replica.logs = logs.unwrap_or_default();
             replica.usage = usage.unwrap_or_default();
             replica.host = host.unwrap_or_default();
-            replica.memory = (memory.unwrap_or_default().0.remove(&Metric::MemoryWorking).unwrap_or_default(), memory_step);
+            replica.memory = (
+                memory
+                    .unwrap_or_default()
+                    .0
+                    .remove(&Metric::MemoryWorking)
+                    .unwrap_or_default(),
+                memory_step,
+            );
             error?
         }
         Err(_) => AgentCallError::TimedOut,
     };
-    Some(format!("logs or metrics of {} on {} are unavailable: {error}", replica.alloc.name(), replica.node.facts.name))
+    Some(format!(
+        "logs or metrics of {} on {} are unavailable: {error}",
+        replica.alloc.name(),
+        replica.node.facts.name
+    ))
 }
 
 async fn logs(
@@ -107,12 +162,23 @@ async fn logs(
 ) -> Result<Vec<LogLine>, AgentCallError> {
     // The start is derived from the exit, and the last output is stamped when it is read, so both need a margin.
     let margin = Span::millis(100);
-    let request = LogRequest { alloc, since: Some(from - margin), tail: Some(LOG_LINES_MAX), follow: false, grep: None };
+    let request = LogRequest {
+        alloc,
+        since: Some(from - margin),
+        tail: Some(LOG_LINES_MAX),
+        follow: false,
+        grep: None,
+    };
     let mut chunks = agents.logs(node, request).await?;
     let mut lines = Vec::new();
     while let Some(chunk) = chunks.recv().await {
         let free = LOG_LINES_MAX as usize - lines.len();
-        for mut line in chunk.lines.into_iter().filter(|line| line.at <= to + margin).take(free) {
+        for mut line in chunk
+            .lines
+            .into_iter()
+            .filter(|line| line.at <= to + margin)
+            .take(free)
+        {
             line.text.truncate(line.text.floor_char_boundary(LINE_MAX));
             lines.push(line);
         }
@@ -132,8 +198,20 @@ async fn history(
     if from >= to {
         return Ok(Series::default());
     }
-    let request = HistoryRequest { alloc, metrics: metrics.iter().map(|metric| *metric as u8).collect(), from, to, step };
+    let request = HistoryRequest {
+        alloc,
+        metrics: metrics.iter().map(|metric| *metric as u8).collect(),
+        from,
+        to,
+        step,
+    };
     let response = agents.history(node, request).await?;
-    let series = response.series.into_iter().map(|points| points.into_iter().flatten().map(|point| point.mean).collect::<Vec<u64>>());
+    let series = response.series.into_iter().map(|points| {
+        points
+            .into_iter()
+            .flatten()
+            .map(|point| point.mean)
+            .collect::<Vec<u64>>()
+    });
     Ok(Series(metrics.iter().copied().zip(series).collect()))
 }

@@ -16,10 +16,15 @@ const METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 fn is_allowed(address: IpAddr, local: bool) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
-            !(v4.is_link_local() || v4.is_unspecified() || v4.is_broadcast() || v4.is_multicast()) && (local || !v4.is_loopback())
+            !(v4.is_link_local() || v4.is_unspecified() || v4.is_broadcast() || v4.is_multicast())
+                && (local || !v4.is_loopback())
         }
         IpAddr::V6(v6) => {
-            !(v6.is_unicast_link_local() || v6.is_unspecified() || v6.is_multicast() || v6 == METADATA) && (local || !v6.is_loopback())
+            !(v6.is_unicast_link_local()
+                || v6.is_unspecified()
+                || v6.is_multicast()
+                || v6 == METADATA)
+                && (local || !v6.is_loopback())
         }
     }
 }
@@ -46,9 +51,13 @@ impl Resolve for FilteringResolver {
 /// Fails if the name cannot be resolved, or none of its addresses is allowed.
 pub async fn resolve(host: &str, port: u16, local: bool) -> std::io::Result<Vec<SocketAddr>> {
     let found = tokio::net::lookup_host((host, port)).await?;
-    let allowed: Vec<SocketAddr> = found.filter(|address| is_allowed(address.ip(), local)).collect();
+    let allowed: Vec<SocketAddr> = found
+        .filter(|address| is_allowed(address.ip(), local))
+        .collect();
     if allowed.is_empty() {
-        return Err(std::io::Error::other(format!("{host} does not resolve to an address that the egress policy allows")));
+        return Err(std::io::Error::other(format!(
+            "{host} does not resolve to an address that the egress policy allows"
+        )));
     }
     Ok(allowed)
 }
@@ -72,7 +81,9 @@ pub fn check_url(url: &str, local: bool) -> Result<Url, String> {
 /// Fails if the address is not allowed.
 pub fn check_host(host: &str, local: bool) -> Result<(), String> {
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) if !is_allowed(address, local) => Err(format!("address {address} is blocked by the egress policy")),
+        Ok(address) if !is_allowed(address, local) => {
+            Err(format!("address {address} is blocked by the egress policy"))
+        }
         _ => Ok(()),
     }
 }
@@ -84,15 +95,27 @@ mod tests {
 
     #[test]
     fn host_local_addresses_are_refused() {
-        for bad in
-            ["http://127.0.0.1:2375/", "http://[::1]/", "http://169.254.169.254/latest", "http://[::ffff:127.0.0.1]/", "http://0.0.0.0/"]
-        {
-            assert!(check_url(bad, false).unwrap_err().contains("is blocked by the egress policy"), "{bad}");
+        for bad in [
+            "http://127.0.0.1:2375/",
+            "http://[::1]/",
+            "http://169.254.169.254/latest",
+            "http://[::ffff:127.0.0.1]/",
+            "http://0.0.0.0/",
+        ] {
+            assert!(
+                check_url(bad, false)
+                    .unwrap_err()
+                    .contains("is blocked by the egress policy"),
+                "{bad}"
+            );
         }
         for bad in ["ftp://example.com", "example.com", "file:///etc/passwd", ""] {
             assert!(check_url(bad, false).is_err(), "{bad}");
         }
-        assert!(check_url("http://127.0.0.1:80/", true).is_ok() && check_url("http://169.254.169.254/", true).is_err());
+        assert!(
+            check_url("http://127.0.0.1:80/", true).is_ok()
+                && check_url("http://169.254.169.254/", true).is_err()
+        );
         assert!(check_url("https://10.0.0.5:9093/x?token=y", false).is_ok());
     }
 }

@@ -21,7 +21,11 @@ pub enum Filter {
     All(Vec<Filter>),
     Any(Vec<Filter>),
     Not(Box<Filter>),
-    Compare { field: Vec<String>, op: Op, value: String },
+    Compare {
+        field: Vec<String>,
+        op: Op,
+        value: String,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,18 +56,26 @@ impl Filter {
             return Err(format!("the filter is longer than {FILTER_MAX} bytes"));
         }
         let tokens = tokenize(text)?;
-        let mut parser = Parser { tokens: &tokens, terms: 0 };
+        let mut parser = Parser {
+            tokens: &tokens,
+            terms: 0,
+        };
         let filter = parser.parse_and(0)?;
         match parser.tokens.first() {
             None => Ok(filter),
-            Some(token) => Err(format!("unexpected {}; join terms with AND or OR", describe_token(token))),
+            Some(token) => Err(format!(
+                "unexpected {}; join terms with AND or OR",
+                describe_token(token)
+            )),
         }
     }
 
     /// Returns every field path that the filter refers to.
     pub fn fields(&self) -> Vec<&[String]> {
         match self {
-            Filter::All(parts) | Filter::Any(parts) => parts.iter().flat_map(Filter::fields).collect(),
+            Filter::All(parts) | Filter::Any(parts) => {
+                parts.iter().flat_map(Filter::fields).collect()
+            }
             Filter::Not(part) => part.fields(),
             Filter::Compare { field, .. } => vec![field],
         }
@@ -72,7 +84,9 @@ impl Filter {
     /// Like [`Filter::fields`], for rewriting the paths.
     pub fn fields_mut(&mut self) -> Vec<&mut Vec<String>> {
         match self {
-            Filter::All(parts) | Filter::Any(parts) => parts.iter_mut().flat_map(Filter::fields_mut).collect(),
+            Filter::All(parts) | Filter::Any(parts) => {
+                parts.iter_mut().flat_map(Filter::fields_mut).collect()
+            }
             Filter::Not(part) => part.fields_mut(),
             Filter::Compare { field, .. } => vec![field],
         }
@@ -81,8 +95,17 @@ impl Filter {
     /// Returns the terms joined by `AND` that use only `fields`. Every item that matches the filter matches these too.
     pub fn necessary_terms(&self, fields: &[&str]) -> Vec<&Filter> {
         match self {
-            Filter::All(parts) => parts.iter().flat_map(|part| part.necessary_terms(fields)).collect(),
-            term if term.fields().iter().all(|path| fields.contains(&&*path.join("."))) => vec![term],
+            Filter::All(parts) => parts
+                .iter()
+                .flat_map(|part| part.necessary_terms(fields))
+                .collect(),
+            term if term
+                .fields()
+                .iter()
+                .all(|path| fields.contains(&&*path.join("."))) =>
+            {
+                vec![term]
+            }
             _ => Vec::new(),
         }
     }
@@ -93,8 +116,14 @@ impl Filter {
             Filter::Any(parts) => parts.iter().any(|part| part.matches(item)),
             Filter::Not(part) => !part.matches(item),
             // `!=` holds if none of the values is equal, including when there is no value.
-            Filter::Compare { field, op: Op::NotEqual, value } => !any_at_path(item, field, &mut |found| compare(found, Op::Equal, value)),
-            Filter::Compare { field, op, value } => any_at_path(item, field, &mut |found| compare(found, *op, value)),
+            Filter::Compare {
+                field,
+                op: Op::NotEqual,
+                value,
+            } => !any_at_path(item, field, &mut |found| compare(found, Op::Equal, value)),
+            Filter::Compare { field, op, value } => {
+                any_at_path(item, field, &mut |found| compare(found, *op, value))
+            }
         }
     }
 }
@@ -102,9 +131,13 @@ impl Filter {
 /// Returns whether `test` holds for the value at `path`. For a list, one matching item is enough.
 fn any_at_path(item: &Value, path: &[String], test: &mut dyn FnMut(&Value) -> bool) -> bool {
     match (item, path) {
-        (Value::Array(items), _) if !items.is_empty() => items.iter().any(|item| any_at_path(item, path, test)),
+        (Value::Array(items), _) if !items.is_empty() => {
+            items.iter().any(|item| any_at_path(item, path, test))
+        }
         (Value::Null, _) => false,
-        (Value::Object(map), [first, rest @ ..]) => map.get(first).is_some_and(|value| any_at_path(value, rest, test)),
+        (Value::Object(map), [first, rest @ ..]) => map
+            .get(first)
+            .is_some_and(|value| any_at_path(value, rest, test)),
         (_, []) => test(item),
         _ => false,
     }
@@ -120,7 +153,9 @@ fn compare(found: &Value, op: Op, value: &str) -> bool {
         };
     }
     let order = match found {
-        Value::String(text) if op == Op::Equal && value.contains('*') => return glob_match(text, value),
+        Value::String(text) if op == Op::Equal && value.contains('*') => {
+            return glob_match(text, value);
+        }
         Value::String(text) => text.as_str().cmp(value),
         Value::Bool(flag) => match value.parse::<bool>() {
             Ok(value) => flag.cmp(&value),
@@ -147,7 +182,9 @@ fn compare(found: &Value, op: Op, value: &str) -> bool {
 /// part ended.
 fn glob_match(text: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
-    let Some(mut rest) = text.strip_prefix(parts.next().unwrap_or_default()) else { return false };
+    let Some(mut rest) = text.strip_prefix(parts.next().unwrap_or_default()) else {
+        return false;
+    };
     let mut parts: Vec<&str> = parts.collect();
     let last = parts.pop().unwrap_or_default();
     for part in parts {
@@ -175,7 +212,11 @@ impl Parser<'_> {
             self.tokens = &self.tokens[1..];
             parts.push(self.parse_or(depth)?);
         }
-        Ok(if parts.len() == 1 { parts.remove(0) } else { Filter::All(parts) })
+        Ok(if parts.len() == 1 {
+            parts.remove(0)
+        } else {
+            Filter::All(parts)
+        })
     }
 
     fn parse_or(&mut self, depth: usize) -> Result<Filter, String> {
@@ -184,12 +225,18 @@ impl Parser<'_> {
             self.tokens = &self.tokens[1..];
             parts.push(self.parse_term(depth)?);
         }
-        Ok(if parts.len() == 1 { parts.remove(0) } else { Filter::Any(parts) })
+        Ok(if parts.len() == 1 {
+            parts.remove(0)
+        } else {
+            Filter::Any(parts)
+        })
     }
 
     fn parse_term(&mut self, depth: usize) -> Result<Filter, String> {
         if depth > DEPTH_MAX {
-            return Err(format!("parentheses are nested more than {DEPTH_MAX} levels deep"));
+            return Err(format!(
+                "parentheses are nested more than {DEPTH_MAX} levels deep"
+            ));
         }
         match self.tokens {
             [Token::Word(not), rest @ ..] if not == "NOT" => {
@@ -205,16 +252,28 @@ impl Parser<'_> {
                 }
                 Ok(inner)
             }
-            [Token::Word(field), Token::Op(op), Token::Word(value) | Token::Quoted(value), rest @ ..] => {
+            [
+                Token::Word(field),
+                Token::Op(op),
+                Token::Word(value) | Token::Quoted(value),
+                rest @ ..,
+            ] => {
                 self.tokens = rest;
                 self.terms += 1;
                 if self.terms > TERMS_MAX {
                     return Err(format!("the filter has more than {TERMS_MAX} comparisons"));
                 }
-                Ok(Filter::Compare { field: parse_path(field)?, op: *op, value: value.clone() })
+                Ok(Filter::Compare {
+                    field: parse_path(field)?,
+                    op: *op,
+                    value: value.clone(),
+                })
             }
             [] => Err("expected a term at the end of the filter".into()),
-            [token, ..] => Err(format!("expected `field = value` at {}", describe_token(token))),
+            [token, ..] => Err(format!(
+                "expected `field = value` at {}",
+                describe_token(token)
+            )),
         }
     }
 }
@@ -223,14 +282,19 @@ impl Parser<'_> {
 pub fn parse_path(text: &str) -> Result<Vec<String>, String> {
     let names: Vec<String> = text.split('.').map(str::to_owned).collect();
     if names.iter().any(String::is_empty) {
-        return Err(format!("`{}` is not a valid field name", text.chars().take(40).collect::<String>()));
+        return Err(format!(
+            "`{}` is not a valid field name",
+            text.chars().take(40).collect::<String>()
+        ));
     }
     Ok(names)
 }
 
 fn describe_token(token: &Token) -> String {
     match token {
-        Token::Word(text) | Token::Quoted(text) => format!("`{}`", text.chars().take(40).collect::<String>()),
+        Token::Word(text) | Token::Quoted(text) => {
+            format!("`{}`", text.chars().take(40).collect::<String>())
+        }
         Token::Op(_) => "comparison operator".into(),
         Token::Open => "`(`".into(),
         Token::Close => "`)`".into(),
@@ -279,7 +343,9 @@ fn tokenize(text: &str) -> Result<Vec<Token>, String> {
             }
             _ => {
                 let mut word = String::new();
-                while let Some(c) = chars.next_if(|c| !c.is_whitespace() && !"()=!<>:\"'".contains(*c)) {
+                while let Some(c) =
+                    chars.next_if(|c| !c.is_whitespace() && !"()=!<>:\"'".contains(*c))
+                {
                     word.push(c);
                 }
                 Token::Word(word)
@@ -329,20 +395,34 @@ mod tests {
             ("NOT (phase = x OR phase = degraded)", false),
             ("copies_ready = two", false),
         ] {
-            assert_eq!(Filter::parse(filter).unwrap().matches(&item()), matches, "{filter}");
+            assert_eq!(
+                Filter::parse(filter).unwrap().matches(&item()),
+                matches,
+                "{filter}"
+            );
         }
     }
 
     #[test]
     fn necessary_terms_use_only_the_given_fields() {
         for (filter, expected) in [
-            ("a = 1 AND (b = 2 OR c = 3) AND (NOT b = 4 AND c = 5)", vec!["a = 1", "NOT b = 4"]),
+            (
+                "a = 1 AND (b = 2 OR c = 3) AND (NOT b = 4 AND c = 5)",
+                vec!["a = 1", "NOT b = 4"],
+            ),
             ("a = 1 OR b = 2", vec!["a = 1 OR b = 2"]),
             ("NOT (a = 1 AND c = 3)", vec![]),
             ("a.inner = 1", vec![]),
         ] {
-            let expected: Vec<Filter> = expected.into_iter().map(|term| Filter::parse(term).unwrap()).collect();
-            assert_eq!(Filter::parse(filter).unwrap().necessary_terms(&["a", "b"]), expected.iter().collect::<Vec<_>>(), "{filter}");
+            let expected: Vec<Filter> = expected
+                .into_iter()
+                .map(|term| Filter::parse(term).unwrap())
+                .collect();
+            assert_eq!(
+                Filter::parse(filter).unwrap().necessary_terms(&["a", "b"]),
+                expected.iter().collect::<Vec<_>>(),
+                "{filter}"
+            );
         }
     }
 

@@ -34,12 +34,17 @@ impl Registry {
     /// Fails if the metric name is already registered.
     pub fn register(&self, collector: Box<dyn Collector>) -> Result<(), prometheus::Error> {
         // Only the descriptor has the label names, and only the family has the type.
-        let described = collector.desc().into_iter().zip(collector.collect()).map(|(desc, family)| MetricDescription {
-            name: desc.fq_name.clone(),
-            kind: type_name(family.get_field_type()),
-            labels: desc.variable_labels.clone(),
-            help: desc.help.clone(),
-        });
+        let described =
+            collector
+                .desc()
+                .into_iter()
+                .zip(collector.collect())
+                .map(|(desc, family)| MetricDescription {
+                    name: desc.fq_name.clone(),
+                    kind: type_name(family.get_field_type()),
+                    labels: desc.variable_labels.clone(),
+                    help: desc.help.clone(),
+                });
         let described: Vec<MetricDescription> = described.collect();
         self.collectors.register(collector)?;
         self.descriptions.lock().extend(described);

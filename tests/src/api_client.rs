@@ -56,8 +56,10 @@ impl ApiClient {
     /// Fails if the credentials do not exist yet or cannot be parsed.
     pub fn new(config: &Path, servers: Vec<SocketAddr>) -> anyhow::Result<Self> {
         let path = config.join("optimus/contexts/server.json");
-        let text = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
-        let Credentials { ca_pem, token } = serde_json::from_slice(&text).context("the credentials are not understood")?;
+        let text =
+            std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        let Credentials { ca_pem, token } =
+            serde_json::from_slice(&text).context("the credentials are not understood")?;
         // Fails harmlessly if this process has already installed the provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
@@ -66,7 +68,12 @@ impl ApiClient {
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .build()?;
-        Ok(Self { http, ca_pem, token, servers })
+        Ok(Self {
+            http,
+            ca_pem,
+            token,
+            servers,
+        })
     }
 
     /// Returns the same credentials for WebSocket connections.
@@ -88,7 +95,10 @@ impl ApiClient {
 
     /// Returns a client that knows only the first `servers` servers.
     pub fn with_first_servers(&self, servers: usize) -> Self {
-        Self { servers: self.servers[..servers].to_vec(), ..self.clone() }
+        Self {
+            servers: self.servers[..servers].to_vec(),
+            ..self.clone()
+        }
     }
 
     /// Adds a server address.
@@ -104,16 +114,38 @@ impl ApiClient {
     ///
     /// # Errors
     /// Fails if no complete response arrives within `timeout`.
-    pub async fn get(&self, server: usize, path: &str, timeout: Duration) -> anyhow::Result<ApiResponse> {
-        send_request(self.http.get(self.url(server, path)).bearer_auth(&self.token).timeout(timeout)).await
+    pub async fn get(
+        &self,
+        server: usize,
+        path: &str,
+        timeout: Duration,
+    ) -> anyhow::Result<ApiResponse> {
+        send_request(
+            self.http
+                .get(self.url(server, path))
+                .bearer_auth(&self.token)
+                .timeout(timeout),
+        )
+        .await
     }
 
     /// Sends `POST path` to a server. Requests with the same idempotency `key` take effect only once.
     ///
     /// # Errors
     /// Fails if no complete response arrives within `timeout`. The request may still have taken effect.
-    pub async fn post(&self, server: usize, path: &str, key: &str, body: &Value, timeout: Duration) -> anyhow::Result<ApiResponse> {
-        let request = self.http.post(self.url(server, path)).bearer_auth(&self.token).timeout(timeout);
+    pub async fn post(
+        &self,
+        server: usize,
+        path: &str,
+        key: &str,
+        body: &Value,
+        timeout: Duration,
+    ) -> anyhow::Result<ApiResponse> {
+        let request = self
+            .http
+            .post(self.url(server, path))
+            .bearer_auth(&self.token)
+            .timeout(timeout);
         send_request(request.header("Idempotency-Key", key).json(body)).await
     }
 
@@ -122,15 +154,31 @@ impl ApiClient {
     /// # Errors
     /// Fails if the server is unreachable.
     pub async fn stream(&self, server: usize, path: &str) -> anyhow::Result<reqwest::Response> {
-        Ok(self.http.get(self.url(server, path)).bearer_auth(&self.token).send().await?)
+        Ok(self
+            .http
+            .get(self.url(server, path))
+            .bearer_auth(&self.token)
+            .send()
+            .await?)
     }
 }
 
 async fn send_request(request: reqwest::RequestBuilder) -> anyhow::Result<ApiResponse> {
     let response = request.send().await?;
     let status = response.status().as_u16();
-    let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()?.parse().ok());
+    let index = response
+        .headers()
+        .get("optimus-index")
+        .and_then(|v| v.to_str().ok()?.parse().ok());
     let bytes = response.bytes().await?;
-    let body = if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).context("the answer is not JSON")? };
-    Ok(ApiResponse { status, body, index })
+    let body = if bytes.is_empty() {
+        Value::Null
+    } else {
+        serde_json::from_slice(&bytes).context("the answer is not JSON")?
+    };
+    Ok(ApiResponse {
+        status,
+        body,
+        index,
+    })
 }

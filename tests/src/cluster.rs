@@ -15,7 +15,10 @@ use serde_json::{Value, json};
 
 use crate::api_client::ApiClient;
 use crate::chaos_proxy::ChaosProxy;
-use crate::harness::{CliOutput, WAIT_TIMEOUT, bin_dir, free_tcp_port, free_udp_port, kill_replicas, loopback_proxy_args, print_proxy_log};
+use crate::harness::{
+    CliOutput, WAIT_TIMEOUT, bin_dir, free_tcp_port, free_udp_port, kill_replicas,
+    loopback_proxy_args, print_proxy_log,
+};
 use crate::netns::Network;
 
 /// Timeout for a request to a healthy server.
@@ -70,7 +73,9 @@ impl Member {
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        self.child
+            .as_mut()
+            .is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
     fn signal(&self, signal: i32) {
@@ -137,13 +142,21 @@ impl Cluster {
     /// Starts `servers` servers in namespaces, and reserves namespaces for `agents` agents.
     pub async fn in_namespaces(servers: usize, agents: usize) -> Self {
         crate::netns::remove_stale();
-        Self::start(servers, Topology::Namespaces(Network::new(servers + agents).expect("network namespaces"))).await
+        Self::start(
+            servers,
+            Topology::Namespaces(Network::new(servers + agents).expect("network namespaces")),
+        )
+        .await
     }
 
     /// Starts one server and reserves namespaces for `servers` in total. Add the others with [`Cluster::join_server`].
     pub async fn single_in_namespaces(servers: usize) -> Self {
         crate::netns::remove_stale();
-        Self::bootstrap(servers, Topology::Namespaces(Network::new(servers).expect("network namespaces"))).await
+        Self::bootstrap(
+            servers,
+            Topology::Namespaces(Network::new(servers).expect("network namespaces")),
+        )
+        .await
     }
 
     /// Starts `servers` servers on loopback. Each advertises the address of its proxy.
@@ -151,7 +164,11 @@ impl Cluster {
         let mut proxies = Vec::new();
         for n in 0..servers as u64 {
             let upstream = SocketAddr::from(([127, 0, 0, 1], free_udp_port()));
-            proxies.push(ChaosProxy::start(seed.wrapping_add(n), upstream).await.expect("a proxy"));
+            proxies.push(
+                ChaosProxy::start(seed.wrapping_add(n), upstream)
+                    .await
+                    .expect("a proxy"),
+            );
         }
         Self::start(servers, Topology::Proxies(proxies)).await
     }
@@ -167,13 +184,25 @@ impl Cluster {
 
     async fn bootstrap(servers: usize, network_topology: Topology) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut members: Vec<Member> = (0..servers).map(|n| member(dir.path(), "server", n, &network_topology)).collect();
+        let mut members: Vec<Member> = (0..servers)
+            .map(|n| member(dir.path(), "server", n, &network_topology))
+            .collect();
         let args = server_args(&members[0], &network_topology, 0, None);
         launch(&network_topology, 0, &mut members[0], &args);
         let config = members[0].dir.join("config");
         let addresses = members.iter().map(|m| m.api).collect();
-        let api = poll("the founder's credentials", || ApiClient::new(&config, Vec::clone(&addresses)).ok()).await;
-        let mut cluster = Self { dir, topology: network_topology, ports: Ports::claim(), servers: members, agents: Vec::new(), api };
+        let api = poll("the founder's credentials", || {
+            ApiClient::new(&config, Vec::clone(&addresses)).ok()
+        })
+        .await;
+        let mut cluster = Self {
+            dir,
+            topology: network_topology,
+            ports: Ports::claim(),
+            servers: members,
+            agents: Vec::new(),
+            api,
+        };
         cluster.wait_ready(0).await;
         cluster
     }
@@ -203,7 +232,10 @@ impl Cluster {
                 return;
             }
             let running = self.agents.iter_mut().all(Member::is_running);
-            assert!(running && Instant::now() < deadline, "{up:?} nodes are up, expected {nodes}; all agents running: {running}");
+            assert!(
+                running && Instant::now() < deadline,
+                "{up:?} nodes are up, expected {nodes}; all agents running: {running}"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -213,20 +245,34 @@ impl Cluster {
         let ports = self.ports.first + WORKLOAD_PORTS * n as u16;
         let data = self.agents[n].data().display().to_string();
         let range = format!("{ports}-{}", ports + WORKLOAD_PORTS - 1);
-        let mut args = ["agent", "--data-dir", &data, "--ports", &range].map(str::to_owned).to_vec();
-        args.extend(self.agents[n].workload_user.iter().map(|user| format!("--workload-user={user}")));
+        let mut args = ["agent", "--data-dir", &data, "--ports", &range]
+            .map(str::to_owned)
+            .to_vec();
+        args.extend(
+            self.agents[n]
+                .workload_user
+                .iter()
+                .map(|user| format!("--workload-user={user}")),
+        );
         if matches!(self.topology, Topology::Proxies(_)) {
             args.extend(loopback_proxy_args());
         }
         args.extend(["--name".to_owned(), format!("host-{n}")]);
         args.extend(token.map(|t| format!("--join={t}")));
-        launch(&self.topology, self.servers.len() + n, &mut self.agents[n], &args);
+        launch(
+            &self.topology,
+            self.servers.len() + n,
+            &mut self.agents[n],
+            &args,
+        );
     }
 
     /// Simulates a power failure of an agent's host. Its link drops first, so that no connection is closed. Then the
     /// agent, its proxy and its replicas are killed.
     pub fn power_off_agent(&mut self, n: usize) {
-        self.network().unplug(self.servers.len() + n).expect("the link goes down");
+        self.network()
+            .unplug(self.servers.len() + n)
+            .expect("the link goes down");
         self.agents[n].kill();
         kill_replicas(&self.agents[n].data(), std::iter::empty());
     }
@@ -255,7 +301,8 @@ impl Cluster {
     /// Deletes the state of a stopped server. To come back, it must join again under a new id.
     pub fn wipe_server(&mut self, n: usize) {
         assert!(!self.servers[n].is_running(), "server {n} runs");
-        fs::remove_dir_all(self.servers[n].data()).expect("the server's data directory must be removable");
+        fs::remove_dir_all(self.servers[n].data())
+            .expect("the server's data directory must be removable");
     }
 
     /// Joins a new or wiped server to the cluster.
@@ -268,13 +315,19 @@ impl Cluster {
     /// Creates a join token on the first server that accepts the request.
     async fn join_token(&self, role: &str) -> String {
         // The role defaults to agent, so it is omitted.
-        let body = if role == "agent" { json!({ "uses": 1 }) } else { json!({ "role": role, "uses": 1 }) };
+        let body = if role == "agent" {
+            json!({ "uses": 1 })
+        } else {
+            json!({ "role": role, "uses": 1 })
+        };
         self.request_until(
             "a join token",
             |response| response["token"].as_str().map(str::to_owned),
             async |server| {
                 let key = format!("token-{}", uuid::Uuid::now_v7());
-                self.api.post(server, "/v1/join-tokens", &key, &body, REQUEST_TIMEOUT).await
+                self.api
+                    .post(server, "/v1/join-tokens", &key, &body, REQUEST_TIMEOUT)
+                    .await
             },
         )
         .await
@@ -294,11 +347,19 @@ impl Cluster {
                     Some(found) => return found,
                     None => response.body.to_string(),
                 },
-                Ok(response) if response.is_retryable() => format!("{} {}", response.status, response.body),
-                Ok(response) => panic!("request for {what} failed: {} {}", response.status, response.body),
+                Ok(response) if response.is_retryable() => {
+                    format!("{} {}", response.status, response.body)
+                }
+                Ok(response) => panic!(
+                    "request for {what} failed: {} {}",
+                    response.status, response.body
+                ),
                 Err(e) => format!("{e:#}"),
             };
-            assert!(Instant::now() < end, "timed out waiting for {what}; last response: {last}");
+            assert!(
+                Instant::now() < end,
+                "timed out waiting for {what}; last response: {last}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         unreachable!("a cluster has servers")
@@ -323,35 +384,63 @@ impl Cluster {
     pub async fn wait_voters(&self, voters: usize) {
         let has_all_voters = |view: &Value| {
             let servers = view["servers"].as_array()?;
-            let voting = servers.iter().filter(|s| s["alive"] == true && (s["role"] == "leader" || s["role"] == "voter"));
+            let voting = servers
+                .iter()
+                .filter(|s| s["alive"] == true && (s["role"] == "leader" || s["role"] == "voter"));
             // Without a leader, the response only reflects which servers the responder itself can reach.
             (view["leader"].is_u64() && voting.count() == voters).then_some(())
         };
-        self.request_until(&format!("{voters} voters"), has_all_voters, async |server| {
-            self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await
-        })
+        self.request_until(
+            &format!("{voters} voters"),
+            has_all_voters,
+            async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await,
+        )
         .await;
     }
 
     /// The index of the leader, according to the first server whose response names one.
     pub async fn leader(&self) -> usize {
         let api = |view: &Value| {
-            let leader = view["servers"].as_array()?.iter().find(|s| s["role"] == "leader")?;
+            let leader = view["servers"]
+                .as_array()?
+                .iter()
+                .find(|s| s["role"] == "leader")?;
             leader["api"].as_str().map(str::to_owned)
         };
-        let address = self.request_until("a leader", api, async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await).await;
+        let address = self
+            .request_until("a leader", api, async |server| {
+                self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await
+            })
+            .await;
         // Behind proxies all servers share a host, and only the port differs.
-        let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        let port = |text: &str| {
+            text.rsplit_once(':')
+                .and_then(|(_, port)| port.parse::<u16>().ok())
+        };
         let host = |text: &str| text.rsplit_once(':').map(|(host, _)| host.to_owned());
-        let matches_address = |m: &Member| port(&address) == Some(m.api.port()) && host(&address) == Some(m.api.ip().to_string());
-        self.servers.iter().position(matches_address).unwrap_or_else(|| panic!("{address} is not a server of this cluster"))
+        let matches_address = |m: &Member| {
+            port(&address) == Some(m.api.port()) && host(&address) == Some(m.api.ip().to_string())
+        };
+        self.servers
+            .iter()
+            .position(matches_address)
+            .unwrap_or_else(|| panic!("{address} is not a server of this cluster"))
     }
 
     /// The id that the cluster gave a server.
     pub async fn server_id(&self, n: usize) -> u64 {
         let api = self.servers[n].api.to_string();
-        let id = |view: &Value| view["servers"].as_array()?.iter().find(|s| s["api"] == api.as_str())?["id"].as_u64();
-        self.request_until("a server's id", id, async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await).await
+        let id = |view: &Value| {
+            view["servers"]
+                .as_array()?
+                .iter()
+                .find(|s| s["api"] == api.as_str())?["id"]
+                .as_u64()
+        };
+        self.request_until("a server's id", id, async |server| {
+            self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await
+        })
+        .await
     }
 
     /// The number of nodes that are up, or `None` if no server responds.
@@ -370,7 +459,10 @@ impl Cluster {
     /// within seconds.
     pub fn cli(&self, n: usize, args: &[&str]) -> CliOutput {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        let output = command(&self.topology, n, &self.servers[n], &args).stdin(Stdio::null()).output().expect("the CLI runs");
+        let output = command(&self.topology, n, &self.servers[n], &args)
+            .stdin(Stdio::null())
+            .output()
+            .expect("the CLI runs");
         CliOutput::from_output(output)
     }
 
@@ -410,15 +502,30 @@ fn member(root: &Path, role: &str, n: usize, topology: &Topology) -> Member {
         Topology::Namespaces(network) => {
             // Only servers advertise addresses. An agent's addresses are never used.
             let ip = network.address(n).into();
-            (SocketAddr::new(ip, API_PORT), SocketAddr::new(ip, PEER_PORT))
+            (
+                SocketAddr::new(ip, API_PORT),
+                SocketAddr::new(ip, PEER_PORT),
+            )
         }
         Topology::Proxies(proxies) => {
-            let peers = proxies.get(n).map_or(SocketAddr::from(([127, 0, 0, 1], 0)), ChaosProxy::upstream);
+            let peers = proxies
+                .get(n)
+                .map_or(SocketAddr::from(([127, 0, 0, 1], 0)), ChaosProxy::upstream);
             (SocketAddr::from(([127, 0, 0, 1], free_tcp_port())), peers)
         }
     };
     let workload_user = Some("root".to_owned());
-    Member { name, dir, child: None, env: Vec::new(), bin: bin_dir(), workload_user, has_cgroups: false, api, peers }
+    Member {
+        name,
+        dir,
+        child: None,
+        env: Vec::new(),
+        bin: bin_dir(),
+        workload_user,
+        has_cgroups: false,
+        api,
+        peers,
+    }
 }
 
 /// Builds the arguments of `optimus server`.
@@ -434,24 +541,41 @@ fn server_args(member: &Member, topology: &Topology, n: usize, join: Option<&str
         ("--agent-listen", member.peers.to_string()),
         ("--advertise", advertise.to_string()),
     ];
-    args.extend(flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
+    args.extend(
+        flags
+            .into_iter()
+            .flat_map(|(flag, value)| [flag.to_owned(), value]),
+    );
     args.extend(join.map(|token| format!("--join={token}")));
     args
 }
 
 fn launch(topology: &Topology, host: usize, member: &mut Member, args: &[String]) {
     assert!(!member.is_running(), "{} is already running", member.name);
-    let log = fs::File::options().create(true).append(true).open(member.log()).expect("a log file");
+    let log = fs::File::options()
+        .create(true)
+        .append(true)
+        .open(member.log())
+        .expect("a log file");
     let mut command = command(topology, host, member, args);
-    command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
-    member.child = Some(command.spawn().unwrap_or_else(|e| panic!("failed to start {}: {e}", member.name)));
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone().expect("a second handle"))
+        .stderr(log);
+    member.child = Some(
+        command
+            .spawn()
+            .unwrap_or_else(|e| panic!("failed to start {}: {e}", member.name)),
+    );
 }
 
 /// Builds an `optimus` command that runs on a host with a member's configuration.
 fn command(topology: &Topology, host: usize, member: &Member, args: &[String]) -> Command {
     let program = member.bin.join("optimus");
     let mut command = match topology {
-        Topology::Namespaces(network) if member.has_cgroups => network.command_with_cgroups(host, &program),
+        Topology::Namespaces(network) if member.has_cgroups => {
+            network.command_with_cgroups(host, &program)
+        }
         Topology::Namespaces(network) => network.command(host, &program),
         Topology::Proxies(_) => Command::new(&program),
     };
@@ -477,7 +601,11 @@ impl Drop for Cluster {
             for member in self.servers.iter().chain(&self.agents) {
                 let output = member.output();
                 let lines: Vec<&str> = output.lines().collect();
-                eprintln!("---- {} (last lines)\n{}", member.name, lines[lines.len().saturating_sub(TAIL)..].join("\n"));
+                eprintln!(
+                    "---- {} (last lines)\n{}",
+                    member.name,
+                    lines[lines.len().saturating_sub(TAIL)..].join("\n")
+                );
                 print_proxy_log(&member.data());
             }
         }

@@ -49,7 +49,11 @@ impl EdgeRouter {
     ///
     /// # Errors
     /// Fails if no port is free.
-    pub async fn start(api: ApiClient, name: &str, workloads: &[&str]) -> anyhow::Result<EdgeRouter> {
+    pub async fn start(
+        api: ApiClient,
+        name: &str,
+        workloads: &[&str],
+    ) -> anyhow::Result<EdgeRouter> {
         let mut routers = BTreeMap::new();
         for workload in workloads {
             routers.insert((*workload).to_owned(), Arc::new(Router::start().await?));
@@ -59,12 +63,34 @@ impl EdgeRouter {
         let (withhold_tx, withhold_rx) = watch::channel(false);
         let (applied_tx, applied_rx) = watch::channel(0);
         let mut tasks = JoinSet::new();
-        tasks.spawn(EndpointWatcher { api: api.clone(), routers: routers.clone(), views: views_tx, applied: applied_tx }.run());
         tasks.spawn(
-            AckSender { api, name: name.to_owned(), routers: routers.clone(), applied: applied_rx, ack, withhold: withhold_rx, acks: 0 }
-                .run(),
+            EndpointWatcher {
+                api: api.clone(),
+                routers: routers.clone(),
+                views: views_tx,
+                applied: applied_tx,
+            }
+            .run(),
         );
-        Ok(EdgeRouter { routers, views: views_rx, acked, withhold: withhold_tx, _tasks: tasks })
+        tasks.spawn(
+            AckSender {
+                api,
+                name: name.to_owned(),
+                routers: routers.clone(),
+                applied: applied_rx,
+                ack,
+                withhold: withhold_rx,
+                acks: 0,
+            }
+            .run(),
+        );
+        Ok(EdgeRouter {
+            routers,
+            views: views_rx,
+            acked,
+            withhold: withhold_tx,
+            _tasks: tasks,
+        })
     }
 
     /// The router in front of a workload.
@@ -74,7 +100,11 @@ impl EdgeRouter {
 
     /// Returns the current view of a workload's endpoints.
     pub fn endpoints(&self, workload: &str) -> EndpointView {
-        self.views.borrow().get(workload).cloned().unwrap_or_default()
+        self.views
+            .borrow()
+            .get(workload)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// The last acknowledged index, and when it was acknowledged.
@@ -108,18 +138,38 @@ impl EndpointWatcher {
 
     async fn poll_once(&self) -> anyhow::Result<()> {
         let before = *self.applied.borrow();
-        let wait = if before == 0 { String::new() } else { format!("&index={before}&wait={}s", POLL_TIMEOUT.as_secs()) };
-        let response = self.api.get(0, &format!("/v1/endpoints?page_size=1000{wait}"), POLL_TIMEOUT + Duration::from_secs(5)).await?;
-        anyhow::ensure!(response.is_success(), "{}: {}", response.status, response.body);
+        let wait = if before == 0 {
+            String::new()
+        } else {
+            format!("&index={before}&wait={}s", POLL_TIMEOUT.as_secs())
+        };
+        let response = self
+            .api
+            .get(
+                0,
+                &format!("/v1/endpoints?page_size=1000{wait}"),
+                POLL_TIMEOUT + Duration::from_secs(5),
+            )
+            .await?;
+        anyhow::ensure!(
+            response.is_success(),
+            "{}: {}",
+            response.status,
+            response.body
+        );
         let index = response.body["index"].as_u64().context("an index")?;
         let mut all = BTreeMap::new();
         for item in response.body["items"].as_array().context("items")? {
-            let (workload, view) = parse(item).with_context(|| format!("not an endpoint set: {item}"))?;
+            let (workload, view) =
+                parse(item).with_context(|| format!("not an endpoint set: {item}"))?;
             all.insert(workload, view);
         }
         let mut applying = JoinSet::new();
         for (workload, router) in &self.routers {
-            let set = all.get(workload).map(|view: &EndpointView| view.set.clone()).unwrap_or_default();
+            let set = all
+                .get(workload)
+                .map(|view: &EndpointView| view.set.clone())
+                .unwrap_or_default();
             let router = Arc::clone(router);
             applying.spawn(async move { router.apply(set).await });
         }
@@ -146,9 +196,15 @@ struct AckSender {
 impl AckSender {
     async fn run(mut self) {
         // Acknowledge every change, and periodically to report the traffic counters.
-        while !matches!(tokio::time::timeout(ACK_INTERVAL, self.applied.changed()).await, Ok(Err(_))) {
+        while !matches!(
+            tokio::time::timeout(ACK_INTERVAL, self.applied.changed()).await,
+            Ok(Err(_))
+        ) {
             while let Err(error) = self.send_ack().await {
-                eprintln!("{} could not say what it has taken on: {error:#}", self.name);
+                eprintln!(
+                    "{} could not say what it has taken on: {error:#}",
+                    self.name
+                );
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -158,7 +214,10 @@ impl AckSender {
         self.withhold.wait_for(|withheld| !withheld).await?;
         let index = *self.applied.borrow_and_update();
         self.acks += 1;
-        let counts = self.routers.values().flat_map(|router| router.take_counts());
+        let counts = self
+            .routers
+            .values()
+            .flat_map(|router| router.take_counts());
         let traffic: Vec<Value> = counts
             .map(|(alloc, Counts { requests, errors, latency })| {
                 json!({ "alloc": alloc, "requests": requests, "errors": errors, "latency": latency })
@@ -166,8 +225,16 @@ impl AckSender {
             .collect();
         let body = json!({ "router": self.name, "generation": index, "traffic": traffic });
         let key = format!("{}-{}", self.name, self.acks);
-        let response = self.api.post(0, "/v1/endpoints/acks", &key, &body, POLL_TIMEOUT).await?;
-        anyhow::ensure!(response.is_success(), "{}: {}", response.status, response.body);
+        let response = self
+            .api
+            .post(0, "/v1/endpoints/acks", &key, &body, POLL_TIMEOUT)
+            .await?;
+        anyhow::ensure!(
+            response.is_success(),
+            "{}: {}",
+            response.status,
+            response.body
+        );
         self.ack.send_replace((index, Some(Instant::now())));
         Ok(())
     }
@@ -175,15 +242,30 @@ impl AckSender {
 
 fn parse(item: &Value) -> Option<(String, EndpointView)> {
     let workload = item["workload"].as_str()?.to_owned();
-    let set = EndpointSet { generation: item["generation"].as_u64()?, endpoints: vec![] };
-    let mut view = EndpointView { set, at: Some(Instant::now()), ..EndpointView::default() };
+    let set = EndpointSet {
+        generation: item["generation"].as_u64()?,
+        endpoints: vec![],
+    };
+    let mut view = EndpointView {
+        set,
+        at: Some(Instant::now()),
+        ..EndpointView::default()
+    };
     for endpoint in item["endpoints"].as_array()? {
         let id = endpoint["alloc"].as_str()?.to_owned();
         let port = endpoint["ports"].as_object()?.values().next()?.as_u64()?;
-        let address: SocketAddr = format!("{}:{port}", endpoint["address"].as_str()?).parse().ok()?;
-        view.releases.insert(id.clone(), endpoint["release"].as_u64()?);
-        view.names.insert(id.clone(), endpoint["name"].as_str()?.to_owned());
-        view.set.endpoints.push(Endpoint { id, address, weight: u32::try_from(endpoint["weight"].as_u64()?).ok()? });
+        let address: SocketAddr = format!("{}:{port}", endpoint["address"].as_str()?)
+            .parse()
+            .ok()?;
+        view.releases
+            .insert(id.clone(), endpoint["release"].as_u64()?);
+        view.names
+            .insert(id.clone(), endpoint["name"].as_str()?.to_owned());
+        view.set.endpoints.push(Endpoint {
+            id,
+            address,
+            weight: u32::try_from(endpoint["weight"].as_u64()?).ok()?,
+        });
     }
     Some((workload, view))
 }

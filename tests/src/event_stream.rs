@@ -49,13 +49,28 @@ pub enum StreamViolation {
     #[error("{stream}: {at} came twice")]
     Repeat { stream: String, at: Position },
     #[error("{stream}: {at} came after {after}")]
-    GoesBack { stream: String, after: Position, at: Position },
+    GoesBack {
+        stream: String,
+        after: Position,
+        at: Position,
+    },
     #[error("{stream}: {at} is missing before {before}, without a marker; {seen_by} has it")]
-    Missing { stream: String, at: Position, before: Position, seen_by: String },
+    Missing {
+        stream: String,
+        at: Position,
+        before: Position,
+        seen_by: String,
+    },
     #[error("{stream}: entry {index} starts with event {n}, without a marker")]
     StartsLate { stream: String, index: u64, n: u32 },
     #[error("at {at} {one} says {said_one}, {other} says {said_other}")]
-    Disagree { at: Position, one: String, said_one: String, other: String, said_other: String },
+    Disagree {
+        at: Position,
+        one: String,
+        said_one: String,
+        other: String,
+        said_other: String,
+    },
 }
 
 /// Checks the streams of one cluster against each other.
@@ -67,7 +82,9 @@ pub fn check(streams: &[Stream]) -> Result<(), StreamViolation> {
     let mut all: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
     for stream in streams {
         for item in &stream.items {
-            let Item::Event { at, body } = item else { continue };
+            let Item::Event { at, body } = item else {
+                continue;
+            };
             let (first_source, first_body) = *all.entry(*at).or_insert((&stream.source, body));
             if first_body != body {
                 let first_source = first_source.to_owned();
@@ -82,7 +99,9 @@ pub fn check(streams: &[Stream]) -> Result<(), StreamViolation> {
             }
         }
     }
-    streams.iter().try_for_each(|stream| check_gaps(stream, &all))
+    streams
+        .iter()
+        .try_for_each(|stream| check_gaps(stream, &all))
 }
 
 /// Checks that positions increase, and that events of one entry are consecutive.
@@ -96,13 +115,28 @@ fn check_order(stream: &Stream) -> Result<(), StreamViolation> {
             continue;
         };
         match last {
-            Some(last) if *at == last => return Err(StreamViolation::Repeat { stream: name(), at: *at }),
-            Some(last) if *at < last => return Err(StreamViolation::GoesBack { stream: name(), after: last, at: *at }),
+            Some(last) if *at == last => {
+                return Err(StreamViolation::Repeat {
+                    stream: name(),
+                    at: *at,
+                });
+            }
+            Some(last) if *at < last => {
+                return Err(StreamViolation::GoesBack {
+                    stream: name(),
+                    after: last,
+                    at: *at,
+                });
+            }
             _ => {}
         }
         let follows = at.n == 0 || last.is_some_and(|l| l.index == at.index && l.n + 1 == at.n);
         if !marked && !follows {
-            return Err(StreamViolation::StartsLate { stream: name(), index: at.index, n: at.n });
+            return Err(StreamViolation::StartsLate {
+                stream: name(),
+                index: at.index,
+                n: at.n,
+            });
         }
         last = Some(*at);
         marked = false;
@@ -111,7 +145,10 @@ fn check_order(stream: &Stream) -> Result<(), StreamViolation> {
 }
 
 /// Checks that the stream skips no event seen by another stream, except at a gap marker.
-fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result<(), StreamViolation> {
+fn check_gaps(
+    stream: &Stream,
+    all: &BTreeMap<Position, (&str, &str)>,
+) -> Result<(), StreamViolation> {
     let mut last: Option<Position> = None;
     for item in &stream.items {
         let Item::Event { at, .. } = item else {
@@ -120,10 +157,16 @@ fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result
         };
         if let Some(from) = last {
             use std::ops::Bound::Excluded;
-            if let Some((missing, (seen_by, _))) = all.range((Excluded(from), Excluded(*at))).next() {
+            if let Some((missing, (seen_by, _))) = all.range((Excluded(from), Excluded(*at))).next()
+            {
                 let stream = stream.source.clone();
                 let seen_by = (*seen_by).to_owned();
-                return Err(StreamViolation::Missing { stream, at: *missing, before: *at, seen_by });
+                return Err(StreamViolation::Missing {
+                    stream,
+                    at: *missing,
+                    before: *at,
+                    seen_by,
+                });
             }
         }
         last = Some(*at);
@@ -140,11 +183,17 @@ mod tests {
     }
 
     fn event(index: u64, n: u32) -> Item {
-        Item::Event { at: at(index, n), body: format!("event {index}.{n}") }
+        Item::Event {
+            at: at(index, n),
+            body: format!("event {index}.{n}"),
+        }
     }
 
     fn stream(source: &str, items: &[Item]) -> Stream {
-        Stream { source: source.to_owned(), items: items.to_vec() }
+        Stream {
+            source: source.to_owned(),
+            items: items.to_vec(),
+        }
     }
 
     #[test]
@@ -152,33 +201,85 @@ mod tests {
         let all = [event(3, 0), event(3, 1), event(5, 0), event(9, 0)];
         let late = [event(3, 1), event(5, 0), event(9, 0)];
         let marked = [event(3, 0), Item::Gap, event(9, 0)];
-        assert_eq!(check(&[stream("a", &all), stream("b", &late), stream("c", &marked), stream("d", &[])]), Ok(()));
+        assert_eq!(
+            check(&[
+                stream("a", &all),
+                stream("b", &late),
+                stream("c", &marked),
+                stream("d", &[])
+            ]),
+            Ok(())
+        );
     }
 
     #[test]
     fn repeated_and_decreasing_positions_fail_even_across_a_marker() {
         let repeat = stream("a", &[event(3, 0), event(3, 0)]);
-        assert_eq!(check(&[repeat]), Err(StreamViolation::Repeat { stream: "a".to_owned(), at: at(3, 0) }));
+        assert_eq!(
+            check(&[repeat]),
+            Err(StreamViolation::Repeat {
+                stream: "a".to_owned(),
+                at: at(3, 0)
+            })
+        );
         let back = stream("a", &[event(3, 0), event(5, 0), Item::Gap, event(4, 0)]);
-        assert_eq!(check(&[back]), Err(StreamViolation::GoesBack { stream: "a".to_owned(), after: at(5, 0), at: at(4, 0) }));
+        assert_eq!(
+            check(&[back]),
+            Err(StreamViolation::GoesBack {
+                stream: "a".to_owned(),
+                after: at(5, 0),
+                at: at(4, 0)
+            })
+        );
     }
 
     #[test]
     fn unmarked_gaps_are_detected_within_an_entry_and_across_streams() {
         let inside = stream("a", &[event(3, 0), event(5, 1)]);
-        assert_eq!(check(&[inside]), Err(StreamViolation::StartsLate { stream: "a".to_owned(), index: 5, n: 1 }));
+        assert_eq!(
+            check(&[inside]),
+            Err(StreamViolation::StartsLate {
+                stream: "a".to_owned(),
+                index: 5,
+                n: 1
+            })
+        );
         let skipped = stream("a", &[event(3, 0), event(3, 2)]);
-        assert_eq!(check(&[skipped]), Err(StreamViolation::StartsLate { stream: "a".to_owned(), index: 3, n: 2 }));
+        assert_eq!(
+            check(&[skipped]),
+            Err(StreamViolation::StartsLate {
+                stream: "a".to_owned(),
+                index: 3,
+                n: 2
+            })
+        );
         let whole = stream("a", &[event(3, 0), event(4, 0), event(5, 0)]);
         let holed = stream("b", &[event(3, 0), event(5, 0)]);
-        let missing = StreamViolation::Missing { stream: "b".to_owned(), at: at(4, 0), before: at(5, 0), seen_by: "a".to_owned() };
+        let missing = StreamViolation::Missing {
+            stream: "b".to_owned(),
+            at: at(4, 0),
+            before: at(5, 0),
+            seen_by: "a".to_owned(),
+        };
         assert_eq!(check(&[whole, holed]), Err(missing));
     }
 
     #[test]
     fn diverging_histories_are_detected() {
-        let other = Item::Event { at: at(3, 0), body: "something else".to_owned() };
+        let other = Item::Event {
+            at: at(3, 0),
+            body: "something else".to_owned(),
+        };
         let found = check(&[stream("a", &[event(3, 0)]), stream("b", &[other])]);
-        assert!(matches!(found, Err(StreamViolation::Disagree { at: Position { index: 3, n: 0 }, .. })), "{found:?}");
+        assert!(
+            matches!(
+                found,
+                Err(StreamViolation::Disagree {
+                    at: Position { index: 3, n: 0 },
+                    ..
+                })
+            ),
+            "{found:?}"
+        );
     }
 }

@@ -32,7 +32,11 @@ pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Like [`wait_for`] with a custom timeout, for operations that are slow even on an idle machine.
-pub fn wait_for_within<T>(timeout: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for_within<T>(
+    timeout: Duration,
+    what: &str,
+    mut condition: impl FnMut() -> Option<T>,
+) -> T {
     let began = Instant::now();
     loop {
         let poll_began = Instant::now();
@@ -51,15 +55,29 @@ pub fn wait_for_within<T>(timeout: Duration, what: &str, mut condition: impl FnM
 /// for measurements. Those have no failpoints.
 pub fn bin_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("a test knows its own path");
-    let profile_dir = exe.parent().and_then(Path::parent).expect("target/PROFILE/deps/test");
-    let dir = std::env::var_os("OPTIMUS_BIN").map_or_else(|| profile_dir.to_owned(), |dir| repo_root().join(dir));
-    assert!(dir.join("optimus").exists(), "{} is missing: run `cargo build --bins` first", dir.join("optimus").display());
-    assert!(dir.join("optimus-runner").exists(), "optimus-runner is missing: run `cargo build --bins` first");
+    let profile_dir = exe
+        .parent()
+        .and_then(Path::parent)
+        .expect("target/PROFILE/deps/test");
+    let dir = std::env::var_os("OPTIMUS_BIN")
+        .map_or_else(|| profile_dir.to_owned(), |dir| repo_root().join(dir));
+    assert!(
+        dir.join("optimus").exists(),
+        "{} is missing: run `cargo build --bins` first",
+        dir.join("optimus").display()
+    );
+    assert!(
+        dir.join("optimus-runner").exists(),
+        "optimus-runner is missing: run `cargo build --bins` first"
+    );
     dir
 }
 
 pub fn repo_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("tests/ is in the workspace")
+        .to_owned()
 }
 
 /// Returns an unused TCP port. It stays reserved for this process, so its listener can be restarted any number of
@@ -77,13 +95,21 @@ pub fn free_udp_port() -> u16 {
 fn next_reserved_port(is_free: impl Fn(u16) -> bool) -> u16 {
     static OWN: LazyLock<Ports> = LazyLock::new(Ports::claim);
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let mut ports = (0..Ports::COUNT).map(|_| OWN.first + NEXT.fetch_add(1, Ordering::Relaxed) % Ports::COUNT);
-    ports.find(|port| is_free(*port)).expect("no free port in the reserved range")
+    let mut ports =
+        (0..Ports::COUNT).map(|_| OWN.first + NEXT.fetch_add(1, Ordering::Relaxed) % Ports::COUNT);
+    ports
+        .find(|port| is_free(*port))
+        .expect("no free port in the reserved range")
 }
 
 /// Returns the flags that keep the proxy of an agent in the host's network off ports 80 and 443.
 pub fn loopback_proxy_args() -> [String; 3] {
-    ["--tunnel-listen=127.0.0.1:0", "--http-listen=127.0.0.1:0", "--https-listen=127.0.0.1:0"].map(str::to_owned)
+    [
+        "--tunnel-listen=127.0.0.1:0",
+        "--http-listen=127.0.0.1:0",
+        "--https-listen=127.0.0.1:0",
+    ]
+    .map(str::to_owned)
 }
 
 /// Prints the end of the proxy's log, if the agent with this data directory has one.
@@ -91,7 +117,11 @@ pub fn print_proxy_log(agent_data: &Path) {
     let path = agent_data.join("proxy/proxy.log");
     if let Ok(log) = fs::read_to_string(&path) {
         let lines: Vec<&str> = log.lines().collect();
-        eprintln!("---- {} (last lines)\n{}", path.display(), lines[lines.len().saturating_sub(PROXY_LOG_TAIL)..].join("\n"));
+        eprintln!(
+            "---- {} (last lines)\n{}",
+            path.display(),
+            lines[lines.len().saturating_sub(PROXY_LOG_TAIL)..].join("\n")
+        );
     }
 }
 
@@ -156,12 +186,17 @@ impl CliOutput {
     /// Fails the test unless the command exited with `code`.
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
-        assert_eq!(self.code, code, "exit code\n-- stdout\n{}\n-- stderr\n{}", self.stdout, self.stderr);
+        assert_eq!(
+            self.code, code,
+            "exit code\n-- stdout\n{}\n-- stderr\n{}",
+            self.stdout, self.stderr
+        );
         self
     }
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("not JSON ({e}): {}\n{}", self.stdout, self.stderr))
+        serde_json::from_str(&self.stdout)
+            .unwrap_or_else(|e| panic!("not JSON ({e}): {}\n{}", self.stdout, self.stderr))
     }
     /// Standard output followed by standard error.
     pub fn all(&self) -> String {
@@ -231,8 +266,15 @@ impl Sandbox {
             .envs(self.speedup.map(|factor| (SPEEDUP_ENV, factor.to_string())))
             .stdin(Stdio::null());
         if matches!(args.first(), Some(&("agent" | "dev"))) {
-            let is_given = |default: &String| args.iter().any(|arg| default.split('=').next() == arg.split('=').next());
-            command.args(loopback_proxy_args().into_iter().filter(|default| !is_given(default)));
+            let is_given = |default: &String| {
+                args.iter()
+                    .any(|arg| default.split('=').next() == arg.split('=').next())
+            };
+            command.args(
+                loopback_proxy_args()
+                    .into_iter()
+                    .filter(|default| !is_given(default)),
+            );
         }
         command
     }
@@ -253,7 +295,11 @@ impl Sandbox {
         let log = self.path(&format!("{name}-{}.log", self.processes.len()));
         let out = fs::File::create(&log).expect("a log file");
         let err = out.try_clone().expect("a second handle");
-        let child = command.stdout(out).stderr(err).spawn().expect("optimus starts");
+        let child = command
+            .stdout(out)
+            .stderr(err)
+            .spawn()
+            .expect("optimus starts");
         self.processes.push(Process { child, log });
         self.processes.len() - 1
     }
@@ -280,12 +326,25 @@ impl Sandbox {
         for name in ["optimus", "optimus-runner"] {
             fs::copy(self.bin.join(name), bin.join(name)).expect("a copy");
         }
-        let chown = Command::new("chown").args(["-R", "nobody"]).arg(self.dir.path()).status().expect("chown runs");
+        let chown = Command::new("chown")
+            .args(["-R", "nobody"])
+            .arg(self.dir.path())
+            .status()
+            .expect("chown runs");
         assert!(chown.success());
         let dev = self.dev_command(&bin, extra_args);
         let mut command = Command::new("setpriv");
-        command.args(["--reuid=nobody", "--regid=nogroup", "--clear-groups"]).arg(dev.get_program()).args(dev.get_args());
-        command.env_clear().envs(dev.get_envs().filter_map(|(name, value)| Some((name, value?)))).stdin(Stdio::null());
+        command
+            .args(["--reuid=nobody", "--regid=nogroup", "--clear-groups"])
+            .arg(dev.get_program())
+            .args(dev.get_args());
+        command
+            .env_clear()
+            .envs(
+                dev.get_envs()
+                    .filter_map(|(name, value)| Some((name, value?))),
+            )
+            .stdin(Stdio::null());
         let index = self.start_command("dev", command);
         self.wait_up(index, 1);
         index
@@ -296,7 +355,17 @@ impl Sandbox {
         let agent = format!("127.0.0.1:{}", self.agent_port);
         let data = self.path("dev").display().to_string();
         let ports = self.ports();
-        let args = ["dev", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agent, "--ports", &ports];
+        let args = [
+            "dev",
+            "--data-dir",
+            &data,
+            "--api-listen",
+            &api,
+            "--agent-listen",
+            &agent,
+            "--ports",
+            &ports,
+        ];
         self.command_with_bin(bin, &[&args[..], extra_args].concat())
     }
 
@@ -305,7 +374,18 @@ impl Sandbox {
         let api = format!("127.0.0.1:{}", self.api_port);
         let agent = format!("127.0.0.1:{}", self.agent_port);
         let data = self.path("server").display().to_string();
-        let index = self.start("server", &["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agent]);
+        let index = self.start(
+            "server",
+            &[
+                "server",
+                "--data-dir",
+                &data,
+                "--api-listen",
+                &api,
+                "--agent-listen",
+                &agent,
+            ],
+        );
         self.wait_ready(index);
         index
     }
@@ -328,7 +408,18 @@ impl Sandbox {
     pub fn restart_agent_with_bin(&mut self, bin: &Path) -> usize {
         let data = self.path("agent").display().to_string();
         let ports = self.ports();
-        let command = self.command_with_bin(bin, &["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
+        let command = self.command_with_bin(
+            bin,
+            &[
+                "agent",
+                "--data-dir",
+                &data,
+                "--ports",
+                &ports,
+                "--workload-user",
+                "root",
+            ],
+        );
         self.start_command("agent", command)
     }
 
@@ -341,7 +432,15 @@ impl Sandbox {
 
     fn start_agent(&mut self, name: &str, ports: &str, extra_args: &[&str]) -> usize {
         let data = self.path(name).display().to_string();
-        let mut args = vec!["agent", "--data-dir", &data, "--ports", ports, "--workload-user", "root"];
+        let mut args = vec![
+            "agent",
+            "--data-dir",
+            &data,
+            "--ports",
+            ports,
+            "--workload-user",
+            "root",
+        ];
         args.extend_from_slice(extra_args);
         let token;
         if !self.path(name).join("identity").exists() {
@@ -354,20 +453,37 @@ impl Sandbox {
     /// Waits until `n` nodes are up, including the node of process `index`.
     fn wait_up(&mut self, index: usize, n: usize) {
         wait_for("the node to be up", || {
-            assert!(self.processes[index].is_running(), "the process exited:\n{}", self.processes[index].output());
+            assert!(
+                self.processes[index].is_running(),
+                "the process exited:\n{}",
+                self.processes[index].output()
+            );
             let nodes = self.run(&["nodes", "--json"]);
-            let items = if nodes.code == 0 { nodes.json()["items"].as_array().cloned()? } else { return None };
+            let items = if nodes.code == 0 {
+                nodes.json()["items"].as_array().cloned()?
+            } else {
+                return None;
+            };
             (items.len() == n && items.iter().all(|node| node["phase"] == "up")).then_some(())
         });
     }
 
     pub fn join_token(&self) -> String {
-        self.run(&["nodes", "join-token", "--json"]).expect(0).json()["token"].as_str().expect("a token").to_owned()
+        self.run(&["nodes", "join-token", "--json"])
+            .expect(0)
+            .json()["token"]
+            .as_str()
+            .expect("a token")
+            .to_owned()
     }
 
     fn wait_ready(&mut self, index: usize) {
         wait_for("the server to be ready", || {
-            assert!(self.processes[index].is_running(), "the server exited:\n{}", self.processes[index].output());
+            assert!(
+                self.processes[index].is_running(),
+                "the server exited:\n{}",
+                self.processes[index].output()
+            );
             (self.run(&["status", "--json"]).code == 0).then_some(())
         });
     }
@@ -378,7 +494,10 @@ impl Sandbox {
         if output.code == NOT_FOUND {
             return Vec::new();
         }
-        output.expect(0).json()["items"].as_array().expect("a list").clone()
+        output.expect(0).json()["items"]
+            .as_array()
+            .expect("a list")
+            .clone()
     }
 
     /// Waits until `n` replicas of a workload are ready, and returns them.
@@ -401,8 +520,14 @@ impl Drop for Sandbox {
                     eprintln!("{line}");
                 }
             }
-            let data_dirs = fs::read_dir(self.dir.path()).into_iter().flatten().flatten().map(|entry| entry.path());
-            data_dirs.chain([self.path("dev/agent")]).for_each(|data| print_proxy_log(&data));
+            let data_dirs = fs::read_dir(self.dir.path())
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.path());
+            data_dirs
+                .chain([self.path("dev/agent")])
+                .for_each(|data| print_proxy_log(&data));
         }
         // Try a graceful stop first, so that `dev` removes its cgroups.
         for process in &mut self.processes {
@@ -428,7 +553,11 @@ pub fn kill_replicas(root: &Path, agent_logs: impl Iterator<Item = String>) {
         unsafe { libc::kill(pid, libc::SIGKILL) };
     }
     let end = Instant::now() + Duration::from_secs(5);
-    while pids.iter().any(|pid| Path::new(&format!("/proc/{pid}")).exists()) && Instant::now() < end {
+    while pids
+        .iter()
+        .any(|pid| Path::new(&format!("/proc/{pid}")).exists())
+        && Instant::now() < end
+    {
         std::thread::sleep(Duration::from_millis(5));
     }
     for owner in agent_logs.filter_map(|output| cgroup_owner(&output)) {
@@ -442,14 +571,21 @@ pub fn kill_replicas(root: &Path, agent_logs: impl Iterator<Item = String>) {
 
 /// Derives the name of an agent's cgroup directory from its startup log line.
 fn cgroup_owner(output: &str) -> Option<String> {
-    let startup_line = output.lines().find(|line| line.starts_with("Optimus agent "))?;
-    let node: optimus_common::NodeId = startup_line.rsplit(", node ").next()?.trim().parse().ok()?;
+    let startup_line = output
+        .lines()
+        .find(|line| line.starts_with("Optimus agent "))?;
+    let node: optimus_common::NodeId =
+        startup_line.rsplit(", node ").next()?.trim().parse().ok()?;
     Some(format!("optimus-{}", node.short()))
 }
 
 /// Removes an agent's directory, and the empty cgroups in it, from every cgroup hierarchy.
 fn remove_cgroups(owner: &str) {
-    let trees = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().map(|entry| entry.path().join(owner));
+    let trees = fs::read_dir("/sys/fs/cgroup")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path().join(owner));
     for tree in trees.filter(|tree| tree.is_dir()) {
         for group in fs::read_dir(&tree).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(group.path());
@@ -461,15 +597,24 @@ fn remove_cgroups(owner: &str) {
 /// Returns the processes whose command line or environment contains `text`.
 pub fn pids_with(text: &str) -> Vec<i32> {
     let mut found = Vec::new();
-    let Ok(entries) = fs::read_dir("/proc") else { return found };
+    let Ok(entries) = fs::read_dir("/proc") else {
+        return found;
+    };
     for entry in entries.flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else { continue };
+        let Some(pid) = entry
+            .file_name()
+            .to_str()
+            .and_then(|n| n.parse::<i32>().ok())
+        else {
+            continue;
+        };
         if pid == std::process::id() as i32 {
             continue;
         }
         for file in ["cmdline", "environ"] {
             let mut bytes = Vec::new();
-            let read = fs::File::open(entry.path().join(file)).and_then(|mut f| f.read_to_end(&mut bytes));
+            let read =
+                fs::File::open(entry.path().join(file)).and_then(|mut f| f.read_to_end(&mut bytes));
             if read.is_ok() && String::from_utf8_lossy(&bytes).contains(text) {
                 found.push(pid);
                 break;
@@ -488,15 +633,25 @@ pub fn http_get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let status = text.split_whitespace().nth(1).and_then(|s| s.parse().ok()).unwrap_or(0);
-    let body = text.split_once("\r\n\r\n").map_or(String::new(), |(_, body)| body.to_owned());
+    let status = text
+        .split_whitespace()
+        .nth(1)
+        .and_then(|s| s.parse().ok())
+        .unwrap_or(0);
+    let body = text
+        .split_once("\r\n\r\n")
+        .map_or(String::new(), |(_, body)| body.to_owned());
     Ok((status, body))
 }
 
 /// Returns the first port of a replica.
 pub fn port_of(replica: &Value) -> u16 {
     let ports = replica["ports"].as_object().expect("ports");
-    ports.values().next().and_then(Value::as_u64).expect("a port") as u16
+    ports
+        .values()
+        .next()
+        .and_then(Value::as_u64)
+        .expect("a port") as u16
 }
 
 pub fn pid_of(replica: &Value) -> i32 {
@@ -520,12 +675,26 @@ pub fn parent_of(pid: i32) -> i32 {
 
 /// Whether a process is running. A zombie counts as dead.
 pub fn alive(pid: i32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| !s.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'))
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| {
+        !s.rsplit(')')
+            .next()
+            .unwrap_or("")
+            .trim_start()
+            .starts_with('Z')
+    })
 }
 
 /// Directory of a process's v1 cgroup for a controller.
 pub fn cgroup_dir(pid: i32, controller: &str) -> Option<PathBuf> {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let line = text.lines().find(|l| l.split(':').nth(1).is_some_and(|c| c.split(',').any(|c| c == controller)))?;
-    Some(Path::new("/sys/fs/cgroup").join(controller).join(line.splitn(3, ':').nth(2)?.trim_start_matches('/')))
+    let line = text.lines().find(|l| {
+        l.split(':')
+            .nth(1)
+            .is_some_and(|c| c.split(',').any(|c| c == controller))
+    })?;
+    Some(
+        Path::new("/sys/fs/cgroup")
+            .join(controller)
+            .join(line.splitn(3, ':').nth(2)?.trim_start_matches('/')),
+    )
 }

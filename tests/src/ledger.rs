@@ -22,7 +22,11 @@ pub struct Write {
 
 impl Write {
     pub fn new(client: u64, sequence: u64) -> Self {
-        Self { client, sequence, filling: payload(client, sequence) }
+        Self {
+            client,
+            sequence,
+            filling: payload(client, sequence),
+        }
     }
 }
 
@@ -33,10 +37,17 @@ const LARGE: u64 = 96 << 10;
 
 /// Generates bytes unique to this write: up to 2 KiB, or [`LARGE`].
 fn payload(client: u64, sequence: u64) -> Vec<u8> {
-    let mut seed = client.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sequence.wrapping_mul(0xd6e8_feb8_6659_fd93);
-    let length = if (LARGE_FROM..LARGE_FROM * 2).contains(&client) { LARGE } else { (seed >> 7) % 2048 };
+    let mut seed =
+        client.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sequence.wrapping_mul(0xd6e8_feb8_6659_fd93);
+    let length = if (LARGE_FROM..LARGE_FROM * 2).contains(&client) {
+        LARGE
+    } else {
+        (seed >> 7) % 2048
+    };
     let byte = |_| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        seed = seed
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (seed >> 56) as u8
     };
     (0..length).map(byte).collect()
@@ -64,19 +75,35 @@ impl Ledger {
     /// Checks a recovered ledger against the writes acknowledged before the crash, and returns all violations.
     pub fn faults_against(&self, acknowledged: &[AppliedWrite]) -> Vec<String> {
         let mut faults = self.faults.clone();
-        if let Some(pair) = self.history.windows(2).find(|pair| pair[0].index > pair[1].index) {
-            faults.push(format!("the order is wrong: {:?} before {:?}", pair[0], pair[1]));
+        if let Some(pair) = self
+            .history
+            .windows(2)
+            .find(|pair| pair[0].index > pair[1].index)
+        {
+            faults.push(format!(
+                "the order is wrong: {:?} before {:?}",
+                pair[0], pair[1]
+            ));
         }
         let mut applied_at: BTreeMap<(u64, u64), u64> = BTreeMap::new();
         for write in &self.history {
-            if applied_at.insert((write.client, write.sequence), write.index).is_some() {
+            if applied_at
+                .insert((write.client, write.sequence), write.index)
+                .is_some()
+            {
                 faults.push(format!("{write:?} is there twice"));
             }
         }
-        let lost: Vec<&AppliedWrite> =
-            acknowledged.iter().filter(|write| applied_at.get(&(write.client, write.sequence)) != Some(&write.index)).collect();
+        let lost: Vec<&AppliedWrite> = acknowledged
+            .iter()
+            .filter(|write| applied_at.get(&(write.client, write.sequence)) != Some(&write.index))
+            .collect();
         if let Some(first) = lost.first() {
-            faults.push(format!("{} of {} acknowledged writes are lost, the first is {first:?}", lost.len(), acknowledged.len()));
+            faults.push(format!(
+                "{} of {} acknowledged writes are lost, the first is {first:?}",
+                lost.len(),
+                acknowledged.len()
+            ));
         }
         faults
     }
@@ -99,16 +126,28 @@ impl Machine for LedgerMachine {
     type Response = ();
 
     fn apply(&mut self, index: u64, write: Write) {
-        let Write { client, sequence, filling: content } = write;
+        let Write {
+            client,
+            sequence,
+            filling: content,
+        } = write;
         let mut state = self.0.lock();
         let last = state.last.insert(client, sequence).unwrap_or(0);
         if sequence != last + 1 && state.faults.len() < FAULTS_MAX {
-            state.faults.push(format!("entry {index}: write {sequence} of client {client} after {last}"));
+            state.faults.push(format!(
+                "entry {index}: write {sequence} of client {client} after {last}"
+            ));
         }
         if content != payload(client, sequence) && state.faults.len() < FAULTS_MAX {
-            state.faults.push(format!("entry {index}: write {sequence} of client {client} has another content"));
+            state.faults.push(format!(
+                "entry {index}: write {sequence} of client {client} has another content"
+            ));
         }
-        state.history.push(AppliedWrite { index, client, sequence });
+        state.history.push(AppliedWrite {
+            index,
+            client,
+            sequence,
+        });
     }
 
     fn snapshot(&self) -> Capture {
@@ -129,32 +168,55 @@ mod tests {
     use super::*;
 
     fn done(index: u64, client: u64, sequence: u64) -> AppliedWrite {
-        AppliedWrite { index, client, sequence }
+        AppliedWrite {
+            index,
+            client,
+            sequence,
+        }
     }
 
     fn applied(writes: &[(u64, Write)]) -> Ledger {
         let mut machine = LedgerMachine::default();
-        writes.iter().for_each(|(index, write)| machine.apply(*index, write.clone()));
+        writes
+            .iter()
+            .for_each(|(index, write)| machine.apply(*index, write.clone()));
         machine.ledger()
     }
 
     #[test]
     fn complete_history_passes_even_with_unacknowledged_writes() {
-        let ledger = applied(&[(3, Write::new(1, 1)), (3, Write::new(2, 1)), (4, Write::new(1, 2))]);
-        assert_eq!(ledger.faults_against(&[done(3, 1, 1), done(3, 2, 1)]), Vec::<String>::new());
+        let ledger = applied(&[
+            (3, Write::new(1, 1)),
+            (3, Write::new(2, 1)),
+            (4, Write::new(1, 2)),
+        ]);
+        assert_eq!(
+            ledger.faults_against(&[done(3, 1, 1), done(3, 2, 1)]),
+            Vec::<String>::new()
+        );
     }
 
     #[test]
     fn lost_duplicated_reordered_torn_and_moved_writes_are_reported() {
-        let lost = applied(&[(3, Write::new(1, 1))]).faults_against(&[done(3, 1, 1), done(4, 1, 2)]);
-        assert!(lost[0].contains("1 of 2 acknowledged writes are lost"), "{lost:?}");
+        let lost =
+            applied(&[(3, Write::new(1, 1))]).faults_against(&[done(3, 1, 1), done(4, 1, 2)]);
+        assert!(
+            lost[0].contains("1 of 2 acknowledged writes are lost"),
+            "{lost:?}"
+        );
         let moved = applied(&[(3, Write::new(1, 1))]).faults_against(&[done(9, 1, 1)]);
         assert!(moved[0].contains("lost"), "{moved:?}");
         for bad in [
             vec![(3, Write::new(1, 1)), (4, Write::new(1, 1))],
             vec![(3, Write::new(1, 2))],
             vec![(4, Write::new(1, 1)), (3, Write::new(1, 2))],
-            vec![(3, Write { filling: vec![0; 5000], ..Write::new(1, 1) })],
+            vec![(
+                3,
+                Write {
+                    filling: vec![0; 5000],
+                    ..Write::new(1, 1)
+                },
+            )],
         ] {
             assert!(!applied(&bad).faults_against(&[]).is_empty(), "{bad:?}");
         }

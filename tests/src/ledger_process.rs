@@ -23,11 +23,31 @@ pub struct Writer {
 impl Writer {
     /// Starts writing into `dir`. Writes are large if a failpoint needs a compaction. `syncs` is the number of syncs
     /// that really happen (`None` for all). `failpoints` uses the syntax of [`failpoint`].
-    pub fn start(program: &Path, dir: &Path, seed: u64, syncs: Option<u64>, failpoints: &str) -> Self {
+    pub fn start(
+        program: &Path,
+        dir: &Path,
+        seed: u64,
+        syncs: Option<u64>,
+        failpoints: &str,
+    ) -> Self {
         let mut command = Command::new(program);
-        command.arg(if failpoints.contains("compact.") { "large" } else { "write" }).arg(dir).arg(seed.to_string());
-        command.args(syncs.map(|n| n.to_string())).env(failpoint::FAILPOINTS_ENV, failpoints).env("RUST_BACKTRACE", "0");
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the writer starts");
+        command
+            .arg(if failpoints.contains("compact.") {
+                "large"
+            } else {
+                "write"
+            })
+            .arg(dir)
+            .arg(seed.to_string());
+        command
+            .args(syncs.map(|n| n.to_string()))
+            .env(failpoint::FAILPOINTS_ENV, failpoints)
+            .env("RUST_BACKTRACE", "0");
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the writer starts");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         let acknowledged: Arc<Mutex<Vec<AppliedWrite>>> = Arc::default();
         let list = acknowledged.clone();
@@ -36,11 +56,19 @@ impl Writer {
                 let line = line.expect("lines of text");
                 let mut numbers = line.split(' ').map(|n| n.parse().expect("numbers"));
                 let mut next = || numbers.next().expect("index, client and sequence");
-                let done = AppliedWrite { index: next(), client: next(), sequence: next() };
+                let done = AppliedWrite {
+                    index: next(),
+                    client: next(),
+                    sequence: next(),
+                };
                 list.lock().push(done);
             }
         });
-        Self { child, acknowledged, reader: Some(reader) }
+        Self {
+            child,
+            acknowledged,
+            reader: Some(reader),
+        }
     }
 
     /// The number of acknowledgements read so far.
@@ -74,8 +102,11 @@ impl Writer {
     /// Waits until every thread has stopped, either at a failpoint or through [`stop`](Self::stop).
     pub fn wait_stopped(&mut self) {
         self.poll("the writer to stop", |writer| {
-            let tasks = std::fs::read_dir(format!("/proc/{}/task", writer.child.id())).map(|tasks| tasks.flatten().collect::<Vec<_>>());
-            tasks.is_ok_and(|tasks| !tasks.is_empty() && tasks.iter().all(|task| state(&task.path()) == Some('T')))
+            let tasks = std::fs::read_dir(format!("/proc/{}/task", writer.child.id()))
+                .map(|tasks| tasks.flatten().collect::<Vec<_>>());
+            tasks.is_ok_and(|tasks| {
+                !tasks.is_empty() && tasks.iter().all(|task| state(&task.path()) == Some('T'))
+            })
         });
     }
 
@@ -86,7 +117,10 @@ impl Writer {
             if let Some(status) = self.child.try_wait().expect("a child") {
                 return status;
             }
-            assert!(Instant::now() < end, "timed out waiting for the writer to exit");
+            assert!(
+                Instant::now() < end,
+                "timed out waiting for the writer to exit"
+            );
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -123,10 +157,19 @@ fn state(dir: &Path) -> Option<char> {
 /// # Errors
 /// Returns the program's error output if the store does not open or does not work.
 pub fn read(program: &Path, dir: &Path) -> Result<Ledger, String> {
-    let output =
-        Command::new(program).arg("read").arg(dir).env("RUST_BACKTRACE", "0").stdin(Stdio::null()).output().expect("the reader starts");
+    let output = Command::new(program)
+        .arg("read")
+        .arg(dir)
+        .env("RUST_BACKTRACE", "0")
+        .stdin(Stdio::null())
+        .output()
+        .expect("the reader starts");
     if !output.status.success() {
-        return Err(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr)));
+        return Err(format!(
+            "{}: {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr)
+        ));
     }
     serde_json::from_slice(&output.stdout).map_err(|e| format!("not a ledger: {e}"))
 }

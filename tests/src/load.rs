@@ -56,21 +56,38 @@ impl History {
 
     /// The number of answered reads.
     pub fn reads(&self) -> usize {
-        self.ops.iter().filter(|op| matches!(op.kind, OpKind::Read(_)) && op.end.is_some()).count()
+        self.ops
+            .iter()
+            .filter(|op| matches!(op.kind, OpKind::Read(_)) && op.end.is_some())
+            .count()
     }
 
     fn writes(&self) -> impl Iterator<Item = &Op> {
-        self.ops.iter().filter(|op| matches!(op.kind, OpKind::Write(_)))
+        self.ops
+            .iter()
+            .filter(|op| matches!(op.kind, OpKind::Write(_)))
     }
 
     /// The longest interval without an acknowledged write, among intervals that end in `within` (microseconds since the
     /// load started). The first interval starts at the last acknowledgement before `within`.
     pub fn longest_gap(&self, within: std::ops::Range<u64>) -> Duration {
         let ends = || self.writes().filter_map(|op| op.end);
-        let before = ends().filter(|end| *end < within.start).max().unwrap_or(within.start);
-        let mut ack_times: Vec<u64> = ends().filter(|end| within.contains(end)).chain([before, within.end]).collect();
+        let before = ends()
+            .filter(|end| *end < within.start)
+            .max()
+            .unwrap_or(within.start);
+        let mut ack_times: Vec<u64> = ends()
+            .filter(|end| within.contains(end))
+            .chain([before, within.end])
+            .collect();
         ack_times.sort_unstable();
-        Duration::from_micros(ack_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0))
+        Duration::from_micros(
+            ack_times
+                .windows(2)
+                .map(|pair| pair[1] - pair[0])
+                .max()
+                .unwrap_or(0),
+        )
     }
 
     /// Fails the test if the history is not linearizable.
@@ -94,20 +111,46 @@ impl Load {
         Self::start_with_consistency(api, clients, registers, seed, "stale")
     }
 
-    fn start_with_consistency(api: &ApiClient, clients: u32, registers: u64, seed: u64, consistency: &'static str) -> Self {
+    fn start_with_consistency(
+        api: &ApiClient,
+        clients: u32,
+        registers: u64,
+        seed: u64,
+        consistency: &'static str,
+    ) -> Self {
         let (stop, acknowledged): (Arc<AtomicBool>, Arc<AtomicU64>) = Default::default();
         let values = Arc::new(AtomicU64::new(1));
         let started = Instant::now();
         let mut tasks = JoinSet::new();
         for client in 0..clients {
-            let rng = TestRng(seed.wrapping_add(u64::from(client)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            let rng = TestRng(
+                seed.wrapping_add(u64::from(client))
+                    .wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            );
             let stop = stop.clone();
             let acknowledged = acknowledged.clone();
             let values = values.clone();
-            let run = Client { api: api.clone(), client, registers, rng, started, stop, acknowledged, values, consistency };
+            let run = Client {
+                api: api.clone(),
+                client,
+                registers,
+                rng,
+                started,
+                stop,
+                acknowledged,
+                values,
+                consistency,
+            };
             tasks.spawn(run.run());
         }
-        Self { stop, acknowledged, clients: tasks, api: api.clone(), registers, started }
+        Self {
+            stop,
+            acknowledged,
+            clients: tasks,
+            api: api.clone(),
+            registers,
+            started,
+        }
     }
 
     /// Microseconds since the load started. The history uses this clock.
@@ -143,10 +186,19 @@ impl Load {
                 loop {
                     let call = self.now();
                     if let Some(kind) = read(&self.api, server, register, "linearizable").await {
-                        ops.push(Op { client: u32::MAX, key: name(register), call, end: Some(self.now()), kind });
+                        ops.push(Op {
+                            client: u32::MAX,
+                            key: name(register),
+                            call,
+                            end: Some(self.now()),
+                            kind,
+                        });
                         break;
                     }
-                    assert!(Instant::now() < end, "server {server} does not answer reads");
+                    assert!(
+                        Instant::now() < end,
+                        "server {server} does not answer reads"
+                    );
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
@@ -180,7 +232,11 @@ impl Client {
         let mut ops = Vec::new();
         while !self.stop.load(Ordering::Relaxed) {
             let register = self.rng.below(self.registers);
-            let op = if self.rng.below(2) == 0 { self.write(register).await } else { self.read(register).await };
+            let op = if self.rng.below(2) == 0 {
+                self.write(register).await
+            } else {
+                self.read(register).await
+            };
             ops.extend(op);
             let pause = self.rng.below(PACE_MS);
             tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -195,28 +251,52 @@ impl Client {
         let call = self.now();
         let mut end = None;
         // Some writes are not retried, so that the history contains unknown outcomes.
-        let retry_for = if self.rng.below(4) == 0 { Duration::ZERO } else { WRITE_DEADLINE };
+        let retry_for = if self.rng.below(4) == 0 {
+            Duration::ZERO
+        } else {
+            WRITE_DEADLINE
+        };
         while end.is_none() {
             let server = self.server();
-            match self.api.post(server, "/v1/deploy", &key, &body, ATTEMPT_TIMEOUT).await {
+            match self
+                .api
+                .post(server, "/v1/deploy", &key, &body, ATTEMPT_TIMEOUT)
+                .await
+            {
                 Ok(response) if response.is_success() => end = Some(self.now()),
                 Ok(response) if response.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
-                Ok(response) => panic!("write {value} was refused: {} {}", response.status, response.body),
+                Ok(response) => panic!(
+                    "write {value} was refused: {} {}",
+                    response.status, response.body
+                ),
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
             if self.now() >= call + retry_for.as_micros() as u64 {
                 break;
             }
         }
-        self.acknowledged.fetch_add(u64::from(end.is_some()), Ordering::Relaxed);
-        Some(Op { client: self.client, key: name(register), call, end, kind: OpKind::Write(value) })
+        self.acknowledged
+            .fetch_add(u64::from(end.is_some()), Ordering::Relaxed);
+        Some(Op {
+            client: self.client,
+            key: name(register),
+            call,
+            end,
+            kind: OpKind::Write(value),
+        })
     }
 
     async fn read(&mut self, register: u64) -> Option<Op> {
         let server = self.server();
         let call = self.now();
         let kind = read(&self.api, server, register, self.consistency).await?;
-        Some(Op { client: self.client, key: name(register), call, end: Some(self.now()), kind })
+        Some(Op {
+            client: self.client,
+            key: name(register),
+            call,
+            end: Some(self.now()),
+            kind,
+        })
     }
 }
 
@@ -226,12 +306,19 @@ fn name(register: u64) -> String {
 
 /// Reads a register. Returns `None` if the server did not answer.
 async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) -> Option<OpKind> {
-    let path = format!("/v1/projects/{PROJECT}/envs/dev/workloads/{}?consistency={consistency}", name(register));
+    let path = format!(
+        "/v1/projects/{PROJECT}/envs/dev/workloads/{}?consistency={consistency}",
+        name(register)
+    );
     let response = api.get(server, &path, ATTEMPT_TIMEOUT).await.ok()?;
     match response.status {
         200 => {
-            let value = response.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok());
-            Some(OpKind::Read(Some(value.unwrap_or_else(|| panic!("no value in {}", response.body)))))
+            let value = response.body["spec"]["env"]["VALUE"]
+                .as_str()
+                .and_then(|v| v.parse().ok());
+            Some(OpKind::Read(Some(
+                value.unwrap_or_else(|| panic!("no value in {}", response.body)),
+            )))
         }
         404 => Some(OpKind::Read(None)),
         _ if response.is_retryable() => None,
@@ -242,9 +329,15 @@ async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) 
 /// Builds the deploy request that sets a register.
 pub fn spec(register: u64, value: u64) -> Value {
     use optimus_common::spec::{ParseContext, parse_toml};
-    let text =
-        format!("project = \"{PROJECT}\"\n[service.{}]\nrun = \"true\"\ncopies = 0\nenv = {{ VALUE = \"{value}\" }}\n", name(register));
-    let context = ParseContext { default_project: None, base_dir: "/".into(), environment: None };
+    let text = format!(
+        "project = \"{PROJECT}\"\n[service.{}]\nrun = \"true\"\ncopies = 0\nenv = {{ VALUE = \"{value}\" }}\n",
+        name(register)
+    );
+    let context = ParseContext {
+        default_project: None,
+        base_dir: "/".into(),
+        environment: None,
+    };
     let parsed = parse_toml("registers", &text, &context).unwrap_or_else(|e| panic!("{e:?}"));
     json!(parsed.spec)
 }
@@ -280,14 +373,24 @@ impl Listeners {
 }
 
 async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream {
-    let mut stream = Stream { source: format!("server {server}"), items: Vec::new() };
+    let mut stream = Stream {
+        source: format!("server {server}"),
+        items: Vec::new(),
+    };
     let mut last: Option<Position> = None;
     while !stop.load(Ordering::Relaxed) {
         // The last entry may have been cut off, so request it again and skip the events already seen. Without a
         // position, start at the newest event, because the oldest may have expired.
-        let since = last.map_or_else(String::new, |at| format!("&since={}", at.index.saturating_sub(1)));
-        match api.stream(server, &format!("/v1/events?follow=true{since}")).await {
-            Ok(response) if response.status() == 200 => follow(response, &mut stream, &mut last, &stop).await,
+        let since = last.map_or_else(String::new, |at| {
+            format!("&since={}", at.index.saturating_sub(1))
+        });
+        match api
+            .stream(server, &format!("/v1/events?follow=true{since}"))
+            .await
+        {
+            Ok(response) if response.status() == 200 => {
+                follow(response, &mut stream, &mut last, &stop).await
+            }
             Ok(response) if response.status() == 410 => {
                 stream.items.push(Item::Gap);
                 last = None;
@@ -299,7 +402,12 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
 }
 
 /// Reads events until the connection ends. A partial last line is discarded.
-async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut Option<Position>, stop: &AtomicBool) {
+async fn follow(
+    mut response: reqwest::Response,
+    stream: &mut Stream,
+    last: &mut Option<Position>,
+    stop: &AtomicBool,
+) {
     let resumed = *last;
     let mut text = Vec::new();
     let mut last_received = Instant::now();
@@ -316,13 +424,19 @@ async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut
             if line.trim_ascii().is_empty() {
                 continue;
             }
-            let event: Value = serde_json::from_slice(&line).unwrap_or_else(|e| panic!("an event is not JSON: {e}"));
-            let (Some(index), Some(n)) = (event["index"].as_u64(), event["n"].as_u64()) else { continue };
+            let event: Value = serde_json::from_slice(&line)
+                .unwrap_or_else(|e| panic!("an event is not JSON: {e}"));
+            let (Some(index), Some(n)) = (event["index"].as_u64(), event["n"].as_u64()) else {
+                continue;
+            };
             let at = Position { index, n: n as u32 };
             if resumed.is_some_and(|resumed| at <= resumed) {
                 continue;
             }
-            stream.items.push(Item::Event { at, body: event.to_string() });
+            stream.items.push(Item::Event {
+                at,
+                body: event.to_string(),
+            });
             *last = Some(at);
         }
     }
@@ -334,9 +448,16 @@ pub async fn expect_same_state(api: &ApiClient) {
     loop {
         let mut digests: Vec<(Option<u64>, String)> = Vec::new();
         for server in 0..api.server_count() {
-            let response = api.get(server, "/v1/cluster/digest", WRITE_DEADLINE).await.ok().filter(|response| response.is_success());
+            let response = api
+                .get(server, "/v1/cluster/digest", WRITE_DEADLINE)
+                .await
+                .ok()
+                .filter(|response| response.is_success());
             let body = response.map(|response| response.body).unwrap_or_default();
-            digests.push((body["index"].as_u64(), body["digest"].as_str().unwrap_or_default().to_owned()));
+            digests.push((
+                body["index"].as_u64(),
+                body["digest"].as_str().unwrap_or_default().to_owned(),
+            ));
         }
         let (index, digest) = digests[0].clone();
         if index.is_some() && digests.iter().all(|(other, _)| *other == index) {
@@ -346,7 +467,10 @@ pub async fn expect_same_state(api: &ApiClient) {
             );
             return;
         }
-        assert!(Instant::now() < end, "the servers did not reach the same index: {digests:?}");
+        assert!(
+            Instant::now() < end,
+            "the servers did not reach the same index: {digests:?}"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -357,9 +481,21 @@ mod tests {
 
     #[test]
     fn gap_starts_at_the_last_acknowledgement_before_the_range() {
-        let write = |end: u64| Op { client: 0, key: name(0), call: 0, end: Some(end), kind: OpKind::Write(end) };
-        let history = History { ops: [10, 20, 900, 910, 2000].map(write).to_vec() };
+        let write = |end: u64| Op {
+            client: 0,
+            key: name(0),
+            call: 0,
+            end: Some(end),
+            kind: OpKind::Write(end),
+        };
+        let history = History {
+            ops: [10, 20, 900, 910, 2000].map(write).to_vec(),
+        };
         assert_eq!(history.longest_gap(25..950), Duration::from_micros(880));
-        assert_eq!(history.longest_gap(25..800), Duration::from_micros(780), "an unfinished gap must count up to the end of the range");
+        assert_eq!(
+            history.longest_gap(25..800),
+            Duration::from_micros(780),
+            "an unfinished gap must count up to the end of the range"
+        );
     }
 }

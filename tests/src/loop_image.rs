@@ -27,7 +27,12 @@ pub fn run(program: &str, args: &[&str]) -> io::Result<Output> {
     let output = Command::new(program).args(args).output()?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("{program} {}: {}: {}", args.join(" "), output.status, stderr.trim())));
+        return Err(io::Error::other(format!(
+            "{program} {}: {}: {}",
+            args.join(" "),
+            output.status,
+            stderr.trim()
+        )));
     }
     Ok(output)
 }
@@ -49,7 +54,10 @@ impl LoopImage {
         let image = Self::prepare()?;
         let file = fs::File::create(image.file())?;
         file.set_len(SIZE)?;
-        run("mkfs.ext4", &["-q", "-F", &image.file().display().to_string()])?;
+        run(
+            "mkfs.ext4",
+            &["-q", "-F", &image.file().display().to_string()],
+        )?;
         image.mount()
     }
 
@@ -59,7 +67,11 @@ impl LoopImage {
         let dir = std::env::temp_dir().join(format!("{PREFIX}{}-{n}", std::process::id()));
         fs::create_dir(&dir)?;
         fs::create_dir(dir.join("mount"))?;
-        Ok(Self { dir, device: None, mounted: false })
+        Ok(Self {
+            dir,
+            device: None,
+            mounted: false,
+        })
     }
 
     fn file(&self) -> PathBuf {
@@ -85,7 +97,17 @@ impl LoopImage {
         self.device = Some(device.clone());
         // A long commit interval stops the journal from persisting unsynced data, which makes the power cut as harsh as
         // possible.
-        run("mount", &["-t", "ext4", "-o", "commit=600", &device, &self.path().display().to_string()])?;
+        run(
+            "mount",
+            &[
+                "-t",
+                "ext4",
+                "-o",
+                "commit=600",
+                &device,
+                &self.path().display().to_string(),
+            ],
+        )?;
         self.mounted = true;
         Ok(self)
     }
@@ -99,22 +121,42 @@ impl LoopImage {
         for _ in 0..COPY_ATTEMPTS {
             let before = self.write_stats()?;
             let copy = Self::prepare()?;
-            run("cp", &["--sparse=always", &self.file().display().to_string(), &copy.file().display().to_string()])?;
+            run(
+                "cp",
+                &[
+                    "--sparse=always",
+                    &self.file().display().to_string(),
+                    &copy.file().display().to_string(),
+                ],
+            )?;
             // A copy that overlaps a write is not a point-in-time image, and no power cut could produce it.
             if before.in_flight == 0 && self.write_stats()? == before {
                 return copy.mount();
             }
         }
-        Err(io::Error::other(format!("{} never was at rest", self.dir.display())))
+        Err(io::Error::other(format!(
+            "{} never was at rest",
+            self.dir.display()
+        )))
     }
 
     fn write_stats(&self) -> io::Result<WriteStats> {
-        let device = self.device.as_deref().and_then(|d| d.strip_prefix("/dev/")).unwrap_or_default();
+        let device = self
+            .device
+            .as_deref()
+            .and_then(|d| d.strip_prefix("/dev/"))
+            .unwrap_or_default();
         let text = fs::read_to_string(format!("/sys/block/{device}/stat"))?;
         let field = |n: usize| text.split_whitespace().nth(n).and_then(|f| f.parse().ok());
         match (field(4), field(6), field(8)) {
-            (Some(requests), Some(sectors), Some(in_flight)) => Ok(WriteStats { requests, sectors, in_flight }),
-            _ => Err(io::Error::other(format!("/sys/block/{device}/stat is not understood: {text}"))),
+            (Some(requests), Some(sectors), Some(in_flight)) => Ok(WriteStats {
+                requests,
+                sectors,
+                in_flight,
+            }),
+            _ => Err(io::Error::other(format!(
+                "/sys/block/{device}/stat is not understood: {text}"
+            ))),
         }
     }
 }
@@ -159,21 +201,36 @@ fn detach(device: &str) {
 /// Removes the mounts, loop devices and files left behind by killed test processes.
 pub fn remove_stale() {
     let root = std::env::temp_dir();
-    let Ok(entries) = fs::read_dir(&root) else { return };
+    let Ok(entries) = fs::read_dir(&root) else {
+        return;
+    };
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let Some(owner) = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()) else { continue };
+        let Some(owner) = name
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.split('-').next())
+        else {
+            continue;
+        };
         if Path::new("/proc").join(owner).exists() {
             continue;
         }
         let mount = entry.path().join("mount").display().to_string();
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-        if mounts.lines().any(|line| line.split(' ').nth(1) == Some(&mount)) {
+        if mounts
+            .lines()
+            .any(|line| line.split(' ').nth(1) == Some(&mount))
+        {
             unmount(Path::new(&mount));
         }
         let file = entry.path().join("image").display().to_string();
-        if let Ok(output) = run("losetup", &["--noheadings", "--output", "NAME", "--associated", &file]) {
-            String::from_utf8_lossy(&output.stdout).split_whitespace().for_each(detach);
+        if let Ok(output) = run(
+            "losetup",
+            &["--noheadings", "--output", "NAME", "--associated", &file],
+        ) {
+            String::from_utf8_lossy(&output.stdout)
+                .split_whitespace()
+                .for_each(detach);
         }
         if let Err(e) = fs::remove_dir_all(entry.path()) {
             eprintln!("failed to remove {}: {e}", entry.path().display());

@@ -49,7 +49,10 @@ impl Network {
     /// # Errors
     /// Fails if a system tool fails. The tools need root.
     pub fn new(hosts: usize) -> io::Result<Self> {
-        assert!(hosts <= HOSTS_MAX, "{hosts} hosts are more than {HOSTS_MAX}");
+        assert!(
+            hosts <= HOSTS_MAX,
+            "{hosts} hosts are more than {HOSTS_MAX}"
+        );
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let pid = std::process::id();
         for _ in 0..ATTEMPTS {
@@ -60,11 +63,18 @@ impl Network {
             if in_use(prefix)? {
                 continue;
             }
-            let mut network = Self { id: format!("{PREFIX}{pid:x}{}", letter(n)), prefix, linked: false, hosts: 0 };
+            let mut network = Self {
+                id: format!("{PREFIX}{pid:x}{}", letter(n)),
+                prefix,
+                linked: false,
+                hosts: 0,
+            };
             network.build(hosts)?;
             return Ok(network);
         }
-        Err(io::Error::other("no free addresses for a network of namespaces"))
+        Err(io::Error::other(
+            "no free addresses for a network of namespaces",
+        ))
     }
 
     fn build(&mut self, hosts: usize) -> io::Result<()> {
@@ -74,20 +84,36 @@ impl Network {
         let in_hub = |args: &[&str]| ip(&[&["-n", &hub], args].concat());
         in_hub(&["link", "add", "name", "bridge", "type", "bridge"])?;
         in_hub(&["link", "set", "bridge", "up"])?;
-        ip(&["link", "add", &client, "type", "veth", "peer", "name", "client", "netns", &hub])?;
+        ip(&[
+            "link", "add", &client, "type", "veth", "peer", "name", "client", "netns", &hub,
+        ])?;
         self.linked = true;
         in_hub(&["link", "set", "client", "master", "bridge", "up"])?;
-        ip(&["address", "add", &format!("{}/24", self.client()), "dev", &client])?;
+        ip(&[
+            "address",
+            "add",
+            &format!("{}/24", self.client()),
+            "dev",
+            &client,
+        ])?;
         ip(&["link", "set", &client, "up"])?;
         for host in 0..hosts {
             let namespace = self.namespace(host);
             let port = format!("host{host}");
             ip(&["netns", "add", &namespace])?;
             self.hosts = host + 1;
-            in_hub(&["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &namespace])?;
+            in_hub(&[
+                "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &namespace,
+            ])?;
             in_hub(&["link", "set", &port, "master", "bridge", "up"])?;
             let inside = |args: &[&str]| ip(&[&["-n", &namespace], args].concat());
-            inside(&["address", "add", &format!("{}/24", self.address(host)), "dev", "eth0"])?;
+            inside(&[
+                "address",
+                "add",
+                &format!("{}/24", self.address(host)),
+                "dev",
+                "eth0",
+            ])?;
             inside(&["link", "set", "eth0", "up"])?;
             inside(&["link", "set", "lo", "up"])?;
         }
@@ -127,7 +153,9 @@ impl Network {
     /// program itself, not a wrapper.
     pub fn command(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(host)]).arg(program);
+        command
+            .args(["netns", "exec", &self.namespace(host)])
+            .arg(program);
         command
     }
 
@@ -135,7 +163,9 @@ impl Network {
     /// which hides the cgroups.
     pub fn command_with_cgroups(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", self.namespace_file(host).display())).arg(program);
+        command
+            .arg(format!("--net={}", self.namespace_file(host).display()))
+            .arg(program);
         command
     }
 
@@ -156,11 +186,26 @@ impl Network {
     /// # Errors
     /// Fails if `ip` fails.
     pub fn unplug(&self, host: usize) -> io::Result<()> {
-        ip(&["-n", &self.hub(), "link", "set", &format!("host{host}"), "down"])
+        ip(&[
+            "-n",
+            &self.hub(),
+            "link",
+            "set",
+            &format!("host{host}"),
+            "down",
+        ])
     }
 
     fn rule(&self, host: usize, args: &[&str]) -> io::Result<()> {
-        run("ip", &[&["netns", "exec", &self.namespace(host), "iptables", "-w"], args].concat()).map(drop)
+        run(
+            "ip",
+            &[
+                &["netns", "exec", &self.namespace(host), "iptables", "-w"],
+                args,
+            ]
+            .concat(),
+        )
+        .map(drop)
     }
 
     /// Drops all packets from `from` to `to`. The other direction is unaffected.
@@ -168,7 +213,17 @@ impl Network {
     /// # Errors
     /// Fails if iptables fails.
     pub fn cut(&self, from: usize, to: usize) -> io::Result<()> {
-        self.rule(to, &["-A", "INPUT", "-s", &self.address(from).to_string(), "-j", "DROP"])
+        self.rule(
+            to,
+            &[
+                "-A",
+                "INPUT",
+                "-s",
+                &self.address(from).to_string(),
+                "-j",
+                "DROP",
+            ],
+        )
     }
 
     /// Drops all packets between `host` and the other hosts. This process can still reach it.
@@ -176,10 +231,12 @@ impl Network {
     /// # Errors
     /// Fails if iptables fails.
     pub fn isolate(&self, host: usize) -> io::Result<()> {
-        (0..self.hosts).filter(|other| *other != host).try_for_each(|other| {
-            self.cut(other, host)?;
-            self.cut(host, other)
-        })
+        (0..self.hosts)
+            .filter(|other| *other != host)
+            .try_for_each(|other| {
+                self.cut(other, host)?;
+                self.cut(host, other)
+            })
     }
 
     /// Drops all packets from `host` to the other hosts. It still receives theirs.
@@ -187,7 +244,9 @@ impl Network {
     /// # Errors
     /// Fails if iptables fails.
     pub fn drop_outgoing(&self, host: usize) -> io::Result<()> {
-        (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(host, other))
+        (0..self.hosts)
+            .filter(|other| *other != host)
+            .try_for_each(|other| self.cut(host, other))
     }
 
     /// Drops all packets from the other hosts to `host`. They still receive its packets.
@@ -195,7 +254,9 @@ impl Network {
     /// # Errors
     /// Fails if iptables fails.
     pub fn drop_incoming(&self, host: usize) -> io::Result<()> {
-        (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(other, host))
+        (0..self.hosts)
+            .filter(|other| *other != host)
+            .try_for_each(|other| self.cut(other, host))
     }
 
     /// Drops the given `fraction` (0.0 to 1.0) of all packets between hosts.
@@ -206,8 +267,24 @@ impl Network {
         let client = self.client().to_string();
         let fraction = format!("{fraction:.4}");
         (0..self.hosts).try_for_each(|host| {
-            let random = ["-m", "statistic", "--mode", "random", "--probability", &fraction, "-j", "DROP"];
-            self.rule(host, &[&["-A", "INPUT", "!", "-s", &client, "!", "-i", "lo"], &random[..]].concat())
+            let random = [
+                "-m",
+                "statistic",
+                "--mode",
+                "random",
+                "--probability",
+                &fraction,
+                "-j",
+                "DROP",
+            ];
+            self.rule(
+                host,
+                &[
+                    &["-A", "INPUT", "!", "-s", &client, "!", "-i", "lo"],
+                    &random[..],
+                ]
+                .concat(),
+            )
         })
     }
 
@@ -228,7 +305,10 @@ impl Drop for Network {
         {
             eprintln!("{e}");
         }
-        (0..self.hosts).map(|host| self.namespace(host)).chain([self.hub()]).for_each(|name| remove(&name));
+        (0..self.hosts)
+            .map(|host| self.namespace(host))
+            .chain([self.hub()])
+            .for_each(|name| remove(&name));
     }
 }
 
@@ -245,7 +325,12 @@ impl Namespace {
         let enter_and_run = || {
             // SAFETY: setns(2) with an open descriptor. It affects only this thread.
             let entered = unsafe { libc::setns(self.0.as_raw_fd(), libc::CLONE_NEWNET) };
-            assert_eq!(entered, 0, "failed to enter a network namespace: {}", io::Error::last_os_error());
+            assert_eq!(
+                entered,
+                0,
+                "failed to enter a network namespace: {}",
+                io::Error::last_os_error()
+            );
             task()
         };
         std::thread::scope(|scope| scope.spawn(enter_and_run).join())
@@ -267,7 +352,8 @@ fn letter(n: u32) -> char {
 fn in_use(prefix: [u8; 3]) -> io::Result<bool> {
     let [a, b, c] = prefix;
     let start = format!("{a}.{b}.{c}.");
-    let ip_output = |args: &[&str]| run("ip", args).map(|o| String::from_utf8_lossy(&o.stdout).into_owned());
+    let ip_output =
+        |args: &[&str]| run("ip", args).map(|o| String::from_utf8_lossy(&o.stdout).into_owned());
     let text = ip_output(&["-o", "-4", "address"])? + &ip_output(&["-4", "route"])?;
     Ok(text.split_whitespace().any(|word| word.starts_with(&start)))
 }
@@ -281,9 +367,13 @@ fn owner(name: &str) -> Option<u32> {
 
 /// Removes the namespaces left behind by killed test processes.
 pub fn remove_stale() {
-    let stale = |name: &String| owner(name).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
+    let stale =
+        |name: &String| owner(name).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
     let entries = fs::read_dir("/run/netns").into_iter().flatten().flatten();
-    entries.filter_map(|e| e.file_name().into_string().ok()).filter(stale).for_each(|name| remove(&name));
+    entries
+        .filter_map(|e| e.file_name().into_string().ok())
+        .filter(stale)
+        .for_each(|name| remove(&name));
 }
 
 #[cfg(test)]

@@ -32,11 +32,16 @@ impl TestRng {
 /// Reads a number from an environment variable, or returns `default` if it is unset. Panics if the value is not a
 /// number.
 pub fn number_from_env(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+    std::env::var(name).map_or(default, |text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name}={text} is not a number"))
+    })
 }
 
 /// Reads a seed from the environment variable `name`, or derives one from the current time.
 pub fn seed_from_env(name: &str) -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
+    let now = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |d| d.as_nanos() as u64);
     number_from_env(name, now)
 }

@@ -77,7 +77,8 @@ impl Table {
     fn next(&mut self) -> Option<Endpoint> {
         let total: i64 = self.set.endpoints.iter().map(|e| i64::from(e.weight)).sum();
         for endpoint in &self.set.endpoints {
-            *self.current_weights.entry(endpoint.id.clone()).or_default() += i64::from(endpoint.weight);
+            *self.current_weights.entry(endpoint.id.clone()).or_default() +=
+                i64::from(endpoint.weight);
         }
         let selected = self
             .set
@@ -120,12 +121,19 @@ impl Router {
                     async move { Ok::<_, Infallible>(route_request(&table, &ended, request).await) }
                 });
                 clients.spawn(async move {
-                    let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+                    let _ = hyper::server::conn::http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service)
+                        .await;
                 });
                 while clients.try_join_next().is_some() {}
             }
         });
-        Ok(Router { address, table, ended, _tasks: tasks })
+        Ok(Router {
+            address,
+            table,
+            ended,
+            _tasks: tasks,
+        })
     }
 
     /// Applies an endpoint set unless it is older than the current one. Waits until removed endpoints have no requests
@@ -137,14 +145,25 @@ impl Router {
                 return table.set.generation;
             }
             let is_active = |id: &String| set.endpoints.iter().any(|e| e.id == *id && e.weight > 0);
-            let removed = table.in_flight.keys().filter(|id| !is_active(id)).cloned().collect();
+            let removed = table
+                .in_flight
+                .keys()
+                .filter(|id| !is_active(id))
+                .cloned()
+                .collect();
             table.current_weights.retain(|id, _| is_active(id));
             table.set = set;
             removed
         };
         let mut ended = self.ended.subscribe();
         let drained = async {
-            while removed.iter().any(|id| self.table.lock().in_flight.get(id).is_some_and(|open| *open > 0)) {
+            while removed.iter().any(|id| {
+                self.table
+                    .lock()
+                    .in_flight
+                    .get(id)
+                    .is_some_and(|open| *open > 0)
+            }) {
                 if ended.changed().await.is_err() {
                     return;
                 }
@@ -170,12 +189,18 @@ impl Router {
     }
 }
 
-async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn route_request(
+    table: &Mutex<Table>,
+    ended: &watch::Sender<u64>,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
     let endpoint = {
         let mut table = table.lock();
         let Some(endpoint) = table.next() else {
             let generation = table.set.generation;
-            table.failed.push(format!("generation {generation} has no endpoint"));
+            table
+                .failed
+                .push(format!("generation {generation} has no endpoint"));
             return text_response(StatusCode::SERVICE_UNAVAILABLE, "no endpoint");
         };
         *table.in_flight.entry(endpoint.id.clone()).or_default() += 1;
@@ -187,18 +212,29 @@ async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request
         let mut table = table.lock();
         let open = table.in_flight.entry(endpoint.id.clone()).or_default();
         *open = open.saturating_sub(1);
-        let failed = result.as_ref().map_or(true, |response| response.status().is_server_error());
-        table.counts.entry(endpoint.id.clone()).or_default().record(started_at.elapsed(), failed);
+        let failed = result
+            .as_ref()
+            .map_or(true, |response| response.status().is_server_error());
+        table
+            .counts
+            .entry(endpoint.id.clone())
+            .or_default()
+            .record(started_at.elapsed(), failed);
         match result {
             Ok(response) => {
                 if response.status().is_server_error() {
-                    table.failed.push(format!("{} answered {}", endpoint.id, response.status()));
+                    table
+                        .failed
+                        .push(format!("{} answered {}", endpoint.id, response.status()));
                 }
                 *table.served.entry(endpoint.id).or_default() += 1;
                 response
             }
             Err(error) => {
-                table.failed.push(format!("{} at {}: {error:#}", endpoint.id, endpoint.address));
+                table.failed.push(format!(
+                    "{} at {}: {error:#}",
+                    endpoint.id, endpoint.address
+                ));
                 text_response(StatusCode::BAD_GATEWAY, "the endpoint did not answer")
             }
         }
@@ -207,17 +243,34 @@ async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request
     response
 }
 
-async fn forward(address: SocketAddr, request: Request<Incoming>) -> anyhow::Result<Response<Full<Bytes>>> {
+async fn forward(
+    address: SocketAddr,
+    request: Request<Incoming>,
+) -> anyhow::Result<Response<Full<Bytes>>> {
     let (mut parts, body) = request.into_parts();
-    let body = http_body_util::Limited::new(body, BODY_MAX).collect().await.map_err(|e| anyhow::anyhow!(e))?.to_bytes();
+    let body = http_body_util::Limited::new(body, BODY_MAX)
+        .collect()
+        .await
+        .map_err(|e| anyhow::anyhow!(e))?
+        .to_bytes();
     // One request per connection, so that a stale connection is never reused.
-    parts.headers.insert("connection", hyper::header::HeaderValue::from_static("close"));
+    parts.headers.insert(
+        "connection",
+        hyper::header::HeaderValue::from_static("close"),
+    );
     let stream = TcpStream::connect(address).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let connection = tokio::spawn(connection);
-    let response = sender.send_request(Request::from_parts(parts, Full::new(body))).await?;
+    let response = sender
+        .send_request(Request::from_parts(parts, Full::new(body)))
+        .await?;
     let (parts, body) = response.into_parts();
-    let body = http_body_util::Limited::new(body, BODY_MAX).collect().await.map_err(|e| anyhow::anyhow!(e))?.to_bytes();
+    let body = http_body_util::Limited::new(body, BODY_MAX)
+        .collect()
+        .await
+        .map_err(|e| anyhow::anyhow!(e))?
+        .to_bytes();
     connection.abort();
     Ok(Response::from_parts(parts, Full::new(body)))
 }
@@ -239,15 +292,25 @@ mod tests {
     /// Sends one request on a new connection.
     async fn get(address: SocketAddr) -> (u16, String) {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").await.unwrap();
+        stream
+            .write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n")
+            .await
+            .unwrap();
         let mut raw_response = String::new();
         stream.read_to_string(&mut raw_response).await.unwrap();
         let (head, body) = raw_response.split_once("\r\n\r\n").unwrap();
-        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+        (
+            head.split(' ').nth(1).unwrap().parse().unwrap(),
+            body.to_owned(),
+        )
     }
 
     fn endpoint(id: &str, address: SocketAddr, weight: u32) -> Endpoint {
-        Endpoint { id: id.into(), address, weight }
+        Endpoint {
+            id: id.into(),
+            address,
+            weight,
+        }
     }
 
     /// Starts a server that responds with its name. The first response waits for `go`.
@@ -262,7 +325,10 @@ mod tests {
                 if let Some(go) = go.take() {
                     go.await.unwrap();
                 }
-                let raw_response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{name}", name.len());
+                let raw_response = format!(
+                    "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{name}",
+                    name.len()
+                );
                 let _ = stream.write_all(raw_response.as_bytes()).await;
             }
         });
@@ -272,13 +338,26 @@ mod tests {
     #[test]
     fn each_endpoint_gets_its_share() {
         let nowhere: SocketAddr = "127.0.0.1:1".parse().unwrap();
-        let endpoints = vec![endpoint("old", nowhere, 95), endpoint("new", nowhere, 5), endpoint("off", nowhere, 0)];
-        let mut table = Table { set: EndpointSet { generation: 1, endpoints }, ..Table::default() };
+        let endpoints = vec![
+            endpoint("old", nowhere, 95),
+            endpoint("new", nowhere, 5),
+            endpoint("off", nowhere, 0),
+        ];
+        let mut table = Table {
+            set: EndpointSet {
+                generation: 1,
+                endpoints,
+            },
+            ..Table::default()
+        };
         let mut shares = BTreeMap::<String, u64>::new();
         for _ in 0..1000 {
             *shares.entry(table.next().unwrap().id).or_default() += 1;
         }
-        assert_eq!(shares, BTreeMap::from([("new".into(), 50), ("old".into(), 950)]));
+        assert_eq!(
+            shares,
+            BTreeMap::from([("new".into(), 50), ("old".into(), 950)])
+        );
     }
 
     #[tokio::test]
@@ -287,34 +366,74 @@ mod tests {
         let slow = upstream("slow", Some(release_rx)).await;
         let quick = upstream("quick", None).await;
         let router = Arc::new(Router::start().await.unwrap());
-        router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("slow", slow, 1)] }).await;
+        router
+            .apply(EndpointSet {
+                generation: 1,
+                endpoints: vec![endpoint("slow", slow, 1)],
+            })
+            .await;
         let first = tokio::spawn(get(router.address));
         while !router.table.lock().in_flight.contains_key("slow") {
-            assert!(!first.is_finished(), "the first request must wait for the slow endpoint");
+            assert!(
+                !first.is_finished(),
+                "the first request must wait for the slow endpoint"
+            );
             tokio::task::yield_now().await;
         }
         let applying = tokio::spawn({
             let router = Arc::clone(&router);
-            async move { router.apply(EndpointSet { generation: 2, endpoints: vec![endpoint("quick", quick, 1)] }).await }
+            async move {
+                router
+                    .apply(EndpointSet {
+                        generation: 2,
+                        endpoints: vec![endpoint("quick", quick, 1)],
+                    })
+                    .await
+            }
         });
         while router.table.lock().set.generation < 2 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(get(router.address).await.1, "quick", "new requests must use the new endpoint immediately");
-        assert!(!applying.is_finished(), "the set must not be acknowledged while a request is in flight");
+        assert_eq!(
+            get(router.address).await.1,
+            "quick",
+            "new requests must use the new endpoint immediately"
+        );
+        assert!(
+            !applying.is_finished(),
+            "the set must not be acknowledged while a request is in flight"
+        );
         go.send(()).unwrap();
         assert_eq!(applying.await.unwrap(), 2);
         assert_eq!(first.await.unwrap().1, "slow");
         assert_eq!(router.failed(), Vec::<String>::new());
-        assert_eq!(router.apply(EndpointSet { generation: 1, endpoints: vec![] }).await, 2, "an older set must be ignored");
+        assert_eq!(
+            router
+                .apply(EndpointSet {
+                    generation: 1,
+                    endpoints: vec![]
+                })
+                .await,
+            2,
+            "an older set must be ignored"
+        );
     }
 
     #[tokio::test]
     async fn failed_requests_are_recorded_and_not_retried() {
-        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let closed = TcpListener::bind("127.0.0.1:0")
+            .await
+            .unwrap()
+            .local_addr()
+            .unwrap();
         let router = Router::start().await.unwrap();
         assert_eq!(get(router.address).await.0, 503);
-        router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("dead", closed, 1)] }).await;
+        router
+            .apply(EndpointSet {
+                generation: 1,
+                endpoints: vec![endpoint("dead", closed, 1)],
+            })
+            .await;
         assert_eq!(get(router.address).await.0, 502);
         assert_eq!(router.failed().len(), 2);
     }

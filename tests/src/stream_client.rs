@@ -39,11 +39,16 @@ impl StreamAccess {
         for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
             roots.add(certificate.context("the CA is not PEM")?)?;
         }
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), bearer: format!("Bearer {token}") })
+        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(
+            rustls::crypto::ring::default_provider(),
+        ))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+        Ok(Self {
+            tls: Arc::new(tls),
+            bearer: format!("Bearer {token}"),
+        })
     }
 
     /// Opens a stream and completes the hello handshake.
@@ -51,21 +56,34 @@ impl StreamAccess {
     /// # Errors
     /// Fails if the server is unreachable or rejects the client.
     pub async fn open(&self, server: SocketAddr) -> anyhow::Result<Stream> {
-        tokio::time::timeout(OPEN_TIMEOUT, self.open_now(server)).await.context("no stream in time")?
+        tokio::time::timeout(OPEN_TIMEOUT, self.open_now(server))
+            .await
+            .context("no stream in time")?
     }
 
     async fn open_now(&self, server: SocketAddr) -> anyhow::Result<Stream> {
         let socket = TcpStream::connect(server).await?;
         socket.set_nodelay(true)?;
         let name = ServerName::from(server.ip());
-        let tls = tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, socket).await?;
+        let tls = tokio_rustls::TlsConnector::from(self.tls.clone())
+            .connect(name, socket)
+            .await?;
         let mut request = format!("wss://{server}/v1/stream").into_client_request()?;
-        request.headers_mut().insert("authorization", self.bearer.parse()?);
-        request.headers_mut().insert("sec-websocket-protocol", PROTOCOL.parse()?);
-        let config = WebSocketConfig::default().read_buffer_size(BUFFER).write_buffer_size(0);
-        let (socket, _) = tokio_tungstenite::client_async_with_config(request, tls, Some(config)).await?;
+        request
+            .headers_mut()
+            .insert("authorization", self.bearer.parse()?);
+        request
+            .headers_mut()
+            .insert("sec-websocket-protocol", PROTOCOL.parse()?);
+        let config = WebSocketConfig::default()
+            .read_buffer_size(BUFFER)
+            .write_buffer_size(0);
+        let (socket, _) =
+            tokio_tungstenite::client_async_with_config(request, tls, Some(config)).await?;
         let mut stream = Stream(socket);
-        stream.send_json(&json!({"type": "hello", "client": "optimus-tests"})).await?;
+        stream
+            .send_json(&json!({"type": "hello", "client": "optimus-tests"}))
+            .await?;
         match stream.next().await? {
             StreamServerMessage::Welcome { .. } => Ok(stream),
             other => bail!("no welcome, but {other:?}"),

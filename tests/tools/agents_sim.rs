@@ -64,7 +64,9 @@ fn parse_options(args: &[String]) -> anyhow::Result<Options> {
     };
     let mut args = args.iter();
     while let Some(flag) = args.next() {
-        let value = args.next().with_context(|| format!("{flag} needs a value"))?;
+        let value = args
+            .next()
+            .with_context(|| format!("{flag} needs a value"))?;
         match flag.as_str() {
             "--join" => fleet.token = value.clone(),
             "--agents" => fleet.agents = value.parse()?,
@@ -82,9 +84,19 @@ fn parse_options(args: &[String]) -> anyhow::Result<Options> {
     if fleet.token.is_empty() {
         bail!("--join is needed");
     }
-    let temporary = if dir.is_none() { Some(tempfile::tempdir()?) } else { None };
-    fleet.dir = dir.or_else(|| temporary.as_ref().map(|t| t.path().to_owned())).context("a directory")?;
-    Ok(Options { fleet, play, _temporary: temporary })
+    let temporary = if dir.is_none() {
+        Some(tempfile::tempdir()?)
+    } else {
+        None
+    };
+    fleet.dir = dir
+        .or_else(|| temporary.as_ref().map(|t| t.path().to_owned()))
+        .context("a directory")?;
+    Ok(Options {
+        fleet,
+        play,
+        _temporary: temporary,
+    })
 }
 
 fn main() -> anyhow::Result<()> {
@@ -101,7 +113,10 @@ fn main() -> anyhow::Result<()> {
         }
     };
     raise_file_limit().context("failed to raise the limit of open files")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     runtime.block_on(run(options))
 }
 
@@ -110,7 +125,8 @@ async fn run(options: Options) -> anyhow::Result<()> {
     let mut fleet = Fleet::start(&options.fleet, &HostEnv::new()).await?;
     print_json(&json!({ "joined": fleet.agents.len(), "ms": millis(started_at.elapsed()) }));
     if let Some(file) = &options.play {
-        let text = std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
+        let text = std::fs::read_to_string(file)
+            .with_context(|| format!("failed to read {}", file.display()))?;
         for line in text.lines() {
             handle_line(&mut fleet, line).await;
         }
@@ -164,15 +180,25 @@ async fn run_command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json
                 other => bail!("nobody waits for `{other}`"),
             }
         }
-        ["route", domain, program, ref args @ ..] => return time_route(fleet, domain, program, args).await,
+        ["route", domain, program, ref args @ ..] => {
+            return time_route(fleet, domain, program, args).await;
+        }
         ["lose", host] => {
             let host = fleet.find(host)?;
             let name = fleet.agents[host].name.clone();
             let missing = fleet.kill_and_list_slots(host);
             let since = Instant::now();
             print_json(&json!({ "killed": name, "copies": missing.len() }));
-            let ReplacementTimes { replicas: copies, first, last } = fleet.wait_replaced(host, missing, since, WAIT_TIMEOUT).await?;
-            return Ok(json!({ "lost": name, "copies": copies, "first_ms": millis(first), "last_ms": millis(last) }));
+            let ReplacementTimes {
+                replicas: copies,
+                first,
+                last,
+            } = fleet
+                .wait_replaced(host, missing, since, WAIT_TIMEOUT)
+                .await?;
+            return Ok(
+                json!({ "lost": name, "copies": copies, "first_ms": millis(first), "last_ms": millis(last) }),
+            );
         }
         [command, host] => {
             let host = fleet.find(host)?;
@@ -192,18 +218,40 @@ async fn run_command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json
 }
 
 /// Runs a program that adds a route, and measures from its start until the route has reached each proxy.
-async fn time_route(fleet: &Fleet, domain: &str, program: &str, args: &[&str]) -> anyhow::Result<serde_json::Value> {
+async fn time_route(
+    fleet: &Fleet,
+    domain: &str,
+    program: &str,
+    args: &[&str],
+) -> anyhow::Result<serde_json::Value> {
     let proxies = || fleet.agents.iter().map(|agent| agent.host().proxy());
-    ensure!(proxies().any(|proxy| proxy.with_table(|table| table.updates > 0)), "no host has a routing table; pass `--proxies true`");
-    ensure!(proxies().all(|proxy| proxy.route_arrival(domain).is_none()), "{domain} already has a route");
+    ensure!(
+        proxies().any(|proxy| proxy.with_table(|table| table.updates > 0)),
+        "no host has a routing table; pass `--proxies true`"
+    );
+    ensure!(
+        proxies().all(|proxy| proxy.route_arrival(domain).is_none()),
+        "{domain} already has a route"
+    );
     let mut command = std::process::Command::new(program);
     command.args(args).stdin(std::process::Stdio::null());
     let began = Instant::now();
-    let output = tokio::task::spawn_blocking(move || command.output()).await?.with_context(|| format!("failed to run {program}"))?;
+    let output = tokio::task::spawn_blocking(move || command.output())
+        .await?
+        .with_context(|| format!("failed to run {program}"))?;
     let command_time = began.elapsed();
-    ensure!(output.status.success(), "{program} failed: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "{program} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let arrivals = fleet.wait_route(domain, WAIT_TIMEOUT).await?;
-    let at = |share: f64| millis(arrivals[((arrivals.len() - 1) as f64 * share) as usize].saturating_duration_since(began));
+    let at = |share: f64| {
+        millis(
+            arrivals[((arrivals.len() - 1) as f64 * share) as usize]
+                .saturating_duration_since(began),
+        )
+    };
     Ok(json!({
         "route": domain, "proxies": arrivals.len(), "command_ms": millis(command_time),
         "first_ms": at(0.0), "p50_ms": at(0.5), "p99_ms": at(0.99), "last_ms": at(1.0),
@@ -211,7 +259,16 @@ async fn time_route(fleet: &Fleet, domain: &str, program: &str, args: &[&str]) -
 }
 
 fn status(totals: &Totals) -> serde_json::Value {
-    let Totals { agents, connected, held, running, ready, starts, sets, set_copies } = totals;
+    let Totals {
+        agents,
+        connected,
+        held,
+        running,
+        ready,
+        starts,
+        sets,
+        set_copies,
+    } = totals;
     json!({
         "agents": agents, "connected": connected, "held": held, "running": running, "ready": ready,
         "starts": starts, "sets": sets, "set_copies": set_copies,

@@ -35,13 +35,27 @@ fn main() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let (["stream", context, rest @ ..] | ["load", context, rest @ ..]) = &args[..] else { bail!("say `stream` or `load`, and a context") };
-    let context: Context = serde_json::from_slice(&std::fs::read(context)?).context("the context is not understood")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let (["stream", context, rest @ ..] | ["load", context, rest @ ..]) = &args[..] else {
+        bail!("say `stream` or `load`, and a context")
+    };
+    let context: Context = serde_json::from_slice(&std::fs::read(context)?)
+        .context("the context is not understood")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         match (args[0], rest) {
             ("stream", [channel, clients, rounds, path, bodies @ ..]) => {
-                stream(&context, channel, clients.parse()?, rounds.parse()?, path, bodies).await
+                stream(
+                    &context,
+                    channel,
+                    clients.parse()?,
+                    rounds.parse()?,
+                    path,
+                    bodies,
+                )
+                .await
             }
             ("load", [rate, seconds]) => load(&context, rate.parse()?, seconds.parse()?).await,
             _ => bail!("too few arguments, or too many"),
@@ -51,7 +65,11 @@ fn main() -> anyhow::Result<()> {
 
 fn client(context: &Context) -> anyhow::Result<reqwest::Client> {
     let ca = reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes())?;
-    Ok(reqwest::Client::builder().tls_certs_only(ca).no_proxy().http1_only().build()?)
+    Ok(reqwest::Client::builder()
+        .tls_certs_only(ca)
+        .no_proxy()
+        .http1_only()
+        .build()?)
 }
 
 /// Arrival times of one change at all clients.
@@ -62,7 +80,14 @@ struct Round {
     count: AtomicUsize,
 }
 
-async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize, path: &str, bodies: &[&str]) -> anyhow::Result<()> {
+async fn stream(
+    context: &Context,
+    channel: &str,
+    clients: usize,
+    rounds: usize,
+    path: &str,
+    bodies: &[&str],
+) -> anyhow::Result<()> {
     let address: SocketAddr = context.url.trim_start_matches("https://").parse()?;
     let access = StreamAccess::new(&context.ca_pem, &context.token)?;
     let round: Arc<Mutex<Option<Arc<Round>>>> = Arc::default();
@@ -105,22 +130,43 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    println!("{}", json!({"what": "open", "clients": clients, "seconds": began.elapsed().as_secs_f64()}));
+    println!(
+        "{}",
+        json!({"what": "open", "clients": clients, "seconds": began.elapsed().as_secs_f64()})
+    );
     let http = client(context)?;
     for n in 0..rounds {
         let body = bodies[n % bodies.len()].to_owned();
         let arrived = (0..clients).map(|_| AtomicU64::new(0)).collect();
-        let next = Arc::new(Round { began: Instant::now(), arrived, count: AtomicUsize::new(0) });
+        let next = Arc::new(Round {
+            began: Instant::now(),
+            arrived,
+            count: AtomicUsize::new(0),
+        });
         *round.lock().await = Some(next.clone());
         let url = format!("{}{path}", context.url);
-        let response = http.post(url).bearer_auth(&context.token).header("content-type", "application/json").body(body).send().await?;
+        let response = http
+            .post(url)
+            .bearer_auth(&context.token)
+            .header("content-type", "application/json")
+            .body(body)
+            .send()
+            .await?;
         let response_time = next.began.elapsed();
         ensure!(response.status().is_success(), "{}", response.text().await?);
         while next.count.load(Ordering::Relaxed) < clients {
-            ensure!(next.began.elapsed() < DELIVERY_TIMEOUT, "only {} of {clients} heard of it", next.count.load(Ordering::Relaxed));
+            ensure!(
+                next.began.elapsed() < DELIVERY_TIMEOUT,
+                "only {} of {clients} heard of it",
+                next.count.load(Ordering::Relaxed)
+            );
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let mut times: Vec<u64> = next.arrived.iter().map(|at| at.load(Ordering::Relaxed)).collect();
+        let mut times: Vec<u64> = next
+            .arrived
+            .iter()
+            .map(|at| at.load(Ordering::Relaxed))
+            .collect();
         times.sort_unstable();
         let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize] as f64 / 1e9;
         println!(
@@ -154,8 +200,10 @@ struct RequestKind {
 /// Generates open-loop load: requests start on a fixed schedule even if earlier ones are pending, so slow responses
 /// count in full.
 async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> {
-    let kinds: Vec<RequestKind> =
-        std::io::stdin().lines().map(|line| anyhow::Ok(serde_json::from_str(&line?)?)).collect::<Result<_, _>>()?;
+    let kinds: Vec<RequestKind> = std::io::stdin()
+        .lines()
+        .map(|line| anyhow::Ok(serde_json::from_str(&line?)?))
+        .collect::<Result<_, _>>()?;
     // Spread each kind evenly over the cycle: request n of `share` is due in the middle of the n-th interval.
     let mut schedule: Vec<(f64, usize)> = Vec::new();
     for (kind, RequestKind { share, .. }) in kinds.iter().enumerate() {
@@ -174,11 +222,18 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
         let due = began + Duration::from_secs_f64(n as f64 / rate);
         tokio::time::sleep_until(due).await;
         let kind = schedule[n % schedule.len()].1;
-        let RequestKind { method, paths, bodies, .. } = &kinds[kind];
+        let RequestKind {
+            method,
+            paths,
+            bodies,
+            ..
+        } = &kinds[kind];
         let turn = sent_per_kind[kind];
         sent_per_kind[kind] += 1;
         let url = format!("{}{}", context.url, paths[turn % paths.len()]);
-        let mut request = http.request(method.parse()?, url).bearer_auth(&context.token);
+        let mut request = http
+            .request(method.parse()?, url)
+            .bearer_auth(&context.token);
         if !bodies.is_empty() {
             // Each path cycles through the bodies.
             request = request.json(&bodies[turn / paths.len() % bodies.len()]);
@@ -192,7 +247,12 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
                 anyhow::Ok(())
             };
             let outcome = response.await;
-            (n >= uncounted, kind, due.elapsed().as_micros() as u64, outcome)
+            (
+                n >= uncounted,
+                kind,
+                due.elapsed().as_micros() as u64,
+                outcome,
+            )
         });
     }
     let mut times: Vec<Vec<u64>> = vec![Vec::new(); kinds.len()];
@@ -210,10 +270,21 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
         }
     }
     let all = times.concat();
-    for (what, mut took) in kinds.iter().map(|kind| kind.what.as_str()).zip(times).chain([("all", all)]) {
+    for (what, mut took) in kinds
+        .iter()
+        .map(|kind| kind.what.as_str())
+        .zip(times)
+        .chain([("all", all)])
+    {
         took.sort_unstable();
-        let at = |share: f64| took.get((took.len().saturating_sub(1) as f64 * share) as usize).map_or(0.0, |us| *us as f64 / 1e3);
-        println!("{}", json!({"what": what, "requests": took.len(), "p50_ms": at(0.5), "p99_ms": at(0.99), "max_ms": at(1.0)}));
+        let at = |share: f64| {
+            took.get((took.len().saturating_sub(1) as f64 * share) as usize)
+                .map_or(0.0, |us| *us as f64 / 1e3)
+        };
+        println!(
+            "{}",
+            json!({"what": what, "requests": took.len(), "p50_ms": at(0.5), "p99_ms": at(0.99), "max_ms": at(1.0)})
+        );
     }
     println!("{}", json!({"what": "failures", "requests": failures}));
     Ok(())

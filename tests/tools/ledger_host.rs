@@ -30,10 +30,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn main() -> anyhow::Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     match args[..] {
         ["write", dir, seed] => runtime.block_on(write(dir, seed.parse()?, i64::MAX, 0)),
-        ["write", dir, seed, syncs] => runtime.block_on(write(dir, seed.parse()?, syncs.parse()?, 0)),
+        ["write", dir, seed, syncs] => {
+            runtime.block_on(write(dir, seed.parse()?, syncs.parse()?, 0))
+        }
         ["large", dir, seed] => runtime.block_on(write(dir, seed.parse()?, i64::MAX, LARGE_FROM)),
         ["read", dir] => runtime.block_on(read(dir)),
         _ => bail!("usage: write DIR SEED [SYNCS] | large DIR SEED | read DIR"),
@@ -42,17 +47,30 @@ fn main() -> anyhow::Result<()> {
 
 /// Snapshots and purges every few dozen entries, so that crashes often interrupt them.
 fn tuning() -> Tuning {
-    Tuning { snapshot_every: 60, keep_logs: 10, request_timeout: TIMEOUT, ..Tuning::fast() }
+    Tuning {
+        snapshot_every: 60,
+        keep_logs: 10,
+        request_timeout: TIMEOUT,
+        ..Tuning::fast()
+    }
 }
 
 async fn open(disk: impl Disk) -> anyhow::Result<(Node, LedgerMachine)> {
     let machine = LedgerMachine::default();
     let ledger_handle = machine.clone();
-    let node = RaftNode::start(RaftConfig { node_id: 1, disk: Arc::new(disk), machine, tuning: tuning(), network: Arc::new(NoPeers) });
+    let node = RaftNode::start(RaftConfig {
+        node_id: 1,
+        disk: Arc::new(disk),
+        machine,
+        tuning: tuning(),
+        network: Arc::new(NoPeers),
+    });
     let node = node.await.context("the store does not open")?;
     node.initialize_single("here:1").await?;
     let mut is_leading = node.is_leader();
-    tokio::time::timeout(TIMEOUT, is_leading.wait_for(|is_leading| *is_leading)).await.context("never leads")??;
+    tokio::time::timeout(TIMEOUT, is_leading.wait_for(|is_leading| *is_leading))
+        .await
+        .context("never leads")??;
     node.linearizable().await?;
     Ok((node, ledger_handle))
 }
@@ -62,9 +80,15 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
     let syncs = Arc::new(AtomicI64::new(syncs));
     let mut rounds = seed;
     loop {
-        let (node, ledger_handle) = open(LyingDisk { inner: open_dir(dir).await?, syncs: syncs.clone() }).await?;
+        let (node, ledger_handle) = open(LyingDisk {
+            inner: open_dir(dir).await?,
+            syncs: syncs.clone(),
+        })
+        .await?;
         let last = ledger_handle.ledger().last;
-        rounds = rounds.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        rounds = rounds
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let remaining = Arc::new(AtomicU64::new(200 + (rounds >> 33) % 1500));
         let mut clients = JoinSet::new();
         for client in first..first + CLIENTS {
@@ -72,7 +96,10 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
             let remaining = remaining.clone();
             let mut sequence = last.get(&client).copied().unwrap_or(0);
             clients.spawn(async move {
-                while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+                while remaining
+                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
+                    .is_ok()
+                {
                     sequence += 1;
                     let (index, ()) = node.propose(Write::new(client, sequence)).await?;
                     // A single write below PIPE_BUF is atomic, so the reader never sees a partial line.
@@ -94,7 +121,10 @@ async fn open_dir(dir: &str) -> anyhow::Result<HostDisk> {
     let end = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match HostDisk::open(dir) {
-            Err(e) if e.kind() == std::io::ErrorKind::WouldBlock && tokio::time::Instant::now() < end => {
+            Err(e)
+                if e.kind() == std::io::ErrorKind::WouldBlock
+                    && tokio::time::Instant::now() < end =>
+            {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             opened => return Ok(opened?),
@@ -110,7 +140,11 @@ async fn read(dir: &str) -> anyhow::Result<()> {
         let client = 1_000_000;
         let sequence = found.last.get(&client).copied().unwrap_or(0) + sequence;
         let (index, ()) = node.propose(Write::new(client, sequence)).await?;
-        expected.history.push(AppliedWrite { index, client, sequence });
+        expected.history.push(AppliedWrite {
+            index,
+            client,
+            sequence,
+        });
         expected.last.insert(client, sequence);
     }
     node.shutdown().await;
@@ -143,7 +177,10 @@ fn should_sync(syncs: &AtomicI64) -> bool {
 
 impl Disk for LyingDisk {
     fn open(&self, name: &str) -> std::io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(LyingFile { inner: self.inner.open(name)?, syncs: self.syncs.clone() }))
+        Ok(Box::new(LyingFile {
+            inner: self.inner.open(name)?,
+            syncs: self.syncs.clone(),
+        }))
     }
     fn exists(&self, name: &str) -> std::io::Result<bool> {
         self.inner.exists(name)
@@ -158,7 +195,11 @@ impl Disk for LyingDisk {
         self.inner.list()
     }
     fn sync_dir(&self) -> std::io::Result<()> {
-        if should_sync(&self.syncs) { self.inner.sync_dir() } else { Ok(()) }
+        if should_sync(&self.syncs) {
+            self.inner.sync_dir()
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -176,6 +217,10 @@ impl DiskFile for LyingFile {
         self.inner.set_len(len)
     }
     fn sync_data(&self) -> std::io::Result<()> {
-        if should_sync(&self.syncs) { self.inner.sync_data() } else { Ok(()) }
+        if should_sync(&self.syncs) {
+            self.inner.sync_data()
+        } else {
+            Ok(())
+        }
     }
 }

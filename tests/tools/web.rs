@@ -28,9 +28,18 @@ fn main() {
     // `WEB_HOLD` is the amount of memory to keep resident, in MiB.
     let held = vec![1u8; var("WEB_HOLD").parse::<usize>().unwrap_or(0) << 20];
     std::hint::black_box(&held);
-    let port = if mode == "wrong-port" { 0 } else { var("PORT").parse().expect("PORT is a port") };
+    let port = if mode == "wrong-port" {
+        0
+    } else {
+        var("PORT").parse().expect("PORT is a port")
+    };
     let listener = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");
-    println!("listens on {}", listener.local_addr().expect("a bound socket has an address"));
+    println!(
+        "listens on {}",
+        listener
+            .local_addr()
+            .expect("a bound socket has an address")
+    );
     for stream in listener.incoming().flatten() {
         let mode = mode.clone();
         let version = version.clone();
@@ -39,7 +48,9 @@ fn main() {
 }
 
 fn serve(stream: TcpStream, mode: &str, version: &str, delay: Duration) {
-    let Ok(writer) = stream.try_clone() else { return };
+    let Ok(writer) = stream.try_clone() else {
+        return;
+    };
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     let Some(first) = lines.next() else { return };
     // The request headers end with an empty line.
@@ -52,8 +63,20 @@ fn serve(stream: TcpStream, mode: &str, version: &str, delay: Duration) {
     if !health {
         std::thread::sleep(delay); // simulates the work of handling a request
     }
-    let bad = if health { mode == "never-ready" } else { mode == "errors" };
-    let status = if bad { "503 Service Unavailable" } else { "200 OK" };
+    let bad = if health {
+        mode == "never-ready"
+    } else {
+        mode == "errors"
+    };
+    let status = if bad {
+        "503 Service Unavailable"
+    } else {
+        "200 OK"
+    };
     let mut writer = writer;
-    let _ = write!(writer, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{version}", version.len());
+    let _ = write!(
+        writer,
+        "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{version}",
+        version.len()
+    );
 }

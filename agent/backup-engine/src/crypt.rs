@@ -25,7 +25,10 @@ const TAG_STRIDE: usize = 64;
 pub type Checksum = [u8; 32];
 
 pub fn sha256(content: &[u8]) -> Checksum {
-    digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes")
+    digest(&SHA256, content)
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
 }
 
 pub fn id_of(content: &[u8]) -> Id {
@@ -73,8 +76,12 @@ impl Cipher {
         sealed.resize(plain.len() + OVERHEAD, 0);
         let (nonce, rest) = sealed.split_at_mut(NONCE_LEN);
         let (content, tag) = rest.split_at_mut(plain.len());
-        rand::rngs::OsRng.try_fill_bytes(nonce).expect("the OS random number generator is available");
-        self.stream(nonce).apply_keystream_b2b(plain, content).expect("input and output have the same length");
+        rand::rngs::OsRng
+            .try_fill_bytes(nonce)
+            .expect("the OS random number generator is available");
+        self.stream(nonce)
+            .apply_keystream_b2b(plain, content)
+            .expect("input and output have the same length");
         tag.copy_from_slice(&self.tag(nonce, content));
     }
 
@@ -113,7 +120,9 @@ mod tests {
             let sealed = ours.seal(&plain);
             let (nonce, rest) = sealed.split_at(NONCE_LEN);
             let (content, tag) = rest.split_at(length);
-            let expected = theirs.encrypt_in_place_detached(nonce.into(), b"", &mut plain).unwrap();
+            let expected = theirs
+                .encrypt_in_place_detached(nonce.into(), b"", &mut plain)
+                .unwrap();
             assert!(plain == content && expected[..] == *tag, "{length}");
         }
     }

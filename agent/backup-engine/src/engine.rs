@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use optimus_common::backup::{
-    BackupFailure, BackupParams, BackupTaskOutput, CopyParams, CreatedSnapshot, DataSubset, FailureKind, RepositoryUsage, RestoreParams,
-    RestoreSummary, SnapshotInfo, WorkerTask,
+    BackupFailure, BackupParams, BackupTaskOutput, CopyParams, CreatedSnapshot, DataSubset,
+    FailureKind, RepositoryUsage, RestoreParams, RestoreSummary, SnapshotInfo, WorkerTask,
 };
 use optimus_common::time::{Span, Timestamp};
 
@@ -22,7 +22,12 @@ pub trait Engine: Send {
     fn check(&self, part: Option<DataSubset>) -> Result<BackupTaskOutput, BackupFailure>;
     /// Removes snapshots and, after `hold`, the data that only they needed. If no snapshot remains, the data is kept
     /// unless `last` is set.
-    fn forget_and_prune(&self, snapshots: &[String], hold: Span, last: bool) -> Result<BackupTaskOutput, BackupFailure>;
+    fn forget_and_prune(
+        &self,
+        snapshots: &[String],
+        hold: Span,
+        last: bool,
+    ) -> Result<BackupTaskOutput, BackupFailure>;
     /// Like [`Engine::forget_and_prune`], for when some snapshots remain.
     fn forget(&self, snapshots: &[String], hold: Span) -> Result<BackupTaskOutput, BackupFailure> {
         self.forget_and_prune(snapshots, hold, false)
@@ -49,7 +54,12 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         WorkerTask::List { snapshot, path } => engine.list(snapshot, path),
         WorkerTask::Restore(request) => engine.restore(request).map(BackupTaskOutput::Restored),
         WorkerTask::Check { subset: part } => engine.check(*part),
-        WorkerTask::Forget { snapshots, retain_for, wal: log, last } => {
+        WorkerTask::Forget {
+            snapshots,
+            retain_for,
+            wal: log,
+            last,
+        } => {
             let forgotten = engine.forget_and_prune(snapshots, *retain_for, *last)?;
             if let Some((name, oldest)) = log {
                 let _ = engine.trim_log(name, *oldest); // retried on the next prune
@@ -58,6 +68,9 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         }
         WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
         WorkerTask::Copy(request) => engine.copy(request),
-        WorkerTask::CollectWal(_) => Err(BackupFailure::new(FailureKind::Refused, "WAL collection is not a repository task")),
+        WorkerTask::CollectWal(_) => Err(BackupFailure::new(
+            FailureKind::Refused,
+            "WAL collection is not a repository task",
+        )),
     }
 }

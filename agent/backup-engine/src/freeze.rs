@@ -37,7 +37,9 @@ pub(crate) fn thaw_helper() -> Command {
 /// Asks the agent which cgroups must be frozen now, if `freeze` names a query file. Switches that lift this process's
 /// own limits are kept.
 pub fn refresh_targets(freeze: &FreezeParams) -> io::Result<FreezeParams> {
-    let Some(query_file) = &freeze.refresh_path else { return Ok(freeze.clone()) };
+    let Some(query_file) = &freeze.refresh_path else {
+        return Ok(freeze.clone());
+    };
     fs::write(query_file, "")?;
     let deadline = Instant::now() + REPLY_TIMEOUT;
     let reply = loop {
@@ -46,13 +48,25 @@ pub fn refresh_targets(freeze: &FreezeParams) -> io::Result<FreezeParams> {
             break reply;
         }
         if Instant::now() >= deadline {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the agent to list the running replicas"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for the agent to list the running replicas",
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
     };
     let running: Result<Vec<FreezeSwitch>, String> = serde_json::from_slice(&reply)?;
-    let own_limit_switches = freeze.switches.iter().filter(|switch| switch.reached.is_empty()).cloned();
-    Ok(FreezeParams { switches: own_limit_switches.chain(running.map_err(io::Error::other)?).collect(), ..freeze.clone() })
+    let own_limit_switches = freeze
+        .switches
+        .iter()
+        .filter(|switch| switch.reached.is_empty())
+        .cloned();
+    Ok(FreezeParams {
+        switches: own_limit_switches
+            .chain(running.map_err(io::Error::other)?)
+            .collect(),
+        ..freeze.clone()
+    })
 }
 
 /// A helper process that thaws the cgroups when this process exits or drops the handle.
@@ -94,7 +108,11 @@ impl ThawHelper {
     /// argument (JSON). Starting takes a while, so it is done before anything is frozen.
     pub fn start(freeze: &FreezeParams, mut program: Command) -> io::Result<ThawHelper> {
         let program = program.arg(serde_json::to_string(&freeze.switches)?);
-        program.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().map(ThawHelper)
+        program
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .map(ThawHelper)
     }
 }
 
@@ -107,7 +125,11 @@ impl Drop for ThawHelper {
 
 impl FreezeGuard {
     pub fn start(freeze: &FreezeParams, helper: ThawHelper) -> Result<FreezeGuard, FreezeError> {
-        let FreezeParams { switches, timeout, refresh_path: _ } = freeze;
+        let FreezeParams {
+            switches,
+            timeout,
+            refresh_path: _,
+        } = freeze;
         let since = Instant::now();
         let expired = Arc::new(AtomicBool::new(false));
         let (stop_sender, stop_receiver) = mpsc::channel();
@@ -122,11 +144,18 @@ impl FreezeGuard {
                 let _ = thaw(&switches); // the helper retries
             }
         });
-        let frozen = FreezeGuard { since, expired, stop: Some(stop_sender), timer: Some(timer), _helper: helper };
+        let frozen = FreezeGuard {
+            since,
+            expired,
+            stop: Some(stop_sender),
+            timer: Some(timer),
+            _helper: helper,
+        };
         // A cgroup that is gone has no processes that could write.
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         for switch in switches {
-            fs::write(&switch.file, &switch.frozen).or_else(|error| if gone(&error) { Ok(()) } else { Err(error) })?;
+            fs::write(&switch.file, &switch.frozen)
+                .or_else(|error| if gone(&error) { Ok(()) } else { Err(error) })?;
         }
         let is_frozen = |switch: &FreezeSwitch| match fs::read_to_string(&switch.state) {
             Err(error) if gone(&error) => Ok(true),

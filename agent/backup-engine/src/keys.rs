@@ -25,12 +25,19 @@ const WORK_MAX: u64 = 1 << 22;
 /// Derives a 64-byte key from a password with scrypt.
 pub fn derive(password: &[u8], salt: &[u8], params: &Params) -> Zeroizing<[u8; 64]> {
     let mut derived = Zeroizing::new([0u8; 64]);
-    scrypt::scrypt(password, salt, params, &mut *derived).expect("64 bytes is a valid scrypt output length");
+    scrypt::scrypt(password, salt, params, &mut *derived)
+        .expect("64 bytes is a valid scrypt output length");
     derived
 }
 
 /// Builds a key file. `derived` must have been derived from a password and `salt`.
-pub fn build_key_file(name: &str, master: &MasterKey, derived: [u8; 64], salt: Vec<u8>, params: &Params) -> io::Result<KeyFile> {
+pub fn build_key_file(
+    name: &str,
+    master: &MasterKey,
+    derived: [u8; 64],
+    salt: Vec<u8>,
+    params: &Params,
+) -> io::Result<KeyFile> {
     let plain = Zeroizing::new(serde_json::to_vec(master)?);
     Ok(KeyFile {
         hostname: None,
@@ -55,17 +62,31 @@ pub fn write(storage: &dyn Storage, file: &KeyFile) -> io::Result<Id> {
 /// Adds a key file for `password` to the repository and returns its ID.
 pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) -> io::Result<Id> {
     let mut salt = vec![0u8; 64];
-    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the OS random number generator is available");
+    rand::rngs::OsRng
+        .try_fill_bytes(&mut salt)
+        .expect("the OS random number generator is available");
     let params = Params::new(LOG_N, R, P).expect("the scrypt parameters are valid");
     let derived = derive(password.reveal().as_bytes(), &salt, &params);
-    write(storage, &build_key_file("optimus", master, *derived, salt, &params)?)
+    write(
+        storage,
+        &build_key_file("optimus", master, *derived, salt, &params)?,
+    )
 }
 
 /// Returns the ID and master key of the key file that `password` opens, or `None` if there is none. If `config` is
 /// given, the master key must also decrypt it: a process killed while creating the repository may have left a different
 /// key.
-pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes>) -> Result<Option<(Id, MasterKey)>, BackupFailure> {
-    let failed = |error: io::Error| BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"));
+pub fn find(
+    storage: &dyn Storage,
+    password: &SecretValue,
+    config: Option<&Bytes>,
+) -> Result<Option<(Id, MasterKey)>, BackupFailure> {
+    let failed = |error: io::Error| {
+        BackupFailure::new(
+            FailureKind::Storage,
+            format!("repository storage error: {error}"),
+        )
+    };
     let mut files = Vec::new();
     let mut damaged = None;
     for (id, _) in storage.list(Kind::Key).map_err(failed)? {
@@ -76,16 +97,37 @@ pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes
         }
     }
     files.sort_by_key(|(_, file)| file.n); // try the cheapest first
-    for (id, KeyFile { n, r, p, data, salt, .. }) in files {
-        let work = u64::from(n).saturating_mul(r.into()).saturating_mul(p.into());
-        let log_n = n.checked_ilog2().filter(|_| work <= WORK_MAX).and_then(|log_n| u8::try_from(log_n).ok());
+    for (
+        id,
+        KeyFile {
+            n,
+            r,
+            p,
+            data,
+            salt,
+            ..
+        },
+    ) in files
+    {
+        let work = u64::from(n)
+            .saturating_mul(r.into())
+            .saturating_mul(p.into());
+        let log_n = n
+            .checked_ilog2()
+            .filter(|_| work <= WORK_MAX)
+            .and_then(|log_n| u8::try_from(log_n).ok());
         let Some(params) = log_n.and_then(|log_n| Params::new(log_n, r, p).ok()) else {
             damaged = Some(id);
             continue;
         };
         let master = Cipher::new(*derive(password.reveal().as_bytes(), &salt, &params)).open(&data);
-        let Some(master) = master.and_then(|json| serde_json::from_slice::<MasterKey>(&json).ok()) else { continue };
-        let opens = |config: &Bytes| Cipher::from_master_key(&master).is_some_and(|cipher| cipher.open(config).is_some());
+        let Some(master) = master.and_then(|json| serde_json::from_slice::<MasterKey>(&json).ok())
+        else {
+            continue;
+        };
+        let opens = |config: &Bytes| {
+            Cipher::from_master_key(&master).is_some_and(|cipher| cipher.open(config).is_some())
+        };
         if config.is_none_or(opens) {
             return Ok(Some((id, master)));
         }
@@ -94,7 +136,10 @@ pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes
         None => Ok(None),
         Some(id) => Err(BackupFailure::new(
             FailureKind::Damaged,
-            format!("key file {} is corrupt, and no other key file opens the repository", &*id.to_hex()),
+            format!(
+                "key file {} is corrupt, and no other key file opens the repository",
+                &*id.to_hex()
+            ),
         )),
     }
 }
@@ -114,7 +159,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let storage = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
-        add(&*storage, &SecretValue::new("secret".to_owned()).unwrap(), &MasterKey::new()).unwrap();
+        add(
+            &*storage,
+            &SecretValue::new("secret".to_owned()).unwrap(),
+            &MasterKey::new(),
+        )
+        .unwrap();
         let existing_keys = storage.list(Kind::Key).unwrap();
         for _ in 0..2 {
             open(dir.path(), storage.clone()).unwrap();
@@ -149,15 +199,26 @@ mod tests {
         }
         for master in &masters {
             let config = Cipher::from_master_key(master).unwrap().seal(b"{}").into();
-            let (_, found) = find(&storage, &password("secret"), Some(&config)).unwrap().unwrap();
+            let (_, found) = find(&storage, &password("secret"), Some(&config))
+                .unwrap()
+                .unwrap();
             assert_eq!(found.encrypt, master.encrypt);
         }
-        assert!(find(&storage, &password("another"), None).unwrap().is_none());
+        assert!(
+            find(&storage, &password("another"), None)
+                .unwrap()
+                .is_none()
+        );
         // A damaged key file must not be reported as a wrong password.
         let (id, _) = storage.list(Kind::Key).unwrap()[0];
         storage.remove(Kind::Key, &id).unwrap();
-        storage.write(Kind::Key, &id, vec![b"{}"[..].into()]).unwrap();
+        storage
+            .write(Kind::Key, &id, vec![b"{}"[..].into()])
+            .unwrap();
         assert!(find(&storage, &password("secret"), None).unwrap().is_some());
-        assert_eq!(find(&storage, &password("another"), None).unwrap_err().kind, FailureKind::Damaged);
+        assert_eq!(
+            find(&storage, &password("another"), None).unwrap_err().kind,
+            FailureKind::Damaged
+        );
     }
 }

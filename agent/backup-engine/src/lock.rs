@@ -60,7 +60,9 @@ pub enum LockError {
 impl From<LockError> for BackupFailure {
     fn from(error: LockError) -> Self {
         match error {
-            LockError::Held { .. } | LockError::Lost => BackupFailure::new(FailureKind::Locked, error.to_string()),
+            LockError::Held { .. } | LockError::Lost => {
+                BackupFailure::new(FailureKind::Locked, error.to_string())
+            }
             LockError::Unreadable => BackupFailure::new(FailureKind::Damaged, error.to_string()),
             LockError::Storage(cause) => storage_failed(cause),
         }
@@ -89,7 +91,9 @@ impl Lock {
         let deadline = Instant::now() + timeout;
         let id = loop {
             match try_acquire(&**storage, &cipher, exclusive) {
-                Err(LockError::Held { .. }) if Instant::now() < deadline => std::thread::sleep(Duration::from_secs(1)),
+                Err(LockError::Held { .. }) if Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_secs(1))
+                }
                 result => break result?,
             }
         };
@@ -110,7 +114,12 @@ impl Lock {
                 }
             }
         });
-        Ok(Lock { storage: storage.clone(), current, stop: Some(stop), refresher: Some(refresher) })
+        Ok(Lock {
+            storage: storage.clone(),
+            current,
+            stop: Some(stop),
+            refresher: Some(refresher),
+        })
     }
 
     /// Fails if the lock has been lost. Call this before writing anything that relies on existing data.
@@ -133,11 +142,19 @@ impl Drop for Lock {
 /// Checks that our lock file still exists. A process that considers a lock stale removes it before doing anything else.
 fn check(storage: &dyn Storage, current: &Mutex<Id>) -> Result<(), LockError> {
     let current = current.lock(); // blocks a concurrent refresh
-    let exists = storage.list(Kind::Lock)?.iter().any(|(id, _)| *id == *current);
+    let exists = storage
+        .list(Kind::Lock)?
+        .iter()
+        .any(|(id, _)| *id == *current);
     if exists { Ok(()) } else { Err(LockError::Lost) }
 }
 
-fn refresh(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, current: &Mutex<Id>) -> Result<(), LockError> {
+fn refresh(
+    storage: &dyn Storage,
+    cipher: &Cipher,
+    exclusive: bool,
+    current: &Mutex<Id>,
+) -> Result<(), LockError> {
     check(storage, current)?;
     let next = write(storage, cipher, exclusive)?;
     let previous = std::mem::replace(&mut *current.lock(), next);
@@ -159,7 +176,13 @@ fn try_acquire(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> Resul
 
 fn write(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> io::Result<Id> {
     let pid = i64::from(std::process::id());
-    let lock = LockFile { time: Timestamp::now(), exclusive, hostname: host_name(), username: "optimus".into(), pid };
+    let lock = LockFile {
+        time: Timestamp::now(),
+        exclusive,
+        hostname: host_name(),
+        username: "optimus".into(),
+        pid,
+    };
     let sealed = cipher.seal(&serde_json::to_vec(&lock)?);
     let id = id_of(&sealed);
     storage.write(Kind::Lock, &id, vec![Bytes::from(sealed)])?;
@@ -167,7 +190,12 @@ fn write(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> io::Result<
 }
 
 /// Fails if another lock conflicts with ours. Removes stale locks.
-fn check_conflicts(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours: Option<Id>) -> Result<(), LockError> {
+fn check_conflicts(
+    storage: &dyn Storage,
+    cipher: &Cipher,
+    exclusive: bool,
+    ours: Option<Id>,
+) -> Result<(), LockError> {
     for (id, _) in storage.list(Kind::Lock)? {
         if Some(id) == ours {
             continue;
@@ -176,24 +204,40 @@ fn check_conflicts(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // released in the meantime
             read => read?,
         };
-        let lock_file: Option<LockFile> = cipher.open(&content).and_then(|plain| serde_json::from_slice(&plain).ok());
-        let Some(LockFile { time, exclusive: is_other_exclusive, hostname, pid, username: _ }) = lock_file else {
+        let lock_file: Option<LockFile> = cipher
+            .open(&content)
+            .and_then(|plain| serde_json::from_slice(&plain).ok());
+        let Some(LockFile {
+            time,
+            exclusive: is_other_exclusive,
+            hostname,
+            pid,
+            username: _,
+        }) = lock_file
+        else {
             return Err(LockError::Unreadable);
         };
         let age = Timestamp::now().duration_since(time).unsigned_abs();
-        let is_owner_dead = hostname == host_name() && !std::path::Path::new(&format!("/proc/{pid}")).exists();
+        let is_owner_dead =
+            hostname == host_name() && !std::path::Path::new(&format!("/proc/{pid}")).exists();
         if age > STALE_AFTER || is_owner_dead {
             storage.remove(Kind::Lock, &id)?;
         } else if exclusive || is_other_exclusive {
             let by = format!("process {pid} on {hostname}");
-            return Err(LockError::Held { by, since: time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string() });
+            return Err(LockError::Held {
+                by,
+                since: time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
+            });
         }
     }
     Ok(())
 }
 
 fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 #[cfg(test)]
@@ -216,7 +260,11 @@ mod tests {
         let engine = open(dir.path(), Arc::new(LocalStorage::new(dir.path()))).unwrap();
         engine.counters().abort(LockError::Lost.into());
         let failed = perform(&engine, &WorkerTask::Check { subset: None }).unwrap_err();
-        assert!(failed.kind == FailureKind::Locked && failed.message.contains("the repository lock was removed"), "{failed}");
+        assert!(
+            failed.kind == FailureKind::Locked
+                && failed.message.contains("the repository lock was removed"),
+            "{failed}"
+        );
     }
 
     /// Defect 7: without locks, a `restic prune` during a rustic_core backup destroys the repository.
@@ -226,13 +274,33 @@ mod tests {
         let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         let password = SecretValue::new("secret".to_owned()).unwrap();
         let config = RepositoryConfig::in_directory(dir.path(), password);
-        let cipher = Restic::open(&config, storage.clone(), true, Arc::default()).unwrap().cipher();
+        let cipher = Restic::open(&config, storage.clone(), true, Arc::default())
+            .unwrap()
+            .cipher();
         let restic = |args: &[&str]| {
             let mut restic = Command::new("restic");
-            let output = restic.env("RESTIC_PASSWORD", "secret").arg("-r").arg(dir.path()).arg("--no-cache").args(args).output().unwrap();
-            (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+            let output = restic
+                .env("RESTIC_PASSWORD", "secret")
+                .arg("-r")
+                .arg(dir.path())
+                .arg("--no-cache")
+                .args(args)
+                .output()
+                .unwrap();
+            (
+                output.status.success(),
+                String::from_utf8_lossy(&output.stderr).into_owned(),
+            )
         };
-        let try_lock = |exclusive| Lock::acquire(&storage, cipher.clone(), exclusive, Duration::ZERO, &Arc::default());
+        let try_lock = |exclusive| {
+            Lock::acquire(
+                &storage,
+                cipher.clone(),
+                exclusive,
+                Duration::ZERO,
+                &Arc::default(),
+            )
+        };
         let one = try_lock(false).unwrap();
         let two = try_lock(false).unwrap();
         assert!(matches!(try_lock(true), Err(LockError::Held { .. })));
@@ -248,13 +316,23 @@ mod tests {
         let mut dead = Command::new("true").spawn().unwrap();
         dead.wait().unwrap();
         let pid = i64::from(dead.id());
-        let leftover = |time, hostname: &str| LockFile { time, exclusive: true, hostname: hostname.into(), username: String::new(), pid };
+        let leftover = |time, hostname: &str| LockFile {
+            time,
+            exclusive: true,
+            hostname: hostname.into(),
+            username: String::new(),
+            pid,
+        };
         let now = Timestamp::now();
-        for lock in
-            [leftover(now, &host_name()), leftover(now - 2 * STALE_AFTER, "elsewhere"), leftover(now + 2 * STALE_AFTER, "elsewhere")]
-        {
+        for lock in [
+            leftover(now, &host_name()),
+            leftover(now - 2 * STALE_AFTER, "elsewhere"),
+            leftover(now + 2 * STALE_AFTER, "elsewhere"),
+        ] {
             let sealed = cipher.seal(&serde_json::to_vec(&lock).unwrap());
-            storage.write(Kind::Lock, &id_of(&sealed), vec![sealed.into()]).unwrap();
+            storage
+                .write(Kind::Lock, &id_of(&sealed), vec![sealed.into()])
+                .unwrap();
         }
         drop(try_lock(true).unwrap());
         assert_eq!(storage.list(Kind::Lock).unwrap(), []);

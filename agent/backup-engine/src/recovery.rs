@@ -33,7 +33,9 @@ pub enum RecoveryKeyError {
 /// Generates a key of 160 random bits, formatted for writing down.
 pub fn generate() -> Zeroizing<String> {
     let mut random = Zeroizing::new([0u8; GROUPS * GROUP_LEN]);
-    rand::rngs::OsRng.try_fill_bytes(&mut *random).expect("the OS random number generator is available");
+    rand::rngs::OsRng
+        .try_fill_bytes(&mut *random)
+        .expect("the OS random number generator is available");
     let mut key = Zeroizing::new(String::with_capacity(GROUPS * (GROUP_LEN + 1)));
     for (n, byte) in random.iter().enumerate() {
         if n > 0 && n % GROUP_LEN == 0 {
@@ -46,22 +48,34 @@ pub fn generate() -> Zeroizing<String> {
 
 /// Converts a typed key to its printed form, ignoring case and separators.
 pub fn normalize(typed: &str) -> Zeroizing<String> {
-    let letters: Zeroizing<Vec<char>> =
-        Zeroizing::new(typed.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect());
-    let groups: Vec<String> = letters.chunks(GROUP_LEN).map(|group| group.iter().collect()).collect();
+    let letters: Zeroizing<Vec<char>> = Zeroizing::new(
+        typed
+            .chars()
+            .filter(char::is_ascii_alphanumeric)
+            .map(|c| c.to_ascii_lowercase())
+            .collect(),
+    );
+    let groups: Vec<String> = letters
+        .chunks(GROUP_LEN)
+        .map(|group| group.iter().collect())
+        .collect();
     Zeroizing::new(groups.join("-"))
 }
 
 /// Derives the value to store for a recovery key, using a new salt.
 pub fn derive_with_new_salt(key: &str) -> DerivedRecoveryKey {
     let mut salt = [0u8; 64];
-    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the OS random number generator is available");
+    rand::rngs::OsRng
+        .try_fill_bytes(&mut salt)
+        .expect("the OS random number generator is available");
     derive_with_salt(key, &salt)
 }
 
 /// Derives the secret for `key` using the salt of an existing [`DerivedRecoveryKey`].
 pub fn derive(key: &str, salt: &str) -> Result<SecretValue, RecoveryKeyError> {
-    let salt = STANDARD.decode(salt).map_err(|_| RecoveryKeyError::Damaged)?;
+    let salt = STANDARD
+        .decode(salt)
+        .map_err(|_| RecoveryKeyError::Damaged)?;
     Ok(derive_with_salt(key, &salt).derived)
 }
 
@@ -71,16 +85,29 @@ fn params() -> Params {
 
 fn derive_with_salt(key: &str, salt: &[u8]) -> DerivedRecoveryKey {
     let derived = keys::derive(key.as_bytes(), salt, &params());
-    let derived = SecretValue::new(STANDARD.encode(*derived)).expect("base64 is a valid secret value");
-    DerivedRecoveryKey { salt: STANDARD.encode(salt), derived }
+    let derived =
+        SecretValue::new(STANDARD.encode(*derived)).expect("base64 is a valid secret value");
+    DerivedRecoveryKey {
+        salt: STANDARD.encode(salt),
+        derived,
+    }
 }
 
 /// Builds the key file that lets the recovery key open a repository.
-pub(crate) fn key_file(derived_key: &DerivedRecoveryKey, master: &MasterKey) -> Result<KeyFile, RecoveryKeyError> {
-    let salt = STANDARD.decode(&derived_key.salt).map_err(|_| RecoveryKeyError::Damaged)?;
-    let derived =
-        STANDARD.decode(derived_key.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(RecoveryKeyError::Damaged)?;
-    keys::build_key_file("recovery key", master, derived, salt, &params()).map_err(|_| RecoveryKeyError::Damaged)
+pub(crate) fn key_file(
+    derived_key: &DerivedRecoveryKey,
+    master: &MasterKey,
+) -> Result<KeyFile, RecoveryKeyError> {
+    let salt = STANDARD
+        .decode(&derived_key.salt)
+        .map_err(|_| RecoveryKeyError::Damaged)?;
+    let derived = STANDARD
+        .decode(derived_key.derived.reveal())
+        .ok()
+        .and_then(|key| key.try_into().ok())
+        .ok_or(RecoveryKeyError::Damaged)?;
+    keys::build_key_file("recovery key", master, derived, salt, &params())
+        .map_err(|_| RecoveryKeyError::Damaged)
 }
 
 #[cfg(test)]
@@ -96,7 +123,10 @@ mod tests {
         let access = derive_with_new_salt(&key);
         assert!(!access.derived.reveal().contains(&**key));
         let typed = format!("  {}\n", key.replace('-', " ").to_uppercase());
-        assert_eq!(derive(&normalize(&typed), &access.salt).unwrap(), access.derived);
+        assert_eq!(
+            derive(&normalize(&typed), &access.salt).unwrap(),
+            access.derived
+        );
         assert_ne!(derive(&generate(), &access.salt).unwrap(), access.derived);
     }
 }

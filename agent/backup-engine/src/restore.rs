@@ -9,7 +9,9 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
+use std::os::unix::fs::{
+    DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink,
+};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -57,19 +59,41 @@ pub fn kind_name(kind: &NodeType) -> &'static str {
 }
 
 /// Looks up `path` in the snapshot whose root tree is `root_tree`.
-pub fn find_node<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId, path: &str) -> Result<Node, BackupFailure> {
-    let mut node = Node { node_type: NodeType::Dir, subtree: Some(root_tree), ..Node::default() };
+pub fn find_node<S: IndexedFull>(
+    repository: &Repository<S>,
+    root_tree: TreeId,
+    path: &str,
+) -> Result<Node, BackupFailure> {
+    let mut node = Node {
+        node_type: NodeType::Dir,
+        subtree: Some(root_tree),
+        ..Node::default()
+    };
     for name in components(path)? {
-        let missing = || BackupFailure::new(FailureKind::Refused, format!("{path} not found in the snapshot"));
+        let missing = || {
+            BackupFailure::new(
+                FailureKind::Refused,
+                format!("{path} not found in the snapshot"),
+            )
+        };
         let tree = node.subtree.ok_or_else(missing)?;
-        node = children(repository, &tree)?.into_iter().find(|child| child.name() == name).ok_or_else(missing)?;
+        node = children(repository, &tree)?
+            .into_iter()
+            .find(|child| child.name() == name)
+            .ok_or_else(missing)?;
     }
     Ok(node)
 }
 
-pub fn children<S: IndexedFull>(repository: &Repository<S>, tree: &TreeId) -> Result<Vec<Node>, BackupFailure> {
+pub fn children<S: IndexedFull>(
+    repository: &Repository<S>,
+    tree: &TreeId,
+) -> Result<Vec<Node>, BackupFailure> {
     let damaged = |error: Box<rustic_core::RusticError>| {
-        BackupFailure::new(FailureKind::Damaged, format!("a directory is missing or corrupt: {}", error.display_log()))
+        BackupFailure::new(
+            FailureKind::Damaged,
+            format!("a directory is missing or corrupt: {}", error.display_log()),
+        )
     };
     Ok(repository.get_tree(tree).map_err(damaged)?.nodes)
 }
@@ -78,7 +102,10 @@ fn components(path: &str) -> Result<Vec<OsString>, BackupFailure> {
     let name = |part: Component<'_>| match part {
         Component::Normal(name) => Some(Ok(name.to_owned())),
         Component::RootDir | Component::CurDir => None,
-        _ => Some(Err(BackupFailure::new(FailureKind::Refused, format!("{path:?} is not a valid snapshot path")))),
+        _ => Some(Err(BackupFailure::new(
+            FailureKind::Refused,
+            format!("{path:?} is not a valid snapshot path"),
+        ))),
     };
     Path::new(path).components().filter_map(name).collect()
 }
@@ -99,7 +126,11 @@ impl PathFilter {
         if self.0.is_empty() || self.0.iter().any(|wanted| path.starts_with(wanted)) {
             return PathMatch::Yes;
         }
-        if self.0.iter().any(|wanted| wanted.starts_with(path)) { PathMatch::Below } else { PathMatch::No }
+        if self.0.iter().any(|wanted| wanted.starts_with(path)) {
+            PathMatch::Below
+        } else {
+            PathMatch::No
+        }
     }
 }
 
@@ -127,12 +158,18 @@ impl Batcher {
     fn put(&mut self, path: PathBuf, node: Node) -> Result<(), BackupFailure> {
         self.bytes += node.meta.size;
         self.batch.push((path, node));
-        if self.bytes >= BATCH_BYTES || self.batch.len() >= BATCH_FILES { self.flush() } else { Ok(()) }
+        if self.bytes >= BATCH_BYTES || self.batch.len() >= BATCH_FILES {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     fn flush(&mut self) -> Result<(), BackupFailure> {
         self.bytes = 0;
-        self.sender.send(std::mem::take(&mut self.batch)).map_err(|_| thread_failure())
+        self.sender
+            .send(std::mem::take(&mut self.batch))
+            .map_err(|_| thread_failure())
     }
 }
 
@@ -169,16 +206,34 @@ pub fn run<S: IndexedFull + Sync>(
     let target = request.target.as_path();
     let staging_dir = target.join(STAGING_DIR);
     let problems = Mutex::default();
-    let restorer = Restorer { repository, storage, filter: PathFilter(wanted), target, staging: staging_dir, counters, problems };
-    let (files, bytes) = restorer.size(&root_tree, Path::new("")).inspect_err(|_| restorer.check_storage())?;
+    let restorer = Restorer {
+        repository,
+        storage,
+        filter: PathFilter(wanted),
+        target,
+        staging: staging_dir,
+        counters,
+        problems,
+    };
+    let (files, bytes) = restorer
+        .size(&root_tree, Path::new(""))
+        .inspect_err(|_| restorer.check_storage())?;
     counters.total_bytes.store(bytes, Ordering::Relaxed);
     if request.dry_run {
-        return Ok(RestoreSummary { files, bytes, took: started_at.elapsed().into(), ..RestoreSummary::default() });
+        return Ok(RestoreSummary {
+            files,
+            bytes,
+            took: started_at.elapsed().into(),
+            ..RestoreSummary::default()
+        });
     }
     let target_dir = make_target(target, &restorer.staging)?;
     let mut deferred = Deferred::default();
-    let openers = (0..WRITERS).map(|_| BlobOpener::new(cipher.clone())).collect::<io::Result<Vec<_>>>();
-    let openers = openers.map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
+    let openers = (0..WRITERS)
+        .map(|_| BlobOpener::new(cipher.clone()))
+        .collect::<io::Result<Vec<_>>>();
+    let openers =
+        openers.map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
     let (send, receive) = mpsc::sync_channel::<Batch>(QUEUE_DEPTH);
     let receive = Arc::new(Mutex::new(receive));
     let walked = std::thread::scope(|threads| {
@@ -186,7 +241,9 @@ pub fn run<S: IndexedFull + Sync>(
         let (done_sender, done_receiver) = mpsc::channel::<()>();
         if request.durable {
             threads.spawn(move || {
-                while done_receiver.recv_timeout(SYNC_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                while done_receiver.recv_timeout(SYNC_INTERVAL)
+                    == Err(mpsc::RecvTimeoutError::Timeout)
+                {
                     let _ = File::open(target).map(syncfs); // only the final sync must succeed
                 }
             });
@@ -205,13 +262,26 @@ pub fn run<S: IndexedFull + Sync>(
             })
             .collect();
         drop(receive); // sends must fail, not block, if all writers die
-        let mut batcher = Batcher { sender: send, batch: vec![], bytes: 0 };
-        let walked = restorer.restore_dir(&root_tree, Path::new(""), &mut deferred, &mut batcher).and_then(|()| batcher.flush());
+        let mut batcher = Batcher {
+            sender: send,
+            batch: vec![],
+            bytes: 0,
+        };
+        let walked = restorer
+            .restore_dir(&root_tree, Path::new(""), &mut deferred, &mut batcher)
+            .and_then(|()| batcher.flush());
         drop(batcher);
         // A writer that panicked may have left a partial file.
-        let panicked = writers.into_iter().filter_map(|writer| writer.join().err()).count();
+        let panicked = writers
+            .into_iter()
+            .filter_map(|writer| writer.join().err())
+            .count();
         drop(done_sender);
-        if panicked == 0 { walked } else { Err(thread_failure()) }
+        if panicked == 0 {
+            walked
+        } else {
+            Err(thread_failure())
+        }
     });
     walked?;
     if counters.is_cancelled() {
@@ -231,33 +301,53 @@ pub fn run<S: IndexedFull + Sync>(
         restorer.record_error(target, syncfs(target_dir).map_err(io::Error::from));
     }
     let problems = restorer.problems.into_inner();
-    let restored = RestoreSummary { files, bytes, took: started_at.elapsed().into(), ..RestoreSummary::default() };
-    problems.failure(&format!("of {files} could not be restored")).map_or(Ok(restored), Err)
+    let restored = RestoreSummary {
+        files,
+        bytes,
+        took: started_at.elapsed().into(),
+        ..RestoreSummary::default()
+    };
+    problems
+        .failure(&format!("of {files} could not be restored"))
+        .map_or(Ok(restored), Err)
 }
 
 /// Creates the target and staging directories. Returns the open target.
 fn make_target(target: &Path, staging: &Path) -> Result<File, BackupFailure> {
     let make = || {
-        DirBuilder::new().recursive(true).mode(0o700).create(target)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(target)?;
         if fs::read_dir(target)?.next().is_some() {
             return Err(io::Error::other("the directory is not empty"));
         }
         DirBuilder::new().mode(0o700).create(staging)?;
         File::open(target)
     };
-    make().map_err(|error| BackupFailure::new(FailureKind::Refused, format!("cannot restore to {}: {error}", target.display())))
+    make().map_err(|error| {
+        BackupFailure::new(
+            FailureKind::Refused,
+            format!("cannot restore to {}: {error}", target.display()),
+        )
+    })
 }
 
 /// Whether a name cannot escape its directory. The repository's contents are not trusted.
 fn is_safe_name(name: &OsStr) -> bool {
     let bytes = name.as_bytes();
-    !bytes.is_empty() && bytes != b"." && bytes != b".." && !bytes.iter().any(|b| matches!(b, b'/' | 0))
+    !bytes.is_empty()
+        && bytes != b"."
+        && bytes != b".."
+        && !bytes.iter().any(|b| matches!(b, b'/' | 0))
 }
 
 impl<S: IndexedFull + Sync> Restorer<'_, S> {
     fn record_error(&self, path: &Path, result: io::Result<()>) {
         if let Err(error) = result {
-            let path = path.strip_prefix(&self.staging).map_or_else(|_| path.to_owned(), |inside| self.target.join(inside));
+            let path = path
+                .strip_prefix(&self.staging)
+                .map_or_else(|_| path.to_owned(), |inside| self.target.join(inside));
             self.problems.lock().add(&path, error);
         }
     }
@@ -303,12 +393,21 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
     }
 
     /// Restores a directory's entries. Regular files are sent to the writers.
-    fn restore_dir(&self, tree: &TreeId, path: &Path, deferred: &mut Deferred, batcher: &mut Batcher) -> Result<(), BackupFailure> {
+    fn restore_dir(
+        &self,
+        tree: &TreeId,
+        path: &Path,
+        deferred: &mut Deferred,
+        batcher: &mut Batcher,
+    ) -> Result<(), BackupFailure> {
         let nodes = match children(self.repository, tree) {
             Ok(nodes) => nodes,
             Err(failure) => {
                 self.check_storage();
-                self.record_error(&self.target.join(path), Err(io::Error::other(failure.message)));
+                self.record_error(
+                    &self.target.join(path),
+                    Err(io::Error::other(failure.message)),
+                );
                 return Ok(());
             }
         };
@@ -321,20 +420,25 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
                 continue;
             }
             if !is_safe_name(&name) {
-                self.record_error(&staged_path, Err(io::Error::other("the file name escapes its directory")));
+                self.record_error(
+                    &staged_path,
+                    Err(io::Error::other("the file name escapes its directory")),
+                );
                 continue;
             }
             if self.counters.is_cancelled() {
                 return Ok(());
             }
             match (&node.node_type, &node.subtree) {
-                (NodeType::Dir, Some(tree)) => match DirBuilder::new().mode(0o700).create(&staged_path) {
-                    Ok(()) => {
-                        deferred.dirs.push((path.clone(), node.meta.clone()));
-                        self.restore_dir(tree, &path, deferred, batcher)?;
+                (NodeType::Dir, Some(tree)) => {
+                    match DirBuilder::new().mode(0o700).create(&staged_path) {
+                        Ok(()) => {
+                            deferred.dirs.push((path.clone(), node.meta.clone()));
+                            self.restore_dir(tree, &path, deferred, batcher)?;
+                        }
+                        Err(error) => self.record_error(&staged_path, Err(error)),
                     }
-                    Err(error) => self.record_error(&staged_path, Err(error)),
-                },
+                }
                 (NodeType::File, _) => {
                     if node.meta.links > 1 && node.meta.inode != 0 {
                         let inode = (node.meta.device_id, node.meta.inode);
@@ -356,8 +460,13 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
         if self.counters.is_cancelled() {
             return;
         }
-        let small = files.iter().filter(|(_, node)| node.meta.size <= SMALL_FILE_MAX);
-        let read = self.read_blobs(small.flat_map(|(_, node)| node.content.iter().flatten()), opener);
+        let small = files
+            .iter()
+            .filter(|(_, node)| node.meta.size <= SMALL_FILE_MAX);
+        let read = self.read_blobs(
+            small.flat_map(|(_, node)| node.content.iter().flatten()),
+            opener,
+        );
         for (path, node) in files {
             self.record_error(path, self.restore_file(path, node, &read, opener));
         }
@@ -365,20 +474,33 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
 
     /// Reads blobs, fetching adjacent ones in one request. A blob missing from the result must be read on its own,
     /// which yields the error.
-    fn read_blobs<'p>(&self, group: impl Iterator<Item = &'p DataId>, opener: &mut BlobOpener) -> BTreeMap<Id, Vec<u8>> {
-        let mut locations: Vec<_> = group.filter_map(|blob_id| Some((**blob_id, self.repository.get_index_entry(blob_id).ok()?))).collect();
+    fn read_blobs<'p>(
+        &self,
+        group: impl Iterator<Item = &'p DataId>,
+        opener: &mut BlobOpener,
+    ) -> BTreeMap<Id, Vec<u8>> {
+        let mut locations: Vec<_> = group
+            .filter_map(|blob_id| Some((**blob_id, self.repository.get_index_entry(blob_id).ok()?)))
+            .collect();
         locations.sort_by_key(|(_, entry)| (entry.pack, entry.location.offset));
         locations.dedup_by_key(|(blob_id, _)| *blob_id);
         let end = |offset: u32, length: u32| u64::from(offset) + u64::from(length);
         let mut read = BTreeMap::new();
         let adjacent_groups = locations.chunk_by(|(_, one), (_, next)| {
-            one.pack == next.pack && u64::from(next.location.offset) <= end(one.location.offset, one.location.length) + READ_GAP_MAX
+            one.pack == next.pack
+                && u64::from(next.location.offset)
+                    <= end(one.location.offset, one.location.length) + READ_GAP_MAX
         });
         for group in adjacent_groups {
-            let ([(_, first), ..], [.., (_, last)]) = (group, group) else { continue };
+            let ([(_, first), ..], [.., (_, last)]) = (group, group) else {
+                continue;
+            };
             let from = u64::from(first.location.offset);
             let length = end(last.location.offset, last.location.length) - from;
-            let Ok(bytes) = self.storage.read_part(Kind::Pack, &first.pack, from, length as usize) else {
+            let Ok(bytes) = self
+                .storage
+                .read_part(Kind::Pack, &first.pack, from, length as usize)
+            else {
                 self.check_storage();
                 continue;
             };
@@ -386,7 +508,11 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
                 let from = (u64::from(entry.location.offset) - from) as usize;
                 let sealed = bytes.get(from..from + entry.location.length as usize);
                 let mut plain = Vec::new();
-                if sealed.is_some_and(|sealed| opener.open(sealed, entry.location.uncompressed_length, &mut plain).is_ok()) {
+                if sealed.is_some_and(|sealed| {
+                    opener
+                        .open(sealed, entry.location.uncompressed_length, &mut plain)
+                        .is_ok()
+                }) {
                     read.insert(*blob_id, plain);
                 }
             }
@@ -394,29 +520,61 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
         read
     }
 
-    fn restore_file(&self, path: &Path, node: &Node, prefetched: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let written = self.write_content(file, node, prefetched, opener).and_then(|()| set_attributes(path, &node.meta, false));
+    fn restore_file(
+        &self,
+        path: &Path,
+        node: &Node,
+        prefetched: &BTreeMap<Id, Vec<u8>>,
+        opener: &mut BlobOpener,
+    ) -> io::Result<()> {
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        let written = self
+            .write_content(file, node, prefetched, opener)
+            .and_then(|()| set_attributes(path, &node.meta, false));
         self.counters.files.fetch_add(1, Ordering::Relaxed);
         written.or_else(|error| fs::remove_file(path).and(Err(error))) // the file is incomplete
     }
 
-    fn write_content(&self, mut file: File, node: &Node, prefetched: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
+    fn write_content(
+        &self,
+        mut file: File,
+        node: &Node,
+        prefetched: &BTreeMap<Id, Vec<u8>>,
+        opener: &mut BlobOpener,
+    ) -> io::Result<()> {
         let mut size = 0;
         let mut is_hole = false;
-        for blob_ids in node.content.as_deref().unwrap_or_default().chunks(BLOBS_PER_READ) {
+        for blob_ids in node
+            .content
+            .as_deref()
+            .unwrap_or_default()
+            .chunks(BLOBS_PER_READ)
+        {
             if self.counters.is_cancelled() {
                 return Err(io::Error::other("cancelled"));
             }
-            let read = if node.meta.size > SMALL_FILE_MAX { self.read_blobs(blob_ids.iter(), opener) } else { BTreeMap::new() };
+            let read = if node.meta.size > SMALL_FILE_MAX {
+                self.read_blobs(blob_ids.iter(), opener)
+            } else {
+                BTreeMap::new()
+            };
             for id in blob_ids {
                 let single_blob;
                 let content: &[u8] = match prefetched.get(&**id).or_else(|| read.get(&**id)) {
                     Some(content) => content,
                     None => {
-                        single_blob = self.repository.get_blob_cached(&BlobId::from(**id), BlobType::Data);
+                        single_blob = self
+                            .repository
+                            .get_blob_cached(&BlobId::from(**id), BlobType::Data);
                         single_blob.as_deref().map_err(|error| {
-                            io::Error::other(format!("part of the file is missing from the repository: {}", error.display_log()))
+                            io::Error::other(format!(
+                                "part of the file is missing from the repository: {}",
+                                error.display_log()
+                            ))
                         })?
                     }
                 };
@@ -430,7 +588,9 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
                 } else {
                     file.write_all(content)?;
                 }
-                self.counters.bytes.fetch_add(content.len() as u64, Ordering::Relaxed);
+                self.counters
+                    .bytes
+                    .fetch_add(content.len() as u64, Ordering::Relaxed);
             }
         }
         if is_hole { file.set_len(size) } else { Ok(()) }
@@ -447,7 +607,11 @@ fn restore_special_file(path: &Path, node: &Node) -> io::Result<()> {
         NodeType::Chardev { device } => make(FileType::CharacterDevice, *device)?,
         // The process that listens on a socket recreates it.
         NodeType::Socket => return Ok(()),
-        NodeType::File | NodeType::Dir => return Err(io::Error::other("the content is missing from the repository")),
+        NodeType::File | NodeType::Dir => {
+            return Err(io::Error::other(
+                "the content is missing from the repository",
+            ));
+        }
     }
     set_attributes(path, &node.meta, link)
 }
@@ -462,11 +626,23 @@ fn set_attributes(path: &Path, meta: &Metadata, link: bool) -> io::Result<()> {
         fs::set_permissions(path, Permissions::from_mode(unix_mode(mode)))?;
     }
     for attribute in &meta.extended_attributes {
-        xattr::set(path, &attribute.name, attribute.value.as_deref().unwrap_or_default())?;
+        xattr::set(
+            path,
+            &attribute.name,
+            attribute.value.as_deref().unwrap_or_default(),
+        )?;
     }
-    let Some(modified) = meta.mtime else { return Ok(()) };
-    let time = Timespec { tv_sec: modified.as_second(), tv_nsec: modified.subsec_nanosecond().into() };
-    let times = Timestamps { last_access: time, last_modification: time };
+    let Some(modified) = meta.mtime else {
+        return Ok(());
+    };
+    let time = Timespec {
+        tv_sec: modified.as_second(),
+        tv_nsec: modified.subsec_nanosecond().into(),
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
@@ -481,19 +657,41 @@ mod tests {
     #[test]
     fn restore_returns_when_all_writers_panic() {
         let dir = tempfile::tempdir().unwrap();
-        let [data, repository, target] = ["data", "repository", "target"].map(|name| dir.path().join(name));
+        let [data, repository, target] =
+            ["data", "repository", "target"].map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         for n in 0..10 {
-            File::create(data.join(n.to_string())).unwrap().set_len(BATCH_BYTES).unwrap();
+            File::create(data.join(n.to_string()))
+                .unwrap()
+                .set_len(BATCH_BYTES)
+                .unwrap();
         }
-        let made = back_up(data, &repository, Arc::new(LocalStorage::new(&repository)), None).unwrap();
-        let storage = hooked_storage(&repository, |kind| assert_ne!(kind, Kind::Pack, "simulated panic in a writer thread"));
+        let made = back_up(
+            data,
+            &repository,
+            Arc::new(LocalStorage::new(&repository)),
+            None,
+        )
+        .unwrap();
+        let storage = hooked_storage(&repository, |kind| {
+            assert_ne!(kind, Kind::Pack, "simulated panic in a writer thread")
+        });
         let (tx, rx) = mpsc::channel();
         std::thread::spawn(move || {
-            let request = RestoreParams { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
+            let request = RestoreParams {
+                snapshot: made.snapshot,
+                paths: vec![],
+                target,
+                dry_run: false,
+                replay: None,
+                durable: false,
+            };
             let _ = tx.send(open(&repository, storage).and_then(|engine| engine.restore(&request))); // the test may have timed out
         });
-        let failed = rx.recv_timeout(Duration::from_secs(60)).unwrap().unwrap_err();
+        let failed = rx
+            .recv_timeout(Duration::from_secs(60))
+            .unwrap()
+            .unwrap_err();
         assert_eq!(failed.kind, FailureKind::Incomplete, "{failed}");
     }
 }

@@ -38,7 +38,10 @@ impl FileErrors {
     pub(crate) fn add(&mut self, path: &Path, error: impl ToString) {
         self.count += 1;
         if self.details.len() < PROBLEMS_MAX {
-            self.details.push(FileProblem { path: path.display().to_string(), error: error.to_string() });
+            self.details.push(FileProblem {
+                path: path.display().to_string(),
+                error: error.to_string(),
+            });
         }
     }
 
@@ -46,9 +49,17 @@ impl FileErrors {
     /// files.
     pub(crate) fn failure(self, problem: &str) -> Option<BackupFailure> {
         let first = self.details.first()?;
-        let files = if self.count == 1 { "1 file".to_owned() } else { format!("{} files", self.count) };
+        let files = if self.count == 1 {
+            "1 file".to_owned()
+        } else {
+            format!("{} files", self.count)
+        };
         let message = format!("{files} {problem}: {}: {}", first.path, first.error);
-        Some(BackupFailure { kind: FailureKind::Incomplete, message, problems: self.details })
+        Some(BackupFailure {
+            kind: FailureKind::Incomplete,
+            message,
+            problems: self.details,
+        })
     }
 }
 
@@ -67,7 +78,9 @@ impl SkippedFiles {
         match error.kind() {
             io::ErrorKind::NotFound => {}
             _ if is_tolerated => self.missed.add(path, error),
-            _ if error.kind() == io::ErrorKind::UnexpectedEof || is_replaced(error) => self.changed.add(path, error),
+            _ if error.kind() == io::ErrorKind::UnexpectedEof || is_replaced(error) => {
+                self.changed.add(path, error)
+            }
             _ => self.problems.add(path, error),
         }
     }
@@ -110,7 +123,9 @@ pub(crate) struct SourceRoot {
 
 impl SourceRoot {
     pub fn new(path: &Path) -> io::Result<Self> {
-        Ok(SourceRoot { dir: File::open(path)? })
+        Ok(SourceRoot {
+            dir: File::open(path)?,
+        })
     }
 
     /// Opens a source. A volume's path is trusted because the agent controls it. A host directory's path must not
@@ -120,20 +135,34 @@ impl SourceRoot {
             return SourceRoot::new(&source.path);
         }
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let dir = openat2(CWD, &source.path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
+        let dir = openat2(
+            CWD,
+            &source.path,
+            flags,
+            Mode::empty(),
+            ResolveFlags::NO_SYMLINKS,
+        )?;
         Ok(SourceRoot { dir: dir.into() })
     }
 
     pub fn open(&self, relative_path: &Path, flags: OFlags) -> io::Result<File> {
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(openat2(&self.dir, relative_path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?.into())
+        Ok(openat2(
+            &self.dir,
+            relative_path,
+            flags,
+            Mode::empty(),
+            ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+        )?
+        .into())
     }
 }
 
 /// Whether the error means that a directory or file was replaced by something else.
 pub(crate) fn is_replaced(error: &io::Error) -> bool {
     let code = error.raw_os_error();
-    code == Some(rustix::io::Errno::LOOP.raw_os_error()) || code == Some(rustix::io::Errno::NOTDIR.raw_os_error())
+    code == Some(rustix::io::Errno::LOOP.raw_os_error())
+        || code == Some(rustix::io::Errno::NOTDIR.raw_os_error())
 }
 
 /// Returns a `/proc/self/fd` path that refers to an open file even if it was renamed or deleted.
@@ -143,19 +172,35 @@ pub(crate) fn fd_path(file: &File) -> PathBuf {
 
 /// Opens an entry that was not listed as a directory, and describes it. Regular files are opened for reading.
 pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File, Node)> {
-    let open = |flags| openat(dir, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map_err(io::Error::from);
+    let open = |flags| {
+        openat(
+            dir,
+            name,
+            flags | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+        .map_err(io::Error::from)
+    };
     let reading = OFlags::RDONLY | OFlags::NONBLOCK;
     let file = match is_file {
         // A backup should not update atime. Only the file's owner may use `O_NOATIME`.
-        true => open(reading | OFlags::NOATIME)
-            .or_else(|error| if error.kind() == io::ErrorKind::PermissionDenied { open(reading) } else { Err(error) })?,
+        true => open(reading | OFlags::NOATIME).or_else(|error| {
+            if error.kind() == io::ErrorKind::PermissionDenied {
+                open(reading)
+            } else {
+                Err(error)
+            }
+        })?,
         false => open(OFlags::PATH)?,
     };
     let file = File::from(file);
     let node = describe(&file, name, is_file)?;
     // A directory that took the entry's place would be stored without a subtree, and could not be restored.
     if node.is_file() != is_file || node.is_dir() {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was replaced while it was being opened"));
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the file was replaced while it was being opened",
+        ));
     }
     Ok((file, node))
 }
@@ -172,13 +217,21 @@ pub(crate) fn describe(file: &File, name: &OsStr, is_readable: bool) -> io::Resu
         uid: Some(meta.uid()),
         gid: Some(meta.gid()),
         inode: meta.ino(),
-        device_id: if meta.nlink() > 1 && !meta.is_dir() { meta.dev() } else { 0 },
+        device_id: if meta.nlink() > 1 && !meta.is_dir() {
+            meta.dev()
+        } else {
+            0
+        },
         size: if meta.is_file() { meta.size() } else { 0 },
         links: if meta.is_dir() { 0 } else { meta.nlink() },
         ..repofile::Metadata::default()
     };
     // Symlinks have no relevant extended attributes.
-    let attributes = if meta.is_symlink() { vec![] } else { attributes(file, is_readable)? };
+    let attributes = if meta.is_symlink() {
+        vec![]
+    } else {
+        attributes(file, is_readable)?
+    };
     if !attributes.is_empty() {
         // rustic_core does not export this field's type.
         metadata.extended_attributes = serde_json::from_value(attributes.into())?;
@@ -188,12 +241,23 @@ pub(crate) fn describe(file: &File, name: &OsStr, is_readable: bool) -> io::Resu
 
 /// Whether a file is unchanged since it was stored, judging by `stat` alone. Every change updates its timestamps.
 pub(crate) fn is_unchanged(previous: &Node, stat: &Stat) -> bool {
-    let repofile::Metadata { mode, mtime, ctime, inode, .. } = previous.meta;
-    let size = if previous.is_file() { u64::try_from(stat.st_size).ok() } else { Some(previous.meta.size) };
+    let repofile::Metadata {
+        mode,
+        mtime,
+        ctime,
+        inode,
+        ..
+    } = previous.meta;
+    let size = if previous.is_file() {
+        u64::try_from(stat.st_size).ok()
+    } else {
+        Some(previous.meta.size)
+    };
     ctime.is_some()
         && ctime == time(stat.st_ctime, stat.st_ctime_nsec)
         && mtime == time(stat.st_mtime, stat.st_mtime_nsec)
-        && (inode, Some(previous.meta.size), mode) == (stat.st_ino, size, Some(go_mode(stat.st_mode)))
+        && (inode, Some(previous.meta.size), mode)
+            == (stat.st_ino, size, Some(go_mode(stat.st_mode)))
 }
 
 /// Returns the ctime, which also reflects metadata changes.
@@ -203,21 +267,35 @@ pub(crate) fn changed_at(stat: &Stat) -> Option<Timestamp> {
 
 /// Whether `changed_at` is old enough that any change after `before` would give a different ctime.
 pub(crate) fn is_settled(changed_at: Option<Timestamp>, before: Timestamp) -> bool {
-    changed_at.is_some_and(|at| at < if at.subsec_nanosecond() == 0 { before - COARSE_TIMESTAMP } else { before })
+    changed_at.is_some_and(|at| {
+        at < if at.subsec_nanosecond() == 0 {
+            before - COARSE_TIMESTAMP
+        } else {
+            before
+        }
+    })
 }
 
 /// Returns `None` if the format cannot represent the time.
 fn time(seconds: i64, nanoseconds: impl TryInto<i32>) -> Option<Timestamp> {
-    Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok().filter(|at| at.as_second() >= EARLIEST_TIME)
+    Timestamp::new(seconds, nanoseconds.try_into().ok()?)
+        .ok()
+        .filter(|at| at.as_second() >= EARLIEST_TIME)
 }
 
 fn node_type(file: &File, meta: &Metadata) -> io::Result<NodeType> {
     let kind = meta.file_type();
     Ok(match () {
         () if kind.is_dir() => NodeType::Dir,
-        () if kind.is_symlink() => NodeType::from_link(Path::new(OsStr::from_bytes(readlinkat(file, "", vec![])?.as_bytes()))),
-        () if kind.is_block_device() => NodeType::Dev { device: meta.rdev() },
-        () if kind.is_char_device() => NodeType::Chardev { device: meta.rdev() },
+        () if kind.is_symlink() => NodeType::from_link(Path::new(OsStr::from_bytes(
+            readlinkat(file, "", vec![])?.as_bytes(),
+        ))),
+        () if kind.is_block_device() => NodeType::Dev {
+            device: meta.rdev(),
+        },
+        () if kind.is_char_device() => NodeType::Chardev {
+            device: meta.rdev(),
+        },
         () if kind.is_fifo() => NodeType::Fifo,
         () if kind.is_socket() => NodeType::Socket,
         () => NodeType::File,
@@ -228,16 +306,24 @@ fn node_type(file: &File, meta: &Metadata) -> io::Result<NodeType> {
 /// accessed by path, which is slower.
 fn attributes(file: &File, is_readable: bool) -> io::Result<Vec<serde_json::Value>> {
     let path = (!is_readable).then(|| fd_path(file));
-    let names = match path.as_ref().map_or_else(|| file.list_xattr(), xattr::list_deref) {
+    let names = match path
+        .as_ref()
+        .map_or_else(|| file.list_xattr(), xattr::list_deref)
+    {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(vec![]),
         names => names?,
     };
     let mut attributes = Vec::new();
     for name in names {
-        let value = path.as_ref().map_or_else(|| file.get_xattr(&name), |path| xattr::get_deref(path, &name));
+        let value = path.as_ref().map_or_else(
+            || file.get_xattr(&name),
+            |path| xattr::get_deref(path, &name),
+        );
         let Some(value) = value? else { continue }; // removed in the meantime
         let value = base64::engine::general_purpose::STANDARD.encode(value);
-        attributes.push(serde_json::json!({ "name": String::from_utf8_lossy(name.as_bytes()), "value": value }));
+        attributes.push(
+            serde_json::json!({ "name": String::from_utf8_lossy(name.as_bytes()), "value": value }),
+        );
     }
     Ok(attributes)
 }
@@ -258,13 +344,17 @@ fn go_mode(mode: u32) -> u32 {
         (kind == FileType::CharacterDevice, 1 << 21),
         (mode & 0o1000 != 0, 1 << 20),
     ];
-    bits.iter().filter(|(set, _)| *set).fold(mode & 0o777, |mode, (_, bit)| mode | bit)
+    bits.iter()
+        .filter(|(set, _)| *set)
+        .fold(mode & 0o777, |mode, (_, bit)| mode | bit)
 }
 
 /// Extracts the Unix permissions from a Go mode, including setuid, setgid and the sticky bit.
 pub fn unix_mode(mode: u32) -> u32 {
     let bits = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
-    bits.iter().filter(|(go, _)| mode & go != 0).fold(mode & 0o777, |mode, (_, bit)| mode | bit)
+    bits.iter()
+        .filter(|(go, _)| mode & go != 0)
+        .fold(mode & 0o777, |mode, (_, bit)| mode | bit)
 }
 
 #[cfg(test)]
@@ -276,19 +366,31 @@ mod tests {
     fn failure_message_counts_files_and_names_the_first() {
         let message = |names: &[&str]| {
             let mut errors = FileErrors::default();
-            names.iter().for_each(|name| errors.add(Path::new(name), "it became shorter"));
-            errors.failure("changed at each reading").map(|failure| failure.message)
+            names
+                .iter()
+                .for_each(|name| errors.add(Path::new(name), "it became shorter"));
+            errors
+                .failure("changed at each reading")
+                .map(|failure| failure.message)
         };
         assert_eq!(message(&[]), None);
-        assert_eq!(message(&["/data/log"]).unwrap(), "1 file changed at each reading: /data/log: it became shorter");
-        assert_eq!(message(&["/data/log", "/data/other"]).unwrap(), "2 files changed at each reading: /data/log: it became shorter");
+        assert_eq!(
+            message(&["/data/log"]).unwrap(),
+            "1 file changed at each reading: /data/log: it became shorter"
+        );
+        assert_eq!(
+            message(&["/data/log", "/data/other"]).unwrap(),
+            "2 files changed at each reading: /data/log: it became shorter"
+        );
     }
 
     #[test]
     fn change_is_settled_once_a_later_one_would_have_a_different_ctime() {
         let at = |seconds, nanoseconds: i32| time(seconds, nanoseconds);
         let before = at(1000, 900_000_000).unwrap();
-        assert!(is_settled(at(1000, 899_999_999), before) && !is_settled(at(1000, 900_000_000), before));
+        assert!(
+            is_settled(at(1000, 899_999_999), before) && !is_settled(at(1000, 900_000_000), before)
+        );
         assert!(
             !is_settled(at(1000, 0), before) && !is_settled(at(999, 0), before),
             "a coarse timestamp may hide a later write in the same second"
@@ -298,8 +400,17 @@ mod tests {
 
     #[test]
     fn times_outside_restics_range_are_dropped() {
-        assert_eq!(time(EARLIEST_TIME, 0).unwrap().to_string(), "0001-01-01T00:00:00Z");
-        for beyond in [EARLIEST_TIME - 1, -100_000_000_000, 300_000_000_000, i64::MIN, i64::MAX] {
+        assert_eq!(
+            time(EARLIEST_TIME, 0).unwrap().to_string(),
+            "0001-01-01T00:00:00Z"
+        );
+        for beyond in [
+            EARLIEST_TIME - 1,
+            -100_000_000_000,
+            300_000_000_000,
+            i64::MIN,
+            i64::MAX,
+        ] {
             assert_eq!(time(beyond, 0), None, "{beyond}");
         }
     }

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use rustic_core::{
+    BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
+};
 
 use crate::storage::{Kind, Storage};
 
@@ -84,7 +86,10 @@ impl StorageGuard {
         let from = offset as usize;
         let to = offset as usize + length as usize;
         let mut packs = self.packs.lock(); // held during the read: other threads want the same pack
-        let cached = packs.iter().position(|(id, _)| id == pack).and_then(|at| packs.remove(at));
+        let cached = packs
+            .iter()
+            .position(|(id, _)| id == pack)
+            .and_then(|at| packs.remove(at));
         let content = match cached {
             Some((_, content)) => Ok(content),
             None if to > PACK_CACHE_MAX => Err(io::ErrorKind::FileTooLarge.into()),
@@ -92,11 +97,19 @@ impl StorageGuard {
         };
         let Some(content) = content.ok().filter(|content| content.len() >= to) else {
             drop(packs);
-            return self.storage.read_part(Kind::Pack, pack, offset.into(), length as usize); // yields the blob or the real error
+            return self
+                .storage
+                .read_part(Kind::Pack, pack, offset.into(), length as usize); // yields the blob or the real error
         };
         let tree = content.slice(from..to);
         packs.push_back((*pack, content));
-        while packs.len() > 1 && packs.iter().map(|(_, content)| content.len()).sum::<usize>() > PACK_CACHE_MAX {
+        while packs.len() > 1
+            && packs
+                .iter()
+                .map(|(_, content)| content.len())
+                .sum::<usize>()
+                > PACK_CACHE_MAX
+        {
             packs.pop_front();
         }
         Ok(tree)
@@ -104,7 +117,9 @@ impl StorageGuard {
 
     fn record_error<T>(&self, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|error| {
-            self.first_failure.lock().get_or_insert_with(|| error.to_string());
+            self.first_failure
+                .lock()
+                .get_or_insert_with(|| error.to_string());
             RusticError::with_source(ErrorKind::Backend, "repository storage error", error)
         })
     }
@@ -114,7 +129,11 @@ impl StorageGuard {
     }
 
     fn check_cancelled(&self) -> RusticResult<()> {
-        if self.cancelled.load(Ordering::Relaxed) { self.refuse("cancelled") } else { Ok(()) }
+        if self.cancelled.load(Ordering::Relaxed) {
+            self.refuse("cancelled")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -126,11 +145,20 @@ impl ReadBackend for StorageGuard {
     fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
         let mut found = self.record_error(self.storage.list(kind(tpe)))?;
         if tpe == FileType::Snapshot {
-            found.extend(self.pending_snapshots.lock().iter().map(|(id, content)| (*id, content.len() as u64)));
+            found.extend(
+                self.pending_snapshots
+                    .lock()
+                    .iter()
+                    .map(|(id, content)| (*id, content.len() as u64)),
+            );
         }
         let sized = |(id, size): (Id, u64)| match u32::try_from(size) {
             Ok(size) => Ok((id, size)),
-            Err(_) => self.refuse(&format!("{}/{} is too large to be a repository file", tpe.dirname(), id.to_hex().as_str())),
+            Err(_) => self.refuse(&format!(
+                "{}/{} is too large to be a repository file",
+                tpe.dirname(),
+                id.to_hex().as_str()
+            )),
         };
         found.into_iter().map(sized).collect()
     }
@@ -145,11 +173,20 @@ impl ReadBackend for StorageGuard {
         self.record_error(self.storage.read(kind(tpe), id))
     }
 
-    fn read_partial(&self, tpe: FileType, id: &Id, cacheable: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+    fn read_partial(
+        &self,
+        tpe: FileType,
+        id: &Id,
+        cacheable: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
         self.check_cancelled()?;
         self.record_error(match kind(tpe) {
             Kind::Pack if cacheable => self.read_tree(id, offset, length), // only tree blobs are marked cacheable
-            kind => self.storage.read_part(kind, id, u64::from(offset), length as usize),
+            kind => self
+                .storage
+                .read_part(kind, id, u64::from(offset), length as usize),
         })
     }
 
@@ -163,12 +200,20 @@ impl WriteBackend for StorageGuard {
         self.record_error(self.storage.create())
     }
 
-    fn write_bytes(&self, tpe: FileType, id: &Id, _cacheable: bool, content: BytesList) -> RusticResult<()> {
+    fn write_bytes(
+        &self,
+        tpe: FileType,
+        id: &Id,
+        _cacheable: bool,
+        content: BytesList,
+    ) -> RusticResult<()> {
         self.check_cancelled()?;
         let parts = content.into_vec();
         if tpe == FileType::Snapshot {
             if !self.snapshots_allowed.load(Ordering::Acquire) {
-                self.pending_snapshots.lock().insert(*id, parts.concat().into());
+                self.pending_snapshots
+                    .lock()
+                    .insert(*id, parts.concat().into());
                 return Ok(());
             }
             self.record_error(self.storage.write(Kind::Snapshot, id, parts))?;

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, CreatedSnapshot, FreezeParams, RepositoryConfig};
+use optimus_common::backup::{
+    BackupFailure, BackupParams, BackupSource, CreatedSnapshot, FreezeParams, RepositoryConfig,
+};
 use optimus_common::secret::SecretValue;
 use rustic_core::Id;
 
@@ -16,8 +18,10 @@ use crate::storage::local::LocalStorage;
 use crate::storage::{Kind, Storage, WalFile};
 
 pub fn open(repository: &Path, storage: Arc<dyn Storage>) -> Result<Restic, BackupFailure> {
-    let config =
-        RepositoryConfig::in_directory(repository, SecretValue::new("secret".to_owned()).expect("the password is a valid secret value"));
+    let config = RepositoryConfig::in_directory(
+        repository,
+        SecretValue::new("secret".to_owned()).expect("the password is a valid secret value"),
+    );
     Restic::open(&config, storage, true, Arc::default())
 }
 
@@ -32,7 +36,10 @@ pub fn back_up(
         id: String::new(),
         workload: "shop/prod/db".into(),
         host: "host-1".into(),
-        sources: vec![BackupSource { name: "data".into(), path: data }],
+        sources: vec![BackupSource {
+            name: "data".into(),
+            path: data,
+        }],
         may_create: true,
         freeze,
         wal: None,
@@ -48,13 +55,24 @@ struct HookedStorage<F> {
 }
 
 /// Local storage that calls `hook` before each write or partial read. The hook may block or panic.
-pub fn hooked_storage(directory: &Path, hook: impl Fn(Kind) + Send + Sync + 'static) -> Arc<dyn Storage> {
-    Arc::new(HookedStorage { inner: LocalStorage::new(directory), on_access: hook, list: None })
+pub fn hooked_storage(
+    directory: &Path,
+    hook: impl Fn(Kind) + Send + Sync + 'static,
+) -> Arc<dyn Storage> {
+    Arc::new(HookedStorage {
+        inner: LocalStorage::new(directory),
+        on_access: hook,
+        list: None,
+    })
 }
 
 /// Local storage that calls `list` before listing a WAL archive. The hook may block.
 pub fn slow_to_list(directory: &Path, list: impl Fn() + Send + Sync + 'static) -> Arc<dyn Storage> {
-    Arc::new(HookedStorage { inner: LocalStorage::new(directory), on_access: |_: Kind| (), list: Some(Box::new(list)) })
+    Arc::new(HookedStorage {
+        inner: LocalStorage::new(directory),
+        on_access: |_: Kind| (),
+        list: Some(Box::new(list)),
+    })
 }
 
 impl<F> Debug for HookedStorage<F> {

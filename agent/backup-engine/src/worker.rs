@@ -9,8 +9,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupEvent, BackupFailure, BackupTaskOutput, ContinuousTask, FailureKind, FreezeSwitch, Progress, UnarchivedChanges, WorkerJob,
-    WorkerTask,
+    BackupEvent, BackupFailure, BackupTaskOutput, ContinuousTask, FailureKind, FreezeSwitch,
+    Progress, UnarchivedChanges, WorkerJob, WorkerTask,
 };
 use optimus_common::time::Timestamp;
 use serde::Serialize;
@@ -48,13 +48,20 @@ pub fn thaw(switches: &str) -> io::Result<()> {
 /// # Errors
 /// Fails if the client breaks off or sends an invalid message.
 pub fn serve_repository(directory: &Path) -> io::Result<()> {
-    append_only_server::serve(directory, BufReader::new(io::stdin().lock()), io::stdout().lock())
+    append_only_server::serve(
+        directory,
+        BufReader::new(io::stdin().lock()),
+        io::stdout().lock(),
+    )
 }
 
 fn emit(line: &impl Serialize) {
     let mut out = io::stdout().lock();
     // If the reader is gone, stdin has closed too.
-    let _ = serde_json::to_writer(&mut out, line).map_err(io::Error::from).and_then(|()| out.write_all(b"\n")).and_then(|()| out.flush());
+    let _ = serde_json::to_writer(&mut out, line)
+        .map_err(io::Error::from)
+        .and_then(|()| out.write_all(b"\n"))
+        .and_then(|()| out.flush());
 }
 
 /// Follows or ships a WAL, as the first line of stdin specifies, until stdin closes.
@@ -79,8 +86,12 @@ pub fn follow() -> io::Result<()> {
         });
     }
     match &request {
-        ContinuousTask::Sqlite(request) => sqlite::follow::follow(request, &stop, &clock, &mut report),
-        ContinuousTask::Postgres(request) => wal::follow::follow(request, &stop, &clock, &mut report),
+        ContinuousTask::Sqlite(request) => {
+            sqlite::follow::follow(request, &stop, &clock, &mut report)
+        }
+        ContinuousTask::Postgres(request) => {
+            wal::follow::follow(request, &stop, &clock, &mut report)
+        }
         ContinuousTask::ShipWal(request) => ship::ship(request, &stop, &clock, &mut report),
     }
     Ok(())
@@ -109,11 +120,18 @@ fn tune_allocator() {
 pub fn run() -> bool {
     tune_allocator();
     let mut line = zeroize::Zeroizing::new(String::new());
-    let job = io::stdin().lock().read_line(&mut line).map_err(|error| error.to_string());
-    let job = job.and_then(|_| serde_json::from_str::<WorkerJob>(&line).map_err(|error| error.to_string()));
+    let job = io::stdin()
+        .lock()
+        .read_line(&mut line)
+        .map_err(|error| error.to_string());
+    let job = job
+        .and_then(|_| serde_json::from_str::<WorkerJob>(&line).map_err(|error| error.to_string()));
     let outcome = match job {
         Ok(job) => with_progress(&job),
-        Err(error) => Err(BackupFailure::new(FailureKind::Refused, format!("failed to read the job: {error}"))),
+        Err(error) => Err(BackupFailure::new(
+            FailureKind::Refused,
+            format!("failed to read the job: {error}"),
+        )),
     };
     match outcome {
         Ok(output) => {
@@ -145,15 +163,22 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
         }
     });
     let outcome = match &job.task {
-        WorkerTask::CollectWal(request) => {
-            wal::collect::collect_pending(request).map(|files| BackupTaskOutput::Shipped { files }).map_err(|error| {
-                BackupFailure::new(FailureKind::Storage, format!("failed to archive the WAL in {}: {error}", request.wal_dir.display()))
-            })
-        }
+        WorkerTask::CollectWal(request) => wal::collect::collect_pending(request)
+            .map(|files| BackupTaskOutput::Shipped { files })
+            .map_err(|error| {
+                BackupFailure::new(
+                    FailureKind::Storage,
+                    format!(
+                        "failed to archive the WAL in {}: {error}",
+                        request.wal_dir.display()
+                    ),
+                )
+            }),
         task => {
             // Only a backup may create a repository.
             let create = matches!(task, WorkerTask::Backup(request) if request.may_create);
-            Restic::open_at(&job.repository, create, counters).and_then(|engine| perform(&engine, task))
+            Restic::open_at(&job.repository, create, counters)
+                .and_then(|engine| perform(&engine, task))
         }
     };
     drop(done);

@@ -9,7 +9,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use optimus_common::routing::{Certificate, Entry, Peer, Replica, Service, ServicePort, TableUpdate};
+use optimus_common::routing::{
+    Certificate, Entry, Peer, Replica, Service, ServicePort, TableUpdate,
+};
 use optimus_common::spec::network::{IngressPolicy, Route};
 use optimus_common::{AllocId, Name, NodeId, WorkloadKey};
 use optimus_host::tls::{Key, ServerCertificate};
@@ -52,31 +54,75 @@ async fn main() -> Result<()> {
     };
     client.configure(settings).await?;
 
-    let tls = ServerCertificate::from_pem(&std::fs::read(dir.join("cert.pem"))?, &std::fs::read(dir.join("key.pem"))?)?;
+    let tls = ServerCertificate::from_pem(
+        &std::fs::read(dir.join("cert.pem"))?,
+        &std::fs::read(dir.join("key.pem"))?,
+    )?;
     let mut put = vec![
-        Entry::Node(Peer { id: NODE, address: "127.0.0.1".into(), tunnel_port: None, key_fingerprint: vec![], ingress: true }),
-        Entry::Certificate(Certificate { name: "bench".into(), hosts: tls.hosts, chain: tls.chain, key: tls.key.to_vec().into() }),
+        Entry::Node(Peer {
+            id: NODE,
+            address: "127.0.0.1".into(),
+            tunnel_port: None,
+            key_fingerprint: vec![],
+            ingress: true,
+        }),
+        Entry::Certificate(Certificate {
+            name: "bench".into(),
+            hosts: tls.hosts,
+            chain: tls.chain,
+            key: tls.key.to_vec().into(),
+        }),
     ];
     for number in 0..routes.parse()? {
         put.push(Entry::Service(service(number, backend_port)?));
     }
-    client.update(TableUpdate { generation: 1, replace: true, put, remove: vec![] }).await?;
+    client
+        .update(TableUpdate {
+            generation: 1,
+            replace: true,
+            put,
+            remove: vec![],
+        })
+        .await?;
 
     // Every process of this user counts as the workload `client`, which may connect to the services.
-    let network = RunNetwork::Host { dedicated_uid: Some(rustix::process::geteuid().as_raw()), procs_file: None };
-    let run =
-        Run { alloc: AllocId(Uuid::now_v7()), workload: workload("client")?, pid: std::process::id(), network, ports: vec![], bind: None };
+    let network = RunNetwork::Host {
+        dedicated_uid: Some(rustix::process::geteuid().as_raw()),
+        procs_file: None,
+    };
+    let run = Run {
+        alloc: AllocId(Uuid::now_v7()),
+        workload: workload("client")?,
+        pid: std::process::id(),
+        network,
+        ports: vec![],
+        bind: None,
+    };
     client.attach(run).await?;
     let address = control::service_address(subnet, 2);
-    let facts = client.set_addresses(vec![(address, workload("app-0")?)]).await?.facts;
-    facts.problems.iter().for_each(|problem| eprintln!("{problem}"));
-    let port = if facts.service_names { SERVICE_PORT } else { FALLBACK_PORT };
+    let facts = client
+        .set_addresses(vec![(address, workload("app-0")?)])
+        .await?
+        .facts;
+    facts
+        .problems
+        .iter()
+        .for_each(|problem| eprintln!("{problem}"));
+    let port = if facts.service_names {
+        SERVICE_PORT
+    } else {
+        FALLBACK_PORT
+    };
     std::fs::write(dir.join("service-address"), format!("{address}:{port}"))?;
     Ok(proxy.await??)
 }
 
 fn workload(name: &str) -> Result<WorkloadKey> {
-    Ok(WorkloadKey { project: Name::new("bench")?, environment: Name::new("prod")?, workload: Name::new(name)? })
+    Ok(WorkloadKey {
+        project: Name::new("bench")?,
+        environment: Name::new("prod")?,
+        workload: Name::new(name)?,
+    })
 }
 
 fn service(number: u32, backend_port: u16) -> Result<Service> {
@@ -85,12 +131,21 @@ fn service(number: u32, backend_port: u16) -> Result<Service> {
     let host_ports = [(http_port.as_str().to_owned(), backend_port)].into();
     Ok(Service {
         key: workload(&name)?,
-        ports: vec![ServicePort { number: SERVICE_PORT, name: http_port.clone() }],
+        ports: vec![ServicePort {
+            number: SERVICE_PORT,
+            name: http_port.clone(),
+        }],
         allow_from: vec![],
-        routes: vec![Route { host: format!("{name}.bench.test"), path: String::new() }],
+        routes: vec![Route {
+            host: format!("{name}.bench.test"),
+            path: String::new(),
+        }],
         http_port,
         published: vec![],
-        policy: IngressPolicy { access_log: false, ..IngressPolicy::default() },
+        policy: IngressPolicy {
+            access_log: false,
+            ..IngressPolicy::default()
+        },
         expected: true,
         scales_to_zero: false,
         replicas: vec![Replica {

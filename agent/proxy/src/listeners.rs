@@ -46,14 +46,27 @@ pub struct Listeners {
 
 impl Listeners {
     pub fn new(shared: &Arc<Shared>) -> Result<Self, rustls::Error> {
-        let acceptor = Acceptor { shared: Arc::clone(shared), ingress: Arc::new(Ingress::new(Arc::clone(shared))?) };
-        Ok(Listeners { acceptor, open: BTreeMap::new() })
+        let acceptor = Acceptor {
+            shared: Arc::clone(shared),
+            ingress: Arc::new(Ingress::new(Arc::clone(shared))?),
+        };
+        Ok(Listeners {
+            acceptor,
+            open: BTreeMap::new(),
+        })
     }
 
     /// Opens and closes listeners to match `wanted`. Sockets in `inherited` are used instead of new ones. Returns the
     /// listeners that could not be opened.
-    pub async fn reconcile(&mut self, wanted: Wanted, mut inherited: BTreeMap<ListenerKey, OwnedFd>) -> Vec<(ListenerKey, io::Error)> {
-        let unwanted: Vec<_> = self.open.extract_if(.., |key, _| !wanted.contains_key(key)).collect();
+    pub async fn reconcile(
+        &mut self,
+        wanted: Wanted,
+        mut inherited: BTreeMap<ListenerKey, OwnedFd>,
+    ) -> Vec<(ListenerKey, io::Error)> {
+        let unwanted: Vec<_> = self
+            .open
+            .extract_if(.., |key, _| !wanted.contains_key(key))
+            .collect();
         for (_, open) in unwanted {
             // The port is free only once the task has ended.
             open.accepting.abort();
@@ -67,12 +80,28 @@ impl Listeners {
             let address = key.address;
             let bound = match inherited.remove(&key) {
                 Some(socket) => TcpListener::from_std(socket.into()),
-                None => bind(address).or_else(|error| if any_port { bind(SocketAddr::new(address.ip(), 0)) } else { Err(error) }),
+                None => bind(address).or_else(|error| {
+                    if any_port {
+                        bind(SocketAddr::new(address.ip(), 0))
+                    } else {
+                        Err(error)
+                    }
+                }),
             };
             match bound.map(Arc::new) {
                 Ok(listener) => {
-                    let accept = self.acceptor.clone().accept(Arc::clone(&listener), key.purpose.clone(), CONNECTIONS_MAX);
-                    self.open.insert(key, Open { listener, accepting: AbortOnDropHandle::new(tokio::spawn(accept)) });
+                    let accept = self.acceptor.clone().accept(
+                        Arc::clone(&listener),
+                        key.purpose.clone(),
+                        CONNECTIONS_MAX,
+                    );
+                    self.open.insert(
+                        key,
+                        Open {
+                            listener,
+                            accepting: AbortOnDropHandle::new(tokio::spawn(accept)),
+                        },
+                    );
                 }
                 Err(error) => failures.push((key, error)),
             }
@@ -85,7 +114,9 @@ impl Listeners {
     }
 
     pub fn find(&self, purpose: &Purpose) -> Option<&TcpListener> {
-        self.all().find(|(key, _)| key.purpose == *purpose).map(|(_, listener)| &**listener)
+        self.all()
+            .find(|(key, _)| key.purpose == *purpose)
+            .map(|(_, listener)| &**listener)
     }
 
     pub fn port(&self, purpose: &Purpose) -> Option<u16> {
@@ -98,16 +129,32 @@ impl Listeners {
 
     /// Serves the network namespace of a run, if it has one, until the run is detached or this proxy is replaced.
     pub fn serve_namespace(&self, local: &LocalRun, subnet: u8) -> io::Result<()> {
-        let Some(namespace) = &local.namespace else { return Ok(()) };
+        let Some(namespace) = &local.namespace else {
+            return Ok(());
+        };
         let (listener, dns_socket, steering) = if local.run.network == RunNetwork::Private {
             let sockets = namespace.egress(Some(subnet))?;
-            (TcpListener::from_std(sockets.connections)?, Some(UdpSocket::from_std(sockets.dns)?), sockets.steering)
+            (
+                TcpListener::from_std(sockets.connections)?,
+                Some(UdpSocket::from_std(sockets.dns)?),
+                sockets.steering,
+            )
         } else {
             let listener = namespace.run(|| bind(loopback(0)))?;
-            let steering = namespace.steer(&listener, Destinations { loopback_subnet: Some(subnet), outbound: false })?;
+            let steering = namespace.steer(
+                &listener,
+                Destinations {
+                    loopback_subnet: Some(subnet),
+                    outbound: false,
+                },
+            )?;
             (listener, None, steering)
         };
-        let accept = self.acceptor.clone().accept(Arc::new(listener), Purpose::Namespace(local.run.alloc), RUN_CONNECTIONS_MAX);
+        let accept = self.acceptor.clone().accept(
+            Arc::new(listener),
+            Purpose::Namespace(local.run.alloc),
+            RUN_CONNECTIONS_MAX,
+        );
         let detached = local.detached.clone();
         let replaced = self.acceptor.shared.replaced.clone();
         self.acceptor.shared.connections.spawn(async move {
@@ -138,8 +185,12 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => match TcpSocket::new_v6() {
-            Err(_) if address.ip().is_unspecified() => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
-            socket => socket.and_then(|socket| Ok(rustix::net::sockopt::set_ipv6_v6only(&socket, false).map(|()| socket)?))?,
+            Err(_) if address.ip().is_unspecified() => {
+                return bind((Ipv4Addr::UNSPECIFIED, address.port()).into());
+            }
+            socket => socket.and_then(|socket| {
+                Ok(rustix::net::sockopt::set_ipv6_v6only(&socket, false).map(|()| socket)?)
+            })?,
         },
     };
     socket.set_reuseaddr(true)?;
@@ -158,7 +209,11 @@ impl Acceptor {
         let permits = Arc::new(Semaphore::new(limit));
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             match listener.accept().await {
-                Ok((stream, _)) => drop(self.shared.connections.spawn(self.clone().serve(stream, purpose.clone(), permit))),
+                Ok((stream, _)) => drop(self.shared.connections.spawn(self.clone().serve(
+                    stream,
+                    purpose.clone(),
+                    permit,
+                ))),
                 Err(error) => {
                     tracing::debug!(?purpose, %error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -171,15 +226,32 @@ impl Acceptor {
     async fn serve(self, mut stream: TcpStream, purpose: Purpose, permit: OwnedSemaphorePermit) {
         let shared = &self.shared;
         let served = match &purpose {
-            Purpose::Http | Purpose::Https => Box::pin(self.ingress.serve(stream, purpose == Purpose::Https, permit)).await,
+            Purpose::Http | Purpose::Https => {
+                Box::pin(
+                    self.ingress
+                        .serve(stream, purpose == Purpose::Https, permit),
+                )
+                .await
+            }
             Purpose::Tunnel => Box::pin(tunnel::serve(shared, stream)).await,
             Purpose::Published(number) => match http::client_address(shared, &mut stream).await {
                 Ok(client) => Box::pin(tcp::serve_published(shared, *number, stream, client)).await,
                 Err(error) => Err(error),
             },
-            Purpose::HostSteering | Purpose::Fallback => Box::pin(tcp::serve_host(shared, stream, purpose == Purpose::Fallback)).await,
-            Purpose::HostPort(alloc, port) => Box::pin(tcp::serve_host_port(shared, *alloc, port, stream)).await,
-            Purpose::Namespace(alloc) => Box::pin(tcp::serve_namespace(shared, *alloc, stream)).await,
+            Purpose::HostSteering | Purpose::Fallback => {
+                Box::pin(tcp::serve_host(
+                    shared,
+                    stream,
+                    purpose == Purpose::Fallback,
+                ))
+                .await
+            }
+            Purpose::HostPort(alloc, port) => {
+                Box::pin(tcp::serve_host_port(shared, *alloc, port, stream)).await
+            }
+            Purpose::Namespace(alloc) => {
+                Box::pin(tcp::serve_namespace(shared, *alloc, stream)).await
+            }
         };
         if let Err(error) = served {
             tracing::debug!(?purpose, %error, "a connection failed");

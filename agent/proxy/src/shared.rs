@@ -59,6 +59,9 @@ impl Shared {
     }
 
     pub fn is_local(&self, node: NodeId) -> bool {
-        self.identity.load().as_ref().is_some_and(|identity| identity.node == node)
+        self.identity
+            .load()
+            .as_ref()
+            .is_some_and(|identity| identity.node == node)
     }
 }

@@ -25,21 +25,42 @@ const OUTBOUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Serves a connection that was steered from the network namespace of a run.
 pub async fn serve_namespace(shared: &Shared, alloc: AllocId, client: TcpStream) -> io::Result<()> {
     let connect = async {
-        let local = shared.runs.get(alloc).ok_or_else(|| denied("the run has ended"))?;
+        let local = shared
+            .runs
+            .get(alloc)
+            .ok_or_else(|| denied("the run has ended"))?;
         let destination = client.local_addr()?;
         if destination.ip().is_loopback() {
             let (backend, port) = find_service(shared, destination, false)?;
-            if !backend.service.as_ref().is_some_and(|service| service.admits(&local.run.workload)) {
-                return Err(denied(format!("{} may not connect to {destination}", local.run.workload)));
+            if !backend
+                .service
+                .as_ref()
+                .is_some_and(|service| service.admits(&local.run.workload))
+            {
+                return Err(denied(format!(
+                    "{} may not connect to {destination}",
+                    local.run.workload
+                )));
             }
-            let (stream, lease) = connect_service(shared, backend, &port, &Caller::Workload(local.run.workload.clone())).await?;
+            let (stream, lease) = connect_service(
+                shared,
+                backend,
+                &port,
+                &Caller::Workload(local.run.workload.clone()),
+            )
+            .await?;
             return Ok((stream, Some(lease)));
         }
         let stream = match &local.namespace {
             Some(namespace) if destination.ip() == OWN_ADDRESS => {
-                namespace.run(tokio::net::TcpSocket::new_v4)?.connect(loopback(destination.port())).await?
+                namespace
+                    .run(tokio::net::TcpSocket::new_v4)?
+                    .connect(loopback(destination.port()))
+                    .await?
             }
-            _ => tokio::time::timeout(OUTBOUND_TIMEOUT, dns::connect_outbound(destination)).await??,
+            _ => {
+                tokio::time::timeout(OUTBOUND_TIMEOUT, dns::connect_outbound(destination)).await??
+            }
         };
         Ok((Stream::new(tune(stream), None), None))
     };
@@ -53,9 +74,22 @@ pub async fn serve_host(shared: &Shared, client: TcpStream, is_fallback: bool) -
     let connect = async {
         let destination = client.local_addr()?;
         let (backend, port) = find_service(shared, destination, is_fallback)?;
-        let service = backend.service.as_ref().ok_or_else(|| denied("not a service"))?;
-        let caller = identify(shared, SocketOwner::of(client.peer_addr()?, destination)?, service).await;
-        let caller = caller.ok_or_else(|| denied(format!("the client is not a workload that may connect to {}", service.key)))?;
+        let service = backend
+            .service
+            .as_ref()
+            .ok_or_else(|| denied("not a service"))?;
+        let caller = identify(
+            shared,
+            SocketOwner::of(client.peer_addr()?, destination)?,
+            service,
+        )
+        .await;
+        let caller = caller.ok_or_else(|| {
+            denied(format!(
+                "the client is not a workload that may connect to {}",
+                service.key
+            ))
+        })?;
         connect_service(shared, backend, &port, &Caller::Workload(caller)).await
     };
     let connected = connect.await;
@@ -63,13 +97,26 @@ pub async fn serve_host(shared: &Shared, client: TcpStream, is_fallback: bool) -
 }
 
 /// Serves a connection from `source` to a published port.
-pub async fn serve_published(shared: &Shared, number: u16, client: TcpStream, source: IpAddr) -> io::Result<()> {
+pub async fn serve_published(
+    shared: &Shared,
+    number: u16,
+    client: TcpStream,
+    source: IpAddr,
+) -> io::Result<()> {
     let connect = async {
         let table = shared.table.load_full();
-        let (key, port) = table.published.get(&number).ok_or_else(|| denied("the port is no longer published"))?;
-        let backend = table.services.get(key).ok_or_else(|| denied("the service no longer exists"))?;
+        let (key, port) = table
+            .published
+            .get(&number)
+            .ok_or_else(|| denied("the port is no longer published"))?;
+        let backend = table
+            .services
+            .get(key)
+            .ok_or_else(|| denied("the service no longer exists"))?;
         if !backend.allows_client(source) {
-            return Err(denied(format!("{source} is not on the allow-list of {key}")));
+            return Err(denied(format!(
+                "{source} is not on the allow-list of {key}"
+            )));
         }
         connect_service(shared, Arc::clone(backend), port, &Caller::PublishedPort).await
     };
@@ -77,17 +124,53 @@ pub async fn serve_published(shared: &Shared, number: u16, client: TcpStream, so
 }
 
 /// Serves a connection to a host port of a run that has a private network.
-pub async fn serve_host_port(shared: &Shared, alloc: AllocId, port: &Name, client: TcpStream) -> io::Result<()> {
-    let connect = async { shared.runs.get(alloc).ok_or_else(|| denied("the run has ended"))?.connect(port).await };
-    relay_or_reset(client, connect.await.map(|stream| (Stream::new(tune(stream), None), ()))).await
+pub async fn serve_host_port(
+    shared: &Shared,
+    alloc: AllocId,
+    port: &Name,
+    client: TcpStream,
+) -> io::Result<()> {
+    let connect = async {
+        shared
+            .runs
+            .get(alloc)
+            .ok_or_else(|| denied("the run has ended"))?
+            .connect(port)
+            .await
+    };
+    relay_or_reset(
+        client,
+        connect
+            .await
+            .map(|stream| (Stream::new(tune(stream), None), ())),
+    )
+    .await
 }
 
-fn find_service(shared: &Shared, destination: SocketAddr, is_fallback: bool) -> io::Result<(Arc<Backend>, Name)> {
+fn find_service(
+    shared: &Shared,
+    destination: SocketAddr,
+    is_fallback: bool,
+) -> io::Result<(Arc<Backend>, Name)> {
     let find = || {
-        let IpAddr::V4(address) = destination.ip() else { return None };
-        let backend = shared.table.load().services.get(shared.addresses.load().get(&address)?).cloned()?;
+        let IpAddr::V4(address) = destination.ip() else {
+            return None;
+        };
+        let backend = shared
+            .table
+            .load()
+            .services
+            .get(shared.addresses.load().get(&address)?)
+            .cloned()?;
         let is_default = is_fallback && destination.port() == FALLBACK_PORT;
-        let port = backend.service.as_ref()?.ports.iter().find(|port| is_default || port.number == destination.port())?.name.clone();
+        let port = backend
+            .service
+            .as_ref()?
+            .ports
+            .iter()
+            .find(|port| is_default || port.number == destination.port())?
+            .name
+            .clone();
         Some((backend, port))
     };
     find().ok_or_else(|| denied(format!("no service has the address {destination}")))
@@ -95,19 +178,39 @@ fn find_service(shared: &Shared, destination: SocketAddr, is_fallback: bool) -> 
 
 /// Returns the workload that owns a socket, if it may connect to `service`.
 async fn identify(shared: &Shared, owner: SocketOwner, service: &Service) -> Option<WorkloadKey> {
-    let admitted = shared.runs.matching(|local| local.namespace.is_none() && service.admits(&local.run.workload));
-    if let Some(local) = admitted.iter().find(|local| owner.is_dedicated_user_of(&local.run)) {
+    let admitted = shared
+        .runs
+        .matching(|local| local.namespace.is_none() && service.admits(&local.run.workload));
+    if let Some(local) = admitted
+        .iter()
+        .find(|local| owner.is_dedicated_user_of(&local.run))
+    {
         return Some(local.run.workload.clone());
     }
-    let search = move || admitted.iter().find(|local| owner.is_open_in(&local.run)).map(|local| local.run.workload.clone());
+    let search = move || {
+        admitted
+            .iter()
+            .find(|local| owner.is_open_in(&local.run))
+            .map(|local| local.run.workload.clone())
+    };
     tokio::task::spawn_blocking(search).await.ok()?
 }
 
-async fn connect_service(shared: &Shared, backend: Arc<Backend>, port: &Name, caller: &Caller) -> io::Result<(Stream, Lease)> {
+async fn connect_service(
+    shared: &Shared,
+    backend: Arc<Backend>,
+    port: &Name,
+    caller: &Caller,
+) -> io::Result<(Stream, Lease)> {
     let mut attempts = Attempts::new(backend, None, Instant::now());
-    let mut last_error = io::Error::new(io::ErrorKind::NotConnected, "the service has no ready replica");
+    let mut last_error = io::Error::new(
+        io::ErrorKind::NotConnected,
+        "the service has no ready replica",
+    );
     while let Some(lease) = attempts.next(shared).await {
-        let (Some(service), Some(replica)) = (&attempts.backend.service, lease.0.replica()) else { break };
+        let (Some(service), Some(replica)) = (&attempts.backend.service, lease.0.replica()) else {
+            break;
+        };
         match upstream::dial(shared, &service.key, replica, port, caller).await {
             Ok(stream) => {
                 lease.0.report(Outcome::Success);
@@ -126,7 +229,10 @@ async fn connect_service(shared: &Shared, backend: Arc<Backend>, port: &Name, ca
 
 /// Relays to the connected stream, and keeps its guard until the end. If there is none, the client is reset, as by a
 /// host that refuses it.
-async fn relay_or_reset<G>(client: TcpStream, connected: io::Result<(Stream, G)>) -> io::Result<()> {
+async fn relay_or_reset<G>(
+    client: TcpStream,
+    connected: io::Result<(Stream, G)>,
+) -> io::Result<()> {
     let (server, _guard) = connected.inspect_err(|_| drop(client.set_zero_linger()))?;
     relay(tune(client), server).await;
     Ok(())

@@ -32,7 +32,11 @@ pub struct StartError {
 
 impl StartError {
     pub fn prepare(error: io::Error) -> Self {
-        StartError { step: Step::Prepare, errno: error.raw_os_error().unwrap_or(0), detail: error.to_string() }
+        StartError {
+            step: Step::Prepare,
+            errno: error.raw_os_error().unwrap_or(0),
+            detail: error.to_string(),
+        }
     }
 }
 
@@ -67,7 +71,11 @@ struct Command {
 }
 
 fn c_string(bytes: &[u8]) -> Result<CString, StartError> {
-    CString::new(bytes).map_err(|_| StartError { step: Step::Prepare, errno: libc::EINVAL, detail: "a string contains a NUL byte".into() })
+    CString::new(bytes).map_err(|_| StartError {
+        step: Step::Prepare,
+        errno: libc::EINVAL,
+        detail: "a string contains a NUL byte".into(),
+    })
 }
 
 impl SpawnPlan {
@@ -84,12 +92,26 @@ impl SpawnPlan {
             Ok(list)
         };
         let mut command = |argv: &[String]| -> Result<Command, StartError> {
-            Ok(Command { programs: programs(start, argv)?, argv: pointers(&mut argv.iter().map(|a| a.clone().into_bytes()))? })
+            Ok(Command {
+                programs: programs(start, argv)?,
+                argv: pointers(&mut argv.iter().map(|a| a.clone().into_bytes()))?,
+            })
         };
         let main = command(&start.argv)?;
-        let failure_message = |argv: &[String]| c_string(format!("optimus: `before` command `{}` failed\n", argv.join(" ")).as_bytes());
-        let before = start.before.iter().map(|argv| Ok((command(argv)?, failure_message(argv)?))).collect::<Result<_, StartError>>()?;
-        let envp = pointers(&mut start.env.iter().map(|(k, v)| format!("{k}={v}").into_bytes()))?;
+        let failure_message = |argv: &[String]| {
+            c_string(format!("optimus: `before` command `{}` failed\n", argv.join(" ")).as_bytes())
+        };
+        let before = start
+            .before
+            .iter()
+            .map(|argv| Ok((command(argv)?, failure_message(argv)?)))
+            .collect::<Result<_, StartError>>()?;
+        let envp = pointers(
+            &mut start
+                .env
+                .iter()
+                .map(|(k, v)| format!("{k}={v}").into_bytes()),
+        )?;
         Ok(SpawnPlan {
             main,
             before,
@@ -109,7 +131,12 @@ impl SpawnPlan {
             binds: start
                 .binds
                 .iter()
-                .map(|(from, to)| Ok((c_string(from.as_os_str().as_bytes())?, c_string(to.as_os_str().as_bytes())?)))
+                .map(|(from, to)| {
+                    Ok((
+                        c_string(from.as_os_str().as_bytes())?,
+                        c_string(to.as_os_str().as_bytes())?,
+                    ))
+                })
                 .collect::<Result<_, _>>()?,
             mount_namespace: None,
             sandbox: Sandbox::new(start),
@@ -127,8 +154,21 @@ fn programs(start: &StartFile, argv: &[String]) -> Result<Vec<CString>, StartErr
     if name.is_empty() || name.contains('/') {
         return Ok(vec![c_string(name.as_bytes())?]);
     }
-    let path = start.env.iter().find(|(k, _)| k == "PATH").map_or("/usr/bin:/bin", |(_, v)| v.as_str());
-    path.split(':').map(|dir| c_string(Path::new(if dir.is_empty() { "." } else { dir }).join(name).as_os_str().as_bytes())).collect()
+    let path = start
+        .env
+        .iter()
+        .find(|(k, _)| k == "PATH")
+        .map_or("/usr/bin:/bin", |(_, v)| v.as_str());
+    path.split(':')
+        .map(|dir| {
+            c_string(
+                Path::new(if dir.is_empty() { "." } else { dir })
+                    .join(name)
+                    .as_os_str()
+                    .as_bytes(),
+            )
+        })
+        .collect()
 }
 
 /// A program's stdin, stdout and stderr.
@@ -171,7 +211,9 @@ pub fn fork(start: &StartFile, prepared: &SpawnPlan, stdio: &Stdio<'_>) -> Resul
         unsafe { setup_and_exec(prepared, stdio, error_writer.as_raw_fd()) }
     }
     drop(error_writer);
-    let Some((step, errno, index)) = read_failure(&error_reader) else { return Ok(pid as u32) };
+    let Some((step, errno, index)) = read_failure(&error_reader) else {
+        return Ok(pid as u32);
+    };
     // SAFETY: waits for our own child, which is exiting.
     unsafe { libc::waitpid(pid, std::ptr::null_mut(), 0) };
     let detail = match step {
@@ -183,14 +225,24 @@ pub fn fork(start: &StartFile, prepared: &SpawnPlan, stdio: &Stdio<'_>) -> Resul
             .map_or_else(String::new, |p| p.display().to_string()),
         Step::Directory => start.cwd.clone(),
         Step::Exec => start.argv[0].clone(),
-        Step::User => start.user.as_ref().map_or_else(String::new, |u| format!("uid {} gid {}", u.uid, u.gid)),
+        Step::User => start
+            .user
+            .as_ref()
+            .map_or_else(String::new, |u| format!("uid {} gid {}", u.uid, u.gid)),
         Step::Limits if index == 1 => format!("open files {}", start.nofile.unwrap_or(0)),
         Step::Limits => "core files".to_owned(),
-        Step::Mount => start.binds.get(usize::from(index)).map_or_else(String::new, |(_, to)| to.display().to_string()),
+        Step::Mount => start
+            .binds
+            .get(usize::from(index))
+            .map_or_else(String::new, |(_, to)| to.display().to_string()),
         Step::Sandbox => crate::sandbox::mechanism_name(index).to_owned(),
         Step::Prepare => String::new(),
     };
-    Err(StartError { step, errno, detail })
+    Err(StartError {
+        step,
+        errno,
+        detail,
+    })
 }
 
 /// Reads the child's failure report. Returns `None` if a successful exec closed the pipe.
@@ -232,17 +284,26 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
             libc::close(fd);
         }
         // The runner is protected from the OOM killer, but the workload must not be.
-        let fd = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+        let fd = libc::open(
+            c"/proc/self/oom_score_adj".as_ptr(),
+            libc::O_WRONLY | libc::O_CLOEXEC,
+        );
         if fd >= 0 {
             libc::write(fd, c"0".as_ptr().cast(), 1);
             libc::close(fd);
         }
-        let no_core = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+        let no_core = libc::rlimit {
+            rlim_cur: 0,
+            rlim_max: 0,
+        };
         if libc::setrlimit(libc::RLIMIT_CORE, &no_core) != 0 {
             fail(Step::Limits, 0);
         }
         if let Some(n) = p.nofile {
-            let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+            let mut limit = libc::rlimit {
+                rlim_cur: 0,
+                rlim_max: 0,
+            };
             libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit);
             limit.rlim_cur = n;
             if libc::setrlimit(libc::RLIMIT_NOFILE, &limit) != 0 {
@@ -254,12 +315,26 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
             // process. Host mounts still propagate into it.
             let none = std::ptr::null();
             let root = c"/".as_ptr();
-            if libc::unshare(libc::CLONE_NEWNS) != 0 || libc::mount(none, root, none, libc::MS_REC | libc::MS_SLAVE, std::ptr::null()) != 0
+            if libc::unshare(libc::CLONE_NEWNS) != 0
+                || libc::mount(
+                    none,
+                    root,
+                    none,
+                    libc::MS_REC | libc::MS_SLAVE,
+                    std::ptr::null(),
+                ) != 0
             {
                 fail(Step::Mount, u8::MAX);
             }
             for (n, (from, to)) in p.binds.iter().enumerate() {
-                if libc::mount(from.as_ptr(), to.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) != 0 {
+                if libc::mount(
+                    from.as_ptr(),
+                    to.as_ptr(),
+                    std::ptr::null(),
+                    libc::MS_BIND,
+                    std::ptr::null(),
+                ) != 0
+                {
                     fail(Step::Mount, n as u8);
                 }
             }
@@ -307,14 +382,23 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
             fail(Step::Directory, 0);
         }
         let input = stdio.input.map_or(0, AsRawFd::as_raw_fd);
-        if libc::dup2(input, 0) < 0 || libc::dup2(stdio.output.as_raw_fd(), 1) < 0 || libc::dup2(stdio.errors.as_raw_fd(), 2) < 0 {
+        if libc::dup2(input, 0) < 0
+            || libc::dup2(stdio.output.as_raw_fd(), 1) < 0
+            || libc::dup2(stdio.errors.as_raw_fd(), 2) < 0
+        {
             fail(Step::Prepare, 0);
         }
         // Use the raw system call: libc rejects two signals that it reserves, although they are inherited as ignored
         // like any other. All zeros means the default action, no flags and an empty mask.
         let default = [0u64; 8];
         for signal in 1..=64 {
-            libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), std::ptr::null_mut::<u64>(), 8usize);
+            libc::syscall(
+                libc::SYS_rt_sigaction,
+                signal,
+                default.as_ptr(),
+                std::ptr::null_mut::<u64>(),
+                8usize,
+            );
         }
         let mut none: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&mut none);
@@ -336,16 +420,26 @@ unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) ->
                         execute(command, &p.envp);
                         libc::_exit(127);
                     }
-                    while libc::waitpid(pid, &mut status, 0) < 0 && *libc::__errno_location() == libc::EINTR {}
+                    while libc::waitpid(pid, &mut status, 0) < 0
+                        && *libc::__errno_location() == libc::EINTR
+                    {}
                     if pid < 0 || status == 0 || n >= p.waits {
                         break;
                     }
                     libc::usleep(WAIT_USEC);
                 }
                 if pid < 0 || status != 0 {
-                    libc::write(2, failure_message.as_ptr().cast(), failure_message.as_bytes().len());
+                    libc::write(
+                        2,
+                        failure_message.as_ptr().cast(),
+                        failure_message.as_bytes().len(),
+                    );
                     let killed = libc::WIFSIGNALED(status);
-                    libc::_exit(if killed { 128 + libc::WTERMSIG(status) } else { libc::WEXITSTATUS(status).max(1) });
+                    libc::_exit(if killed {
+                        128 + libc::WTERMSIG(status)
+                    } else {
+                        libc::WEXITSTATUS(status).max(1)
+                    });
                 }
             }
         }

@@ -34,7 +34,11 @@ impl RunGroup {
         RunGroup {
             kill: start.cgroup_kill.clone(),
             freezer: start.cgroup_freezer.clone(),
-            dirs: start.cgroup_procs.iter().filter_map(|p| Some(p.parent()?.to_owned())).collect(),
+            dirs: start
+                .cgroup_procs
+                .iter()
+                .filter_map(|p| Some(p.parent()?.to_owned()))
+                .collect(),
             container: start.container.clone(),
             oom: start.oom_file.clone(),
             peak: start.peak_file.clone(),
@@ -64,7 +68,11 @@ impl RunGroup {
     /// Kills the remaining processes of a session. Scans twice, because they may be forking.
     pub fn kill_session(&self, session: u32) {
         for _ in 0..2 {
-            for pid in self.pids().into_iter().filter(|&pid| pid == session || sys::session(pid) == Some(session)) {
+            for pid in self
+                .pids()
+                .into_iter()
+                .filter(|&pid| pid == session || sys::session(pid) == Some(session))
+            {
                 sys::kill(pid as i32, libc::SIGKILL);
             }
         }
@@ -123,10 +131,18 @@ impl RunGroup {
             let dir = dirs[next].clone();
             next += 1;
             let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-            found.extend(text.lines().filter_map(|l| l.parse::<u32>().ok()).filter(|&pid| pid != 0 && pid != std::process::id()));
+            found.extend(
+                text.lines()
+                    .filter_map(|l| l.parse::<u32>().ok())
+                    .filter(|&pid| pid != 0 && pid != std::process::id()),
+            );
             if dirs.len() < TREE_MAX {
                 let children = fs::read_dir(&dir).into_iter().flatten().flatten();
-                dirs.extend(children.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+                dirs.extend(
+                    children
+                        .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()))
+                        .map(|e| e.path()),
+                );
             }
         }
         found
@@ -134,13 +150,21 @@ impl RunGroup {
 
     /// Returns the total number of OOM kills in the cgroup.
     pub fn oom_kills(&self) -> u64 {
-        let text = self.oom.as_ref().and_then(|p| fs::read_to_string(p).ok()).unwrap_or_default();
+        let text = self
+            .oom
+            .as_ref()
+            .and_then(|p| fs::read_to_string(p).ok())
+            .unwrap_or_default();
         crate::oom_kills(&text)
     }
 
     /// Returns the cgroup's peak memory use in bytes.
     pub fn peak(&self) -> Option<u64> {
-        fs::read_to_string(self.peak.as_ref()?).ok()?.trim().parse().ok()
+        fs::read_to_string(self.peak.as_ref()?)
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 }
 
@@ -149,7 +173,8 @@ impl RunGroup {
 fn container_pids(container: &str) -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.filter(|&pid| crate::is_in_container(pid, container) && is_alive(pid)).collect()
+    pids.filter(|&pid| crate::is_in_container(pid, container) && is_alive(pid))
+        .collect()
 }
 
 /// Returns the runner's live descendants.
@@ -158,9 +183,16 @@ fn descendants() -> Vec<u32> {
     let mut queue = vec![std::process::id()];
     while let Some(pid) = queue.pop() {
         // Each thread has its own list of children.
-        for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let text = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-            for child in text.split_ascii_whitespace().filter_map(|w| w.parse::<u32>().ok()) {
+            for child in text
+                .split_ascii_whitespace()
+                .filter_map(|w| w.parse::<u32>().ok())
+            {
                 if is_alive(child) {
                     found.push(child);
                 }
@@ -175,7 +207,9 @@ fn descendants() -> Vec<u32> {
 fn is_alive(pid: u32) -> bool {
     match crate::start_time(pid) {
         None => false,
-        Some((_, 'Z' | 'X')) => fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1),
+        Some((_, 'Z' | 'X')) => {
+            fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
+        }
         Some(_) => true,
     }
 }

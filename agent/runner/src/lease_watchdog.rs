@@ -17,14 +17,24 @@ use crate::serve::{Action, Server};
 use crate::sys;
 use crate::{GATE_FILE, Request, RunOutcome, StartFile, Status};
 
-pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFile, starter: OwnedFd) -> io::Result<()> {
+pub fn run(
+    start: &StartFile,
+    group: &RunGroup,
+    mut server: Server,
+    exit: ExitFile,
+    starter: OwnedFd,
+) -> io::Result<()> {
     let started_at = Instant::now();
     let mut lease = sys::BootTimer::at(start.lease_until_ms.unwrap_or(0))?;
     let pid = std::process::id();
     write_run(start.attempt, pid)?;
     notify_starter(starter, "started\n");
 
-    let status = Status { pid, attempt: start.attempt, dropped_lines: 0 };
+    let status = Status {
+        pid,
+        attempt: start.attempt,
+        dropped_lines: 0,
+    };
     let lease_over = loop {
         let mut set = sys::PollSet::new();
         server.register(&mut set);
@@ -38,9 +48,10 @@ pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFi
             match action {
                 Action::Handle(Request::Lease { until_ms }) => lease.set(until_ms),
                 Action::Handle(Request::Kill) => kill_requested = true,
-                Action::Exec { .. } => {
-                    server.reply_exec(Err("commands in a container must be started through the container engine".to_owned()))
-                }
+                Action::Exec { .. } => server.reply_exec(Err(
+                    "commands in a container must be started through the container engine"
+                        .to_owned(),
+                )),
                 Action::Handle(_) | Action::KillExec { .. } => {} // the engine handles everything else
             }
         }
@@ -51,7 +62,14 @@ pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFi
     let _ = fs::remove_file(GATE_FILE); // it may already be gone
     group.kill_all();
     let ran_for_ms = started_at.elapsed().as_millis() as u64;
-    let outcome = RunOutcome::Exited { code: None, signal: None, oom_kills: 0, peak: None, limit: None, ran_for_ms };
+    let outcome = RunOutcome::Exited {
+        code: None,
+        signal: None,
+        oom_kills: 0,
+        peak: None,
+        limit: None,
+        ran_for_ms,
+    };
     exit.write(outcome, 0, lease_over)?;
     server.notify_exit();
     Ok(())

@@ -36,8 +36,20 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn new(out: OwnedFd, err: OwnedFd, segment: u64, segments: u32, age_ms: Option<u64>) -> Self {
-        let stream = |fd, letter| Stream { fd: Some(fd), letter, partial: Vec::new(), was_split: false, poll_index: usize::MAX };
+    pub fn new(
+        out: OwnedFd,
+        err: OwnedFd,
+        segment: u64,
+        segments: u32,
+        age_ms: Option<u64>,
+    ) -> Self {
+        let stream = |fd, letter| Stream {
+            fd: Some(fd),
+            letter,
+            partial: Vec::new(),
+            was_split: false,
+            poll_index: usize::MAX,
+        };
         Output {
             streams: [stream(out, b'O'), stream(err, b'E')],
             log: Log {
@@ -75,7 +87,11 @@ impl Output {
                     stream.fd = None;
                 }
                 Ok(n) => stream.process_bytes(&self.buffer[..n], &mut self.log),
-                Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+                Err(e)
+                    if matches!(
+                        e.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                    ) => {}
                 Err(_) => stream.fd = None,
             }
         }
@@ -110,7 +126,12 @@ impl Output {
 
 impl Stream {
     fn process_bytes(&mut self, mut bytes: &[u8], log: &mut Log) {
-        let mut lines = LineBatch { now: sys::unix_ms(), letter: self.letter, out: Vec::with_capacity(bytes.len() + 256), count: 0 };
+        let mut lines = LineBatch {
+            now: sys::unix_ms(),
+            letter: self.letter,
+            out: Vec::with_capacity(bytes.len() + 256),
+            count: 0,
+        };
         while !bytes.is_empty() {
             let space_left = LINE_MAX - self.partial.len();
             let (chunk, rest) = match newline(&bytes[..bytes.len().min(space_left)]) {
@@ -122,7 +143,8 @@ impl Stream {
                 None => bytes.split_at(space_left),
             };
             // A newline right after a split does not start another line.
-            let is_newline_after_split = self.was_split && self.partial.is_empty() && chunk.is_empty();
+            let is_newline_after_split =
+                self.was_split && self.partial.is_empty() && chunk.is_empty();
             self.was_split = chunk.len() == space_left;
             if !is_newline_after_split {
                 lines.add(&self.partial, chunk, log);
@@ -135,7 +157,12 @@ impl Stream {
 
     fn flush(&mut self, log: &mut Log) {
         if !self.partial.is_empty() {
-            let mut lines = LineBatch { now: sys::unix_ms(), letter: self.letter, out: Vec::new(), count: 0 };
+            let mut lines = LineBatch {
+                now: sys::unix_ms(),
+                letter: self.letter,
+                out: Vec::new(),
+                count: 0,
+            };
             lines.add(&self.partial, b"", log);
             self.partial = Vec::new();
             lines.write(log);
@@ -230,7 +257,9 @@ impl Log {
 
     fn try_write(&mut self, lines: &[u8]) -> io::Result<()> {
         let is_full = self.size + lines.len() as u64 > self.max_segment_size
-            || self.max_age.is_some_and(|age| self.segment_started_at.elapsed() > age);
+            || self
+                .max_age
+                .is_some_and(|age| self.segment_started_at.elapsed() > age);
         if self.file.is_some() && is_full && self.size > 0 {
             self.file = None;
             self.number += 1;
@@ -241,7 +270,11 @@ impl Log {
         let file = match &mut self.file {
             Some(file) => file,
             None => {
-                let file = OpenOptions::new().append(true).create(true).mode(0o640).open(segment_name(self.number))?;
+                let file = OpenOptions::new()
+                    .append(true)
+                    .create(true)
+                    .mode(0o640)
+                    .open(segment_name(self.number))?;
                 self.size = file.metadata()?.len();
                 self.segment_started_at = Instant::now();
                 self.file.insert(file)
@@ -262,10 +295,18 @@ impl Log {
 
     /// Writes the number of dropped lines to the log, once there is space.
     fn report_dropped(&mut self) {
-        if self.unreported == 0 || self.full_since.is_some_and(|since| since.elapsed() < RETRY_INTERVAL) {
+        if self.unreported == 0
+            || self
+                .full_since
+                .is_some_and(|since| since.elapsed() < RETRY_INTERVAL)
+        {
             return;
         }
-        let text = format!("{} E [optimus: {} lines dropped, the disk was full]\n", sys::unix_ms(), self.unreported);
+        let text = format!(
+            "{} E [optimus: {} lines dropped, the disk was full]\n",
+            sys::unix_ms(),
+            self.unreported
+        );
         if self.try_write(text.as_bytes()).is_ok() {
             self.unreported = 0;
             self.full_since = None;
@@ -281,8 +322,19 @@ fn segment_name(number: u64) -> String {
 
 /// Deletes the oldest segment to free disk space.
 pub fn drop_oldest_segment(dir: &Path) {
-    let Ok(entries) = fs::read_dir(dir) else { return };
-    let oldest = entries.flatten().filter_map(|e| e.file_name().to_str()?.strip_prefix(LOG_PREFIX)?.parse::<u64>().ok()).min();
+    let Ok(entries) = fs::read_dir(dir) else {
+        return;
+    };
+    let oldest = entries
+        .flatten()
+        .filter_map(|e| {
+            e.file_name()
+                .to_str()?
+                .strip_prefix(LOG_PREFIX)?
+                .parse::<u64>()
+                .ok()
+        })
+        .min();
     if let Some(number) = oldest {
         let _ = fs::remove_file(dir.join(segment_name(number)));
     }

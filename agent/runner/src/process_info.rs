@@ -23,7 +23,10 @@ fn has_container_cgroup(groups: &str, container: &str) -> bool {
     // A partial ID could match any cgroup name.
     let is_id = container.len() == 64 && container.bytes().all(|b| b.is_ascii_hexdigit());
     let watcher = format!("conmon-{container}");
-    is_id && groups.lines().any(|line| line.contains(container) && !line.contains(&watcher))
+    is_id
+        && groups
+            .lines()
+            .any(|line| line.contains(container) && !line.contains(&watcher))
 }
 
 /// Parses the number of OOM kills from v1 `memory.oom_control` or v2 `memory.events`.
@@ -31,7 +34,17 @@ fn has_container_cgroup(groups: &str, container: &str) -> bool {
 /// When v2 kills a whole group, it counts the first victim twice. One is subtracted for each group kill, but a nonzero
 /// count never becomes zero.
 pub fn oom_kills(text: &str) -> u64 {
-    let field = |name: &str| text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse::<u64>().ok()).unwrap_or(0);
+    let field = |name: &str| {
+        text.lines()
+            .find_map(|l| {
+                l.strip_prefix(name)?
+                    .strip_prefix(' ')?
+                    .trim()
+                    .parse::<u64>()
+                    .ok()
+            })
+            .unwrap_or(0)
+    };
     let kills = field("oom_kill");
     let groups = field("oom_group_kill");
     kills.saturating_sub(groups).max(kills.min(1))
@@ -39,7 +52,9 @@ pub fn oom_kills(text: &str) -> u64 {
 
 /// Identifies this boot of the host.
 pub fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|s| s.trim().to_owned()).unwrap_or_default()
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        .map(|s| s.trim().to_owned())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -48,9 +63,19 @@ mod tests {
 
     #[test]
     fn group_oom_kill_is_counted_once() {
-        assert_eq!(oom_kills("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"), 3);
-        assert_eq!(oom_kills("low 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 1\n"), 1);
-        assert_eq!(oom_kills("oom_kill 1\noom_group_kill 1\n"), 1, "a nonzero count must never become zero");
+        assert_eq!(
+            oom_kills("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"),
+            3
+        );
+        assert_eq!(
+            oom_kills("low 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 1\n"),
+            1
+        );
+        assert_eq!(
+            oom_kills("oom_kill 1\noom_group_kill 1\n"),
+            1,
+            "a nonzero count must never become zero"
+        );
         assert_eq!(oom_kills("oom_kill 0\noom_group_kill 0\n"), 0);
         assert_eq!(oom_kills("oom_kill many\n"), 0);
     }
@@ -71,13 +96,19 @@ mod tests {
                 "{group}"
             );
         }
-        assert!(!has_container_cgroup(&format!("0::/machine.slice/libpod-conmon-{id}.scope\n"), &id));
+        assert!(!has_container_cgroup(
+            &format!("0::/machine.slice/libpod-conmon-{id}.scope\n"),
+            &id
+        ));
         assert!(!is_in_container(std::process::id(), ""));
     }
 
     #[test]
     fn own_start_time_is_known() {
-        assert!(start_time(std::process::id()).is_some_and(|(ticks, state)| ticks > 0 && state == 'R' || state == 'S'));
+        assert!(
+            start_time(std::process::id())
+                .is_some_and(|(ticks, state)| ticks > 0 && state == 'R' || state == 'S')
+        );
         assert_eq!(start_time(0), None);
     }
 }

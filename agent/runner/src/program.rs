@@ -24,7 +24,8 @@ use crate::report::{ExitFile, notify_starter, write_run};
 use crate::serve::{Action, Server};
 use crate::sidecars::Sidecars;
 use crate::{
-    EXEC_MAX, EXIT_FILE, ExecSpec, LOCK_FILE, RunOutcome, START_FILE, StartFile, Step, acquire_locks, child, lease_watchdog, record, sys,
+    EXEC_MAX, EXIT_FILE, ExecSpec, LOCK_FILE, RunOutcome, START_FILE, StartFile, Step,
+    acquire_locks, child, lease_watchdog, record, sys,
 };
 
 /// Maximum time to keep reading output after the whole group has been killed.
@@ -36,7 +37,9 @@ const SIDECAR_GRACE: Duration = Duration::from_secs(3);
 pub fn main() {
     let mut args = std::env::args_os().skip(1);
     let (Some(dir), None) = (args.next(), args.next()) else {
-        eprintln!("usage: optimus-runner DIR\nStarted by the Optimus agent; see its library for the run directory.");
+        eprintln!(
+            "usage: optimus-runner DIR\nStarted by the Optimus agent; see its library for the run directory."
+        );
         std::process::exit(2);
     };
     match run(&PathBuf::from(dir)) {
@@ -51,12 +54,26 @@ pub fn main() {
 fn run(dir: &Path) -> io::Result<()> {
     // Use paths relative to the run directory, which keeps socket paths short.
     std::env::set_current_dir(dir)?;
-    let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(LOCK_FILE)?;
-    lock.try_lock().map_err(|_| io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is locked by another runner", dir.display())))?;
+    let lock = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(LOCK_FILE)?;
+    lock.try_lock().map_err(|_| {
+        io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            format!("{} is locked by another runner", dir.display()),
+        )
+    })?;
     if Path::new(EXIT_FILE).exists() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("the run in {} has already ended", dir.display())));
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            format!("the run in {} has already ended", dir.display()),
+        ));
     }
-    let bytes = record::read(Path::new(START_FILE))?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no start file"))?;
+    let bytes = record::read(Path::new(START_FILE))?
+        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no start file"))?;
     let start = StartFile::decode(&bytes)?;
     drop(bytes);
 
@@ -75,7 +92,11 @@ fn run(dir: &Path) -> io::Result<()> {
     }
 
     // The locks are released when the runner exits, after all processes of the run are gone.
-    let locks = acquire_locks(&start.lock_files).map_err(|why| child::StartError { step: Step::Mount, errno: 0, detail: why.to_string() });
+    let locks = acquire_locks(&start.lock_files).map_err(|why| child::StartError {
+        step: Step::Mount,
+        errno: 0,
+        detail: why.to_string(),
+    });
     let started = locks.and_then(|locks| Ok((locks, start_programs(&start)?)));
     let (_locks, (child, output, sidecars)) = match started {
         Ok(started) => started,
@@ -97,13 +118,31 @@ fn run(dir: &Path) -> io::Result<()> {
     notify_starter(starter, "started\n");
 
     let lease = start.lease_until_ms.map(sys::BootTimer::at).transpose()?;
-    let mut supervisor = Supervisor { start, child, group, signals, server, output, kill_at: None, lease, lease_expired: false, sidecars };
+    let mut supervisor = Supervisor {
+        start,
+        child,
+        group,
+        signals,
+        server,
+        output,
+        kill_at: None,
+        lease,
+        lease_expired: false,
+        sidecars,
+    };
     let status = supervisor.watch();
     let ran_for = started.elapsed();
     supervisor.stop_sidecars();
     supervisor.group.kill_all();
     supervisor.drain();
-    let Supervisor { start, group, mut server, output, lease_expired: lease_over, .. } = supervisor;
+    let Supervisor {
+        start,
+        group,
+        mut server,
+        output,
+        lease_expired: lease_over,
+        ..
+    } = supervisor;
     let outcome = RunOutcome::Exited {
         code: sys::exit_code(status),
         signal: sys::exit_signal(status),
@@ -124,16 +163,43 @@ fn start_programs(start: &StartFile) -> Result<(u32, Output, Sidecars), child::S
     let (err_read, err_write) = sys::pipe().map_err(child::StartError::prepare)?;
     let clone_pipes = || Ok::<_, io::Error>((out_write.try_clone()?, err_write.try_clone()?));
     let sidecars = Sidecars::start(start, clone_pipes().map_err(child::StartError::prepare)?)?;
-    let started = child::fork(start, &prepared, &child::Stdio { input: None, output: &out_write, errors: &err_write, terminal: false });
+    let started = child::fork(
+        start,
+        &prepared,
+        &child::Stdio {
+            input: None,
+            output: &out_write,
+            errors: &err_write,
+            terminal: false,
+        },
+    );
     let pid = started.inspect_err(|_| sidecars.signal(libc::SIGKILL))?;
     sys::nonblocking(out_read.as_raw_fd()).map_err(child::StartError::prepare)?;
     sys::nonblocking(err_read.as_raw_fd()).map_err(child::StartError::prepare)?;
-    Ok((pid, Output::new(out_read, err_read, start.log_segment, start.log_segments, start.log_age_ms), sidecars))
+    Ok((
+        pid,
+        Output::new(
+            out_read,
+            err_read,
+            start.log_segment,
+            start.log_segments,
+            start.log_age_ms,
+        ),
+        sidecars,
+    ))
 }
 
 fn failure_outcome(failure: child::StartError) -> RunOutcome {
-    let child::StartError { step, errno, detail } = failure;
-    RunOutcome::NotStarted { step, errno, detail }
+    let child::StartError {
+        step,
+        errno,
+        detail,
+    } = failure;
+    RunOutcome::NotStarted {
+        step,
+        errno,
+        detail,
+    }
 }
 
 struct Supervisor {
@@ -155,8 +221,13 @@ impl Supervisor {
     /// Runs until the main process exits, and returns its wait status.
     fn watch(&mut self) -> i32 {
         loop {
-            let mut wait = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
-            for next_timer in [self.output.retry_in(), self.sidecars.next_restart_in()].into_iter().flatten() {
+            let mut wait = self
+                .kill_at
+                .map(|at| at.saturating_duration_since(Instant::now()));
+            for next_timer in [self.output.retry_in(), self.sidecars.next_restart_in()]
+                .into_iter()
+                .flatten()
+            {
                 wait = Some(wait.map_or(next_timer, |w| w.min(next_timer)));
             }
             let mut set = sys::PollSet::new();
@@ -181,7 +252,11 @@ impl Supervisor {
                 return status;
             }
             self.sidecars.restart_due(&self.start);
-            let status = crate::Status { pid: self.child, attempt: self.start.attempt, dropped_lines: self.output.dropped() };
+            let status = crate::Status {
+                pid: self.child,
+                attempt: self.start.attempt,
+                dropped_lines: self.output.dropped(),
+            };
             for action in self.server.poll_actions(&set, &status) {
                 match action {
                     Action::Handle(request) => self.handle_request(request),
@@ -249,18 +324,43 @@ impl Supervisor {
 
     /// Starts a program alongside the main process. The error is one human-readable line.
     fn exec(&self, files: Vec<OwnedFd>) -> Result<u32, String> {
-        let [spec_fd, input, output, errors] =
-            <[OwnedFd; 4]>::try_from(files).map_err(|_| "an exec request needs exactly four file descriptors".to_owned())?;
+        let [spec_fd, input, output, errors] = <[OwnedFd; 4]>::try_from(files)
+            .map_err(|_| "an exec request needs exactly four file descriptors".to_owned())?;
         let mut bytes = Vec::new();
-        let read = File::from(spec_fd).take(EXEC_MAX).read_to_end(&mut bytes).and_then(|_| ExecSpec::decode(&bytes));
-        let ExecSpec { argv, env, terminal } = read.map_err(|e| e.to_string())?;
-        let mut start = StartFile { argv, ..self.start.clone() };
-        start.env.retain(|(key, _)| env.iter().all(|(other, _)| other != key));
+        let read = File::from(spec_fd)
+            .take(EXEC_MAX)
+            .read_to_end(&mut bytes)
+            .and_then(|_| ExecSpec::decode(&bytes));
+        let ExecSpec {
+            argv,
+            env,
+            terminal,
+        } = read.map_err(|e| e.to_string())?;
+        let mut start = StartFile {
+            argv,
+            ..self.start.clone()
+        };
+        start
+            .env
+            .retain(|(key, _)| env.iter().all(|(other, _)| other != key));
         start.env.extend(env);
-        let stdio = child::Stdio { input: Some(&input), output: &output, errors: &errors, terminal };
+        let stdio = child::Stdio {
+            input: Some(&input),
+            output: &output,
+            errors: &errors,
+            terminal,
+        };
         child::spawn_exec(&start, self.child, &stdio).map_err(|failure| {
-            let child::StartError { step, errno, detail } = failure;
-            let cause = if errno == 0 { String::new() } else { format!(": {}", io::Error::from_raw_os_error(errno)) };
+            let child::StartError {
+                step,
+                errno,
+                detail,
+            } = failure;
+            let cause = if errno == 0 {
+                String::new()
+            } else {
+                format!(": {}", io::Error::from_raw_os_error(errno))
+            };
             format!("{}: {detail}{cause}", step.name()).replace('\n', " ")
         })
     }

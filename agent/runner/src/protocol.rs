@@ -66,7 +66,11 @@ impl ExecSpec {
                 _ => {}
             }
         }
-        if spec.argv.is_empty() { Err(record::invalid_data("no command")) } else { Ok(spec) }
+        if spec.argv.is_empty() {
+            Err(record::invalid_data("no command"))
+        } else {
+            Ok(spec)
+        }
     }
 }
 
@@ -115,15 +119,27 @@ impl Request {
     }
     pub fn decode(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
-        let signal = |word: Option<&str>| word.and_then(|w| w.parse().ok()).filter(|s| (1..=64).contains(s));
+        let signal = |word: Option<&str>| {
+            word.and_then(|w| w.parse().ok())
+                .filter(|s| (1..=64).contains(s))
+        };
         let request = match words.next()? {
-            "stop" => Request::Stop { signal: signal(words.next())?, grace_ms: words.next()?.parse().ok()? },
-            "signal" => Request::Signal { signal: signal(words.next())? },
+            "stop" => Request::Stop {
+                signal: signal(words.next())?,
+                grace_ms: words.next()?.parse().ok()?,
+            },
+            "signal" => Request::Signal {
+                signal: signal(words.next())?,
+            },
             "kill" => Request::Kill,
-            "lease" => Request::Lease { until_ms: words.next()?.parse().ok()? },
+            "lease" => Request::Lease {
+                until_ms: words.next()?.parse().ok()?,
+            },
             "status" => Request::Status,
             "exec" => Request::Exec,
-            "exec-signal" => Request::ExecSignal { signal: signal(words.next())? },
+            "exec-signal" => Request::ExecSignal {
+                signal: signal(words.next())?,
+            },
             _ => return None,
         };
         words.next().is_none().then_some(request)
@@ -132,7 +148,10 @@ impl Request {
 
 impl Status {
     pub fn encode(&self) -> String {
-        format!("status pid={} attempt={} dropped={}\n", self.pid, self.attempt, self.dropped_lines)
+        format!(
+            "status pid={} attempt={} dropped={}\n",
+            self.pid, self.attempt, self.dropped_lines
+        )
     }
     pub fn decode(line: &str) -> Option<Self> {
         let mut status = Status::default();
@@ -155,19 +174,47 @@ mod tests {
 
     #[test]
     fn requests_are_read_strictly() {
-        let some = [Request::Stop { signal: 15, grace_ms: 10_000 }, Request::Signal { signal: 1 }, Request::Kill, Request::Status];
-        for request in some.into_iter().chain([Request::Exec, Request::ExecSignal { signal: 2 }]) {
+        let some = [
+            Request::Stop {
+                signal: 15,
+                grace_ms: 10_000,
+            },
+            Request::Signal { signal: 1 },
+            Request::Kill,
+            Request::Status,
+        ];
+        for request in some
+            .into_iter()
+            .chain([Request::Exec, Request::ExecSignal { signal: 2 }])
+        {
             assert_eq!(Request::decode(request.encode().trim_end()), Some(request));
         }
-        for bad in ["", "stop", "stop 15", "stop 0 1", "stop 99 1", "stop 15 -1", "kill now", "dance"] {
+        for bad in [
+            "",
+            "stop",
+            "stop 15",
+            "stop 0 1",
+            "stop 99 1",
+            "stop 15 -1",
+            "kill now",
+            "dance",
+        ] {
             assert_eq!(Request::decode(bad), None, "{bad}");
         }
-        let status = Status { pid: 1, attempt: 2, dropped_lines: 3 };
+        let status = Status {
+            pid: 1,
+            attempt: 2,
+            dropped_lines: 3,
+        };
         assert_eq!(Status::decode(&status.encode()), Some(status));
         for end in [ExecExit::Code(3), ExecExit::Signal(9)] {
             assert_eq!(ExecExit::decode(&end.encode()), Some(end));
         }
-        let spec = ExecSpec { argv: vec!["sh".into(), "-i".into()], env: vec![("TERM".into(), "a=b".into())], terminal: true };
+        let spec = ExecSpec {
+            argv: vec!["sh".into(), "-i".into()],
+            env: vec![("TERM".into(), "a=b".into())],
+            terminal: true,
+        };
         assert_eq!(ExecSpec::decode(&spec.encode()).unwrap(), spec);
         assert!(ExecSpec::decode(&ExecSpec::default().encode()).is_err());
     }

@@ -39,7 +39,9 @@ pub struct Reader<'a>(&'a str);
 impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8], head: &str) -> io::Result<Self> {
         let text = std::str::from_utf8(bytes).map_err(|_| invalid_data("not UTF-8"))?;
-        let (found, rest) = text.split_once('\0').ok_or_else(|| invalid_data("missing header"))?;
+        let (found, rest) = text
+            .split_once('\0')
+            .ok_or_else(|| invalid_data("missing header"))?;
         if found.strip_prefix("optimus-runner ") != Some(head) {
             return Err(invalid_data("unexpected file type or version"));
         }
@@ -53,8 +55,13 @@ impl<'a> Reader<'a> {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let (key, rest) = self.0.split_once('\0').ok_or_else(|| invalid_data("truncated record"))?;
-        let (value, rest) = rest.split_once('\0').ok_or_else(|| invalid_data("truncated record"))?;
+        let (key, rest) = self
+            .0
+            .split_once('\0')
+            .ok_or_else(|| invalid_data("truncated record"))?;
+        let (value, rest) = rest
+            .split_once('\0')
+            .ok_or_else(|| invalid_data("truncated record"))?;
         self.0 = rest;
         Ok(Some((key, value)))
     }
@@ -66,11 +73,15 @@ pub fn invalid_data(message: &str) -> io::Error {
 
 /// Parses a `KEY=VALUE` environment variable.
 pub(crate) fn variable(pair: &str) -> io::Result<(String, String)> {
-    pair.split_once('=').map(|(k, v)| (k.into(), v.into())).ok_or_else(|| invalid_data("env without ="))
+    pair.split_once('=')
+        .map(|(k, v)| (k.into(), v.into()))
+        .ok_or_else(|| invalid_data("env without ="))
 }
 
 pub fn number<T: std::str::FromStr>(key: &str, value: &str) -> io::Result<T> {
-    value.parse().map_err(|_| invalid_data(&format!("`{key}` is not a number in range: {value:?}")))
+    value
+        .parse()
+        .map_err(|_| invalid_data(&format!("`{key}` is not a number in range: {value:?}")))
 }
 
 /// Reads a file. Returns `None` if it does not exist.
@@ -98,7 +109,12 @@ impl ReservedFile {
 
     /// Reserves the space in the current directory.
     pub fn reserve(name: &'static str) -> io::Result<Self> {
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(temporary(name))?;
+        let mut file = fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(temporary(name))?;
         file.write_all(&[0; Self::BYTES])?; // no sync needed: an accepted write has its space
         Ok(ReservedFile { name, file })
     }
@@ -133,7 +149,12 @@ pub fn write_unsynced(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn write_temporary(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<File> {
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(dir.join(temporary(name)))?;
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(dir.join(temporary(name)))?;
     file.write_all(bytes)?;
     Ok(file)
 }

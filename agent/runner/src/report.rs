@@ -7,7 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::record::{self, ReservedFile};
-use crate::{EXIT_FILE, ExitRecord, RUN_FILE, RunOutcome, RunRecord, boot_id, output, start_time, sys};
+use crate::{
+    EXIT_FILE, ExitRecord, RUN_FILE, RunOutcome, RunRecord, boot_id, output, start_time, sys,
+};
 
 /// Writes the run record, by which an agent finds the process again.
 pub fn write_run(attempt: u32, child: u32) -> io::Result<()> {
@@ -34,11 +36,26 @@ pub struct ExitFile {
 
 impl ExitFile {
     pub fn reserve(attempt: u32) -> io::Result<ExitFile> {
-        Ok(ExitFile { reserved: ReservedFile::reserve(EXIT_FILE)?, attempt })
+        Ok(ExitFile {
+            reserved: ReservedFile::reserve(EXIT_FILE)?,
+            attempt,
+        })
     }
 
-    pub fn write(self, outcome: RunOutcome, dropped_lines: u64, lease_over: bool) -> io::Result<()> {
-        let bytes = ExitRecord { attempt: self.attempt, ended_at_ms: sys::unix_ms(), end: outcome, dropped_lines, lease_over }.encode();
+    pub fn write(
+        self,
+        outcome: RunOutcome,
+        dropped_lines: u64,
+        lease_over: bool,
+    ) -> io::Result<()> {
+        let bytes = ExitRecord {
+            attempt: self.attempt,
+            ended_at_ms: sys::unix_ms(),
+            end: outcome,
+            dropped_lines,
+            lease_over,
+        }
+        .encode();
         if bytes.len() <= ReservedFile::BYTES && self.reserved.write(&bytes).is_ok() {
             return Ok(());
         }

@@ -12,7 +12,15 @@ const WRITE_FILE: u64 = 1 << 1;
 const TRUNCATE: u64 = 1 << 14;
 const REFER: u64 = 1 << 13;
 /// Rights to remove and create directories, files, devices, sockets, FIFOs and links.
-const CHANGE: u64 = (1 << 4) | (1 << 5) | (1 << 6) | (1 << 7) | (1 << 8) | (1 << 9) | (1 << 10) | (1 << 11) | (1 << 12);
+const CHANGE: u64 = (1 << 4)
+    | (1 << 5)
+    | (1 << 6)
+    | (1 << 7)
+    | (1 << 8)
+    | (1 << 9)
+    | (1 << 10)
+    | (1 << 11)
+    | (1 << 12);
 
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 /// Higher than any kernel's last capability.
@@ -41,16 +49,37 @@ impl Sandbox {
     pub fn new(start: &StartFile) -> Self {
         let landlock = start.restrict_writes.then(|| {
             // SAFETY: queries the ABI version and passes no memory.
-            let version = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, 1u32) };
-            let handled = WRITE_FILE | CHANGE | if version >= 2 { REFER } else { 0 } | if version >= 3 { TRUNCATE } else { 0 };
+            let version = unsafe {
+                libc::syscall(
+                    libc::SYS_landlock_create_ruleset,
+                    std::ptr::null::<u8>(),
+                    0usize,
+                    1u32,
+                )
+            };
+            let handled = WRITE_FILE
+                | CHANGE
+                | if version >= 2 { REFER } else { 0 }
+                | if version >= 3 { TRUNCATE } else { 0 };
             let writable = start.writable.iter().filter_map(|path| {
                 let file_rights = WRITE_FILE | TRUNCATE;
-                let allowed = if std::fs::metadata(path).ok()?.is_dir() { handled } else { handled & file_rights };
+                let allowed = if std::fs::metadata(path).ok()?.is_dir() {
+                    handled
+                } else {
+                    handled & file_rights
+                };
                 Some((CString::new(path.as_os_str().as_bytes()).ok()?, allowed))
             });
-            Landlock { handled, paths: writable.collect() }
+            Landlock {
+                handled,
+                paths: writable.collect(),
+            }
         });
-        Sandbox { filters: start.seccomp.clone(), landlock, capabilities: start.capabilities }
+        Sandbox {
+            filters: start.seccomp.clone(),
+            landlock,
+            capabilities: start.capabilities,
+        }
     }
 
     /// First stage, while the child still has full privileges: drops capabilities from the bounding set and opens the
@@ -72,15 +101,37 @@ impl Sandbox {
                     }
                 }
             }
-            let Some(Landlock { handled, paths: writable }) = &self.landlock else { return Ok(-1) };
-            let ruleset = libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::from_ref(handled), 8usize, 0u32) as i32;
+            let Some(Landlock {
+                handled,
+                paths: writable,
+            }) = &self.landlock
+            else {
+                return Ok(-1);
+            };
+            let ruleset = libc::syscall(
+                libc::SYS_landlock_create_ruleset,
+                std::ptr::from_ref(handled),
+                8usize,
+                0u32,
+            ) as i32;
             if ruleset < 0 {
                 return Err(1);
             }
             for (path, allowed) in writable {
                 let parent = libc::open(path.as_ptr(), libc::O_PATH | libc::O_CLOEXEC);
-                let rule = PathBeneath { allowed: *allowed, parent };
-                if parent < 0 || libc::syscall(libc::SYS_landlock_add_rule, ruleset, 1u32, &raw const rule, 0u32) != 0 {
+                let rule = PathBeneath {
+                    allowed: *allowed,
+                    parent,
+                };
+                if parent < 0
+                    || libc::syscall(
+                        libc::SYS_landlock_add_rule,
+                        ruleset,
+                        1u32,
+                        &raw const rule,
+                        0u32,
+                    ) != 0
+                {
                     return Err(1);
                 }
                 libc::close(parent);
@@ -120,8 +171,18 @@ impl Sandbox {
                 libc::close(ruleset);
             }
             for filter in &self.filters {
-                let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_ptr().cast_mut().cast() };
-                if libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program, 0, 0) != 0 {
+                let program = libc::sock_fprog {
+                    len: filter.len() as u16,
+                    filter: filter.as_ptr().cast_mut().cast(),
+                };
+                if libc::prctl(
+                    libc::PR_SET_SECCOMP,
+                    libc::SECCOMP_MODE_FILTER,
+                    &raw const program,
+                    0,
+                    0,
+                ) != 0
+                {
                     return Err(2);
                 }
             }
@@ -132,5 +193,8 @@ impl Sandbox {
 
 /// Names the mechanism that failed, for error messages.
 pub fn mechanism_name(which: u8) -> &'static str {
-    ["capabilities", "Landlock", "seccomp"].get(usize::from(which)).copied().unwrap_or_default()
+    ["capabilities", "Landlock", "seccomp"]
+        .get(usize::from(which))
+        .copied()
+        .unwrap_or_default()
 }

@@ -43,7 +43,14 @@ enum ExecState {
 
 impl Client {
     fn new(stream: UnixStream) -> Self {
-        Client { stream, line: Vec::new(), poll_index: usize::MAX, disconnected: false, files: Vec::new(), exec: ExecState::None }
+        Client {
+            stream,
+            line: Vec::new(),
+            poll_index: usize::MAX,
+            disconnected: false,
+            files: Vec::new(),
+            exec: ExecState::None,
+        }
     }
 }
 
@@ -76,7 +83,11 @@ impl Server {
         let listener = UnixListener::bind(SOCKET)?;
         fs::set_permissions(SOCKET, fs::Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        Ok(Server { listener, poll_index: usize::MAX, clients: Vec::new() })
+        Ok(Server {
+            listener,
+            poll_index: usize::MAX,
+            clients: Vec::new(),
+        })
     }
 
     pub fn register(&mut self, set: &mut PollSet) {
@@ -90,7 +101,11 @@ impl Server {
     /// answered already.
     pub fn poll_actions(&mut self, set: &PollSet, status: &Status) -> Vec<Action> {
         let mut actions = Vec::new();
-        let mut execs = self.clients.iter().filter(|c| matches!(c.exec, ExecState::Requested | ExecState::Running(_))).count();
+        let mut execs = self
+            .clients
+            .iter()
+            .filter(|c| matches!(c.exec, ExecState::Requested | ExecState::Running(_)))
+            .count();
         for client in &mut self.clients {
             if set.ready(client.poll_index) {
                 client.read(&mut actions, status, &mut execs);
@@ -117,7 +132,13 @@ impl Server {
 
     /// Replies to the first connection with a pending `exec`.
     pub fn reply_exec(&mut self, result: Result<u32, String>) {
-        let Some(client) = self.clients.iter_mut().find(|c| c.exec == ExecState::Requested) else { return };
+        let Some(client) = self
+            .clients
+            .iter_mut()
+            .find(|c| c.exec == ExecState::Requested)
+        else {
+            return;
+        };
         let reply = match &result {
             Ok(pid) => format!("ok {pid}\n"),
             Err(why) => format!("error {why}\n"),
@@ -129,7 +150,13 @@ impl Server {
 
     /// Sends the exit status to the client, if `pid` was an `exec` program.
     pub fn on_child_exit(&mut self, pid: u32, wait_status: i32) {
-        let Some(client) = self.clients.iter_mut().find(|c| c.exec == ExecState::Running(pid)) else { return };
+        let Some(client) = self
+            .clients
+            .iter_mut()
+            .find(|c| c.exec == ExecState::Running(pid))
+        else {
+            return;
+        };
         let end = match sys::exit_signal(wait_status) {
             Some(signal) => ExecExit::Signal(signal),
             None => ExecExit::Code(sys::exit_code(wait_status).unwrap_or(0)),
@@ -159,18 +186,28 @@ impl Client {
         match sys::receive(self.stream.as_raw_fd(), &mut buffer, &mut self.files) {
             Ok(0) => self.disconnected = true,
             Ok(n) => self.line.extend_from_slice(&buffer[..n]),
-            Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+            Err(e)
+                if matches!(
+                    e.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) => {}
             Err(_) => self.disconnected = true,
         }
         while let Some(at) = self.line.iter().position(|&b| b == b'\n') {
             let line: Vec<u8> = self.line.drain(..=at).collect();
-            let request = std::str::from_utf8(&line).ok().and_then(|l| Request::decode(l.trim_end()));
+            let request = std::str::from_utf8(&line)
+                .ok()
+                .and_then(|l| Request::decode(l.trim_end()));
             let files = std::mem::take(&mut self.files);
             let reply = match request {
                 Some(Request::Status) => status.encode(),
-                Some(Request::Exec) if self.exec != ExecState::None => "error only one command is allowed per connection\n".to_owned(),
+                Some(Request::Exec) if self.exec != ExecState::None => {
+                    "error only one command is allowed per connection\n".to_owned()
+                }
                 Some(Request::Exec) if *execs >= EXECS_MAX => {
-                    format!("error the replica has reached its limit of {EXECS_MAX} concurrent commands\n")
+                    format!(
+                        "error the replica has reached its limit of {EXECS_MAX} concurrent commands\n"
+                    )
                 }
                 Some(Request::Exec) => {
                     self.exec = ExecState::Requested;

@@ -31,9 +31,15 @@ impl Sidecars {
     /// Starts all sidecars. If one fails, the others are killed.
     pub fn start(start: &StartFile, output: (OwnedFd, OwnedFd)) -> Result<Self, StartError> {
         if start.sidecars.is_empty() {
-            return Ok(Sidecars { all: vec![], output: None });
+            return Ok(Sidecars {
+                all: vec![],
+                output: None,
+            });
         }
-        let mut sidecars = Sidecars { all: vec![], output: Some(output) };
+        let mut sidecars = Sidecars {
+            all: vec![],
+            output: Some(output),
+        };
         for argv in &start.sidecars {
             let pid = match sidecars.spawn(start, argv) {
                 Ok(pid) => Some(pid),
@@ -42,22 +48,45 @@ impl Sidecars {
                     return Err(failure);
                 }
             };
-            sidecars.all.push(Sidecar { argv: argv.clone(), pid, since: Instant::now(), backoff: BACKOFF_MIN });
+            sidecars.all.push(Sidecar {
+                argv: argv.clone(),
+                pid,
+                since: Instant::now(),
+                backoff: BACKOFF_MIN,
+            });
         }
         Ok(sidecars)
     }
 
     fn spawn(&self, start: &StartFile, argv: &[String]) -> Result<u32, StartError> {
-        let Some((output, errors)) = &self.output else { return Err(StartError::prepare(std::io::ErrorKind::BrokenPipe.into())) };
-        let sidecar_start = StartFile { argv: argv.to_vec(), before: vec![], ..start.clone() };
-        child::spawn_sidecar(&sidecar_start, &Stdio { input: None, output, errors, terminal: false })
+        let Some((output, errors)) = &self.output else {
+            return Err(StartError::prepare(std::io::ErrorKind::BrokenPipe.into()));
+        };
+        let sidecar_start = StartFile {
+            argv: argv.to_vec(),
+            before: vec![],
+            ..start.clone()
+        };
+        child::spawn_sidecar(
+            &sidecar_start,
+            &Stdio {
+                input: None,
+                output,
+                errors,
+                terminal: false,
+            },
+        )
     }
 
     /// Schedules a restart if `pid` was a sidecar.
     pub fn on_child_exit(&mut self, pid: u32) {
         if let Some(sidecar) = self.all.iter_mut().find(|sidecar| sidecar.pid == Some(pid)) {
             let was_stable = sidecar.since.elapsed() >= BACKOFF_RESET_AFTER;
-            sidecar.backoff = if was_stable { BACKOFF_MIN } else { sidecar.backoff };
+            sidecar.backoff = if was_stable {
+                BACKOFF_MIN
+            } else {
+                sidecar.backoff
+            };
             sidecar.pid = None;
             sidecar.since = Instant::now();
         }
@@ -66,13 +95,23 @@ impl Sidecars {
     /// Returns the time until the next restart.
     pub fn next_restart_in(&self) -> Option<Duration> {
         let waiting = self.all.iter().filter(|sidecar| sidecar.pid.is_none());
-        waiting.map(|sidecar| sidecar.backoff.saturating_sub(sidecar.since.elapsed())).min()
+        waiting
+            .map(|sidecar| sidecar.backoff.saturating_sub(sidecar.since.elapsed()))
+            .min()
     }
 
     /// Restarts the sidecars whose delay has passed.
     pub fn restart_due(&mut self, start: &StartFile) {
         for n in 0..self.all.len() {
-            let Sidecar { argv, pid: None, since, backoff: pause } = &self.all[n] else { continue };
+            let Sidecar {
+                argv,
+                pid: None,
+                since,
+                backoff: pause,
+            } = &self.all[n]
+            else {
+                continue;
+            };
             if since.elapsed() < *pause {
                 continue;
             }

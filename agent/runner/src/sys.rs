@@ -6,7 +6,11 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 fn check(result: libc::c_int) -> io::Result<libc::c_int> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(result)
+    }
 }
 
 /// Detaches from the agent: starts a new session, becomes a subreaper, and closes all descriptors except stdio and the
@@ -17,7 +21,15 @@ pub fn detach(lock: RawFd) -> io::Result<()> {
         libc::setsid(); // fails only if this process already leads a session
         check(libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))?;
         libc::prctl(libc::PR_SET_NAME, c"optimus-runner".as_ptr(), 0, 0, 0);
-        for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE, libc::SIGUSR1, libc::SIGUSR2] {
+        for signal in [
+            libc::SIGTERM,
+            libc::SIGINT,
+            libc::SIGHUP,
+            libc::SIGQUIT,
+            libc::SIGPIPE,
+            libc::SIGUSR1,
+            libc::SIGUSR2,
+        ] {
             libc::signal(signal, libc::SIG_IGN);
         }
         // If SIGCHLD were inherited as ignored, children would be reaped automatically and their status lost.
@@ -35,7 +47,10 @@ pub fn detach_stdio() -> io::Result<OwnedFd> {
     // SAFETY: as in `detach`; `starter` and `null` are fresh descriptors.
     unsafe {
         let starter = OwnedFd::from_raw_fd(check(libc::fcntl(1, libc::F_DUPFD_CLOEXEC, 3))?);
-        let null = check(libc::open(c"/dev/null".as_ptr(), libc::O_RDWR | libc::O_CLOEXEC))?;
+        let null = check(libc::open(
+            c"/dev/null".as_ptr(),
+            libc::O_RDWR | libc::O_CLOEXEC,
+        ))?;
         for fd in 0..3 {
             check(libc::dup2(null, fd))?;
         }
@@ -69,8 +84,16 @@ impl ChildSignals {
             let mut set: libc::sigset_t = std::mem::zeroed();
             libc::sigemptyset(&mut set);
             libc::sigaddset(&mut set, libc::SIGCHLD);
-            check(libc::sigprocmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()))?;
-            let fd = check(libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK))?;
+            check(libc::sigprocmask(
+                libc::SIG_BLOCK,
+                &set,
+                std::ptr::null_mut(),
+            ))?;
+            let fd = check(libc::signalfd(
+                -1,
+                &set,
+                libc::SFD_CLOEXEC | libc::SFD_NONBLOCK,
+            ))?;
             Ok(ChildSignals(OwnedFd::from_raw_fd(fd)))
         }
     }
@@ -119,7 +142,10 @@ pub fn receive(socket: RawFd, buffer: &mut [u8], files: &mut Vec<OwnedFd>) -> io
     #[repr(C, align(8))]
     struct Control([u8; CONTROL]);
     let mut control = Control([0; CONTROL]);
-    let mut iov = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+    let mut iov = libc::iovec {
+        iov_base: buffer.as_mut_ptr().cast(),
+        iov_len: buffer.len(),
+    };
     // SAFETY: `message` points to buffers that outlive the call. The control messages are walked with libc's macros,
     // and this process owns each descriptor in them.
     unsafe {
@@ -137,7 +163,9 @@ pub fn receive(socket: RawFd, buffer: &mut [u8], files: &mut Vec<OwnedFd>) -> io
             if (found.cmsg_level, found.cmsg_type) == (libc::SOL_SOCKET, libc::SCM_RIGHTS) {
                 let count = (found.cmsg_len - libc::CMSG_LEN(0) as usize) / size_of::<RawFd>();
                 let first = libc::CMSG_DATA(header).cast::<RawFd>();
-                files.extend((0..count).map(|n| OwnedFd::from_raw_fd(first.add(n).read_unaligned())));
+                files.extend(
+                    (0..count).map(|n| OwnedFd::from_raw_fd(first.add(n).read_unaligned())),
+                );
             }
             header = libc::CMSG_NXTHDR(&message, header);
         }
@@ -154,8 +182,12 @@ pub struct BootTimer {
 impl BootTimer {
     pub fn at(at_ms: u64) -> io::Result<Self> {
         // SAFETY: a fresh descriptor.
-        let fd =
-            unsafe { OwnedFd::from_raw_fd(check(libc::timerfd_create(libc::CLOCK_BOOTTIME, libc::TFD_CLOEXEC | libc::TFD_NONBLOCK))?) };
+        let fd = unsafe {
+            OwnedFd::from_raw_fd(check(libc::timerfd_create(
+                libc::CLOCK_BOOTTIME,
+                libc::TFD_CLOEXEC | libc::TFD_NONBLOCK,
+            ))?)
+        };
         let mut timer = BootTimer { fd, at_ms: 0 };
         timer.set(at_ms);
         Ok(timer)
@@ -163,10 +195,26 @@ impl BootTimer {
     pub fn set(&mut self, at_ms: u64) {
         // Zero would disarm the timer.
         self.at_ms = at_ms.max(1);
-        let at = libc::timespec { tv_sec: (self.at_ms / 1000) as _, tv_nsec: (self.at_ms % 1000 * 1_000_000) as _ };
-        let once = libc::itimerspec { it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 }, it_value: at };
+        let at = libc::timespec {
+            tv_sec: (self.at_ms / 1000) as _,
+            tv_nsec: (self.at_ms % 1000 * 1_000_000) as _,
+        };
+        let once = libc::itimerspec {
+            it_interval: libc::timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            },
+            it_value: at,
+        };
         // SAFETY: plain call on our own memory. It fails only for invalid times.
-        unsafe { libc::timerfd_settime(self.fd.as_raw_fd(), libc::TFD_TIMER_ABSTIME, &once, std::ptr::null_mut()) };
+        unsafe {
+            libc::timerfd_settime(
+                self.fd.as_raw_fd(),
+                libc::TFD_TIMER_ABSTIME,
+                &once,
+                std::ptr::null_mut(),
+            )
+        };
     }
     pub fn fd(&self) -> RawFd {
         self.fd.as_raw_fd()
@@ -202,7 +250,11 @@ pub fn kill(pid: i32, signal: i32) {
 pub fn read(fd: RawFd, buffer: &mut [u8]) -> io::Result<usize> {
     // SAFETY: the buffer is valid for its length.
     let n = unsafe { libc::read(fd, buffer.as_mut_ptr().cast(), buffer.len()) };
-    if n < 0 { Err(io::Error::last_os_error()) } else { Ok(n as usize) }
+    if n < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(n as usize)
+    }
 }
 
 /// Creates a close-on-exec pipe and returns its read and write ends.
@@ -222,7 +274,9 @@ pub fn nonblocking(fd: RawFd) -> io::Result<()> {
 }
 
 pub fn unix_ms() -> u64 {
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+    std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |d| d.as_millis() as u64)
 }
 
 pub fn pause(duration: Duration) {
@@ -239,12 +293,18 @@ impl PollSet {
     /// Adds a descriptor to poll for input and returns its index. `None` also takes an index, so that indexes are
     /// stable.
     pub fn add(&mut self, fd: Option<RawFd>) -> usize {
-        self.0.push(libc::pollfd { fd: fd.unwrap_or(-1), events: libc::POLLIN, revents: 0 });
+        self.0.push(libc::pollfd {
+            fd: fd.unwrap_or(-1),
+            events: libc::POLLIN,
+            revents: 0,
+        });
         self.0.len() - 1
     }
     pub fn wait(&mut self, timeout: Option<Duration>) {
         // Round up: waking slightly early would spin until the deadline.
-        let ms = timeout.map_or(-1, |t| t.as_millis().saturating_add(1).min(i32::MAX as u128) as i32);
+        let ms = timeout.map_or(-1, |t| {
+            t.as_millis().saturating_add(1).min(i32::MAX as u128) as i32
+        });
         // SAFETY: the slice is valid for its length.
         match check(unsafe { libc::poll(self.0.as_mut_ptr(), self.0.len() as libc::nfds_t, ms) }) {
             Ok(_) => {}

@@ -24,13 +24,22 @@ const JITTER: f64 = 0.2;
 /// The first restart is immediate. Later ones start at the spec's delay and double, with up to 20% jitter, capped at
 /// `delay_max`. In a crash loop, [`LOOP_DELAY_MIN`] overrides that cap.
 pub fn delay(policy: &Restart, streak: u32, jitter: f64) -> Duration {
-    let Some(doublings) = streak.checked_sub(1) else { return Duration::ZERO };
+    let Some(doublings) = streak.checked_sub(1) else {
+        return Duration::ZERO;
+    };
     let first = policy.delay.as_duration().max(DELAY_MIN);
     let max = policy.delay_max.as_duration().max(DELAY_MIN);
     // 2^20 times the smallest delay is over a day: beyond any limit, and far from overflow.
-    let base = first.checked_mul(1 << doublings.min(20)).unwrap_or(max).min(max);
+    let base = first
+        .checked_mul(1 << doublings.min(20))
+        .unwrap_or(max)
+        .min(max);
     let pause = base.mul_f64(1.0 + JITTER * jitter.clamp(0.0, 1.0)).min(max);
-    if streak < LOOP_THRESHOLD { pause } else { pause.max(LOOP_DELAY_MIN) }
+    if streak < LOOP_THRESHOLD {
+        pause
+    } else {
+        pause.max(LOOP_DELAY_MIN)
+    }
 }
 
 #[cfg(test)]
@@ -43,8 +52,14 @@ mod tests {
 
     #[test]
     fn first_restart_is_immediate_then_delay_doubles_up_to_max() {
-        let policy = Restart { delay: Span::secs(1), delay_max: Span::secs(10), reset_after: Span::secs(60) };
-        let seconds: Vec<u64> = (0..7).map(|streak| delay(&policy, streak, 0.0).as_secs()).collect();
+        let policy = Restart {
+            delay: Span::secs(1),
+            delay_max: Span::secs(10),
+            reset_after: Span::secs(60),
+        };
+        let seconds: Vec<u64> = (0..7)
+            .map(|streak| delay(&policy, streak, 0.0).as_secs())
+            .collect();
         assert_eq!(seconds, [0, 1, 2, 4, 8, 10, 10]);
     }
 

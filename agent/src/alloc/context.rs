@@ -57,6 +57,9 @@ impl AllocContext {
     }
 
     pub(super) fn now(&self) -> Now {
-        Now { wall: self.runtime.env.clock.now(), mono: self.runtime.env.clock.monotonic() }
+        Now {
+            wall: self.runtime.env.clock.now(),
+            mono: self.runtime.env.clock.monotonic(),
+        }
     }
 }

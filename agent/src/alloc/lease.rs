@@ -25,7 +25,10 @@ pub struct Leases {
 
 impl Default for Leases {
     fn default() -> Self {
-        Leases { until: watch::Sender::new(Duration::ZERO), wanted: watch::Sender::new(0) }
+        Leases {
+            until: watch::Sender::new(Duration::ZERO),
+            wanted: watch::Sender::new(0),
+        }
     }
 }
 
@@ -61,8 +64,16 @@ impl Leases {
     }
 
     /// Waits for a lease with enough time left to start a run.
-    pub async fn wait_until_startable(mut renewals: watch::Receiver<Duration>, clock: &dyn Clock) -> Result<Duration, StartError> {
-        let enough = async { renewals.wait_for(|until| *until >= clock.monotonic() + MIN_LEASE_TO_START).await.map(|until| *until) };
+    pub async fn wait_until_startable(
+        mut renewals: watch::Receiver<Duration>,
+        clock: &dyn Clock,
+    ) -> Result<Duration, StartError> {
+        let enough = async {
+            renewals
+                .wait_for(|until| *until >= clock.monotonic() + MIN_LEASE_TO_START)
+                .await
+                .map(|until| *until)
+        };
         tokio::select! {
             // Fails only at agent shutdown, when there is no one to report the error to.
             Ok(until) = enough => Ok(until),
@@ -88,7 +99,11 @@ mod tests {
         leases.renew(now + MIN_LEASE_TO_START / 2);
         let enough = Leases::wait_until_startable(leases.renewals(), &*env.clock);
         tokio::pin!(enough);
-        assert!(tokio::time::timeout(Duration::from_millis(20), &mut enough).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(20), &mut enough)
+                .await
+                .is_err()
+        );
         leases.renew(now + 3 * MIN_LEASE_TO_START);
         leases.renew(now + 2 * MIN_LEASE_TO_START); // out of order
         assert_eq!(enough.await.unwrap(), now + 3 * MIN_LEASE_TO_START);
@@ -97,7 +112,8 @@ mod tests {
     #[tokio::test]
     async fn lease_is_in_demand_while_any_allocation_needs_it() {
         let leases = Leases::default();
-        let wanted = |for_ms| tokio::time::timeout(Duration::from_millis(for_ms), leases.wait_for_demand());
+        let wanted =
+            |for_ms| tokio::time::timeout(Duration::from_millis(for_ms), leases.wait_for_demand());
         assert!(wanted(5).await.is_err());
         let one = leases.register_demand();
         let other = leases.register_demand();

@@ -37,14 +37,22 @@ pub struct Reports {
 impl Reports {
     /// `epoch` must be higher than that of every previous agent on this node.
     pub fn new(epoch: u64) -> Self {
-        Reports { epoch, ..Reports::default() }
+        Reports {
+            epoch,
+            ..Reports::default()
+        }
     }
 
     /// Publishes a status if it differs from the last one, and assigns its sequence number. Returns whether it changed.
     pub fn publish(&self, status: &mut AllocStatus) -> bool {
         let mut inner = self.inner.lock();
         let before = inner.statuses.get(&status.id);
-        if before.is_some_and(|b| AllocStatus { seq: status.seq, ..b.clone() } == *status) {
+        if before.is_some_and(|b| {
+            AllocStatus {
+                seq: status.seq,
+                ..b.clone()
+            } == *status
+        }) {
             return false;
         }
         // Sequence numbers start above all those of the previous agent: epochs are milliseconds, and no status changes
@@ -110,12 +118,27 @@ impl Reports {
 
     fn take(&self) -> Option<Report> {
         let mut inner = self.inner.lock();
-        let Inner { generation, statuses, changed, gone_unreported: unreported_gone, gone: _, seq_floor: _ } = &mut *inner;
+        let Inner {
+            generation,
+            statuses,
+            changed,
+            gone_unreported: unreported_gone,
+            gone: _,
+            seq_floor: _,
+        } = &mut *inner;
         if changed.is_empty() && unreported_gone.is_empty() {
             return None;
         }
-        let statuses = std::mem::take(changed).iter().filter_map(|id| statuses.get(id)).map(Blob::encode).collect();
-        Some(Report { generation: *generation, statuses, gone: std::mem::take(unreported_gone) })
+        let statuses = std::mem::take(changed)
+            .iter()
+            .filter_map(|id| statuses.get(id))
+            .map(Blob::encode)
+            .collect();
+        Some(Report {
+            generation: *generation,
+            statuses,
+            gone: std::mem::take(unreported_gone),
+        })
     }
 }
 
@@ -127,7 +150,10 @@ mod tests {
     use super::*;
 
     fn status(n: u128, phase: Phase) -> AllocStatus {
-        AllocStatus { phase, ..AllocStatus::unknown(AllocId(uuid::Uuid::from_u128(n))) }
+        AllocStatus {
+            phase,
+            ..AllocStatus::unknown(AllocId(uuid::Uuid::from_u128(n)))
+        }
     }
 
     #[tokio::test]
@@ -136,10 +162,20 @@ mod tests {
         assert!(reports.publish(&mut status(1, Phase::Starting)));
         assert!(reports.publish(&mut status(2, Phase::Starting)));
         assert!(reports.publish(&mut status(1, Phase::Running)));
-        assert!(!reports.publish(&mut status(1, Phase::Running)), "an unchanged status must not be published");
+        assert!(
+            !reports.publish(&mut status(1, Phase::Running)),
+            "an unchanged status must not be published"
+        );
         let report = reports.next().await;
-        let got: Vec<AllocStatus> = report.statuses.iter().map(|b| b.decode().unwrap()).collect();
-        assert_eq!(got.iter().map(|s| s.phase).collect::<Vec<_>>(), [Phase::Running, Phase::Starting]);
+        let got: Vec<AllocStatus> = report
+            .statuses
+            .iter()
+            .map(|b| b.decode().unwrap())
+            .collect();
+        assert_eq!(
+            got.iter().map(|s| s.phase).collect::<Vec<_>>(),
+            [Phase::Running, Phase::Starting]
+        );
         assert_eq!(got[0].seq, (3 << 12) + 1);
         assert!(reports.take().is_none());
         reports.forget(got[1].id);
@@ -157,13 +193,19 @@ mod tests {
         reports.publish(&mut stopped);
         reports.forget(stopped.id);
         reports.publish(&mut returned);
-        assert!(returned.seq > stopped.seq, "{} after {}", returned.seq, stopped.seq);
+        assert!(
+            returned.seq > stopped.seq,
+            "{} after {}",
+            returned.seq,
+            stopped.seq
+        );
     }
 
     #[tokio::test]
     async fn a_cancelled_wait_loses_nothing() {
         let reports = Reports::new(1);
-        let waited = tokio::time::timeout(std::time::Duration::from_millis(5), reports.next()).await;
+        let waited =
+            tokio::time::timeout(std::time::Duration::from_millis(5), reports.next()).await;
         assert!(waited.is_err());
         reports.publish(&mut status(1, Phase::Running));
         assert_eq!(reports.next().await.statuses.len(), 1);

@@ -10,9 +10,15 @@ pub fn describe(state: &State, running: Option<Reason>) -> (Phase, Option<Reason
     match state {
         State::Pending => (Phase::Pending, Some(Reason::Starting)),
         State::Starting { stop: false, .. } => (Phase::Starting, Some(Reason::Starting)),
-        State::Starting { stop: true, .. } | State::Ending { goal: Goal::Stop, .. } => (Phase::Stopping, Some(Reason::StopRequested)),
+        State::Starting { stop: true, .. }
+        | State::Ending {
+            goal: Goal::Stop, ..
+        } => (Phase::Stopping, Some(Reason::StopRequested)),
         State::Running { .. } => (Phase::Running, running),
-        State::Ending { goal: Goal::Restart(why) | Goal::Fail(why), .. } => (Phase::Stopping, Some(why.clone())),
+        State::Ending {
+            goal: Goal::Restart(why) | Goal::Fail(why),
+            ..
+        } => (Phase::Stopping, Some(why.clone())),
         State::Backoff { reason, .. } => (Phase::Backoff, Some(reason.clone())),
         State::Stopped { reason } => (Phase::Stopped, Some(reason.clone())),
         State::Failed { reason } => (Phase::Failed, Some(reason.clone())),
@@ -26,5 +32,9 @@ pub fn final_state(phase: Phase, reason: Option<Reason>) -> State {
         Some(Reason::AfterStopRunning { last }) => *last,
         other => other.unwrap_or(Reason::StopRequested),
     };
-    if phase == Phase::Failed { State::Failed { reason } } else { State::Stopped { reason } }
+    if phase == Phase::Failed {
+        State::Failed { reason }
+    } else {
+        State::Stopped { reason }
+    }
 }

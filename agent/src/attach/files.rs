@@ -19,16 +19,35 @@ fn resolve_path(pid: u32, path: &str) -> io::Result<(ConfinedDir, PathBuf)> {
     if path.is_absolute() {
         return Ok((root, path.to_owned()));
     }
-    Ok((root, std::fs::read_link(format!("/proc/{pid}/cwd"))?.join(path)))
+    Ok((
+        root,
+        std::fs::read_link(format!("/proc/{pid}/cwd"))?.join(path),
+    ))
 }
 
-pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
+pub(super) async fn download(
+    run: &dyn Run,
+    path: String,
+    channels: AttachChannels,
+) -> Result<(), String> {
     let pid = run.pid();
-    let AttachChannels { mut from_client, to_client } = channels;
+    let AttachChannels {
+        mut from_client,
+        to_client,
+    } = channels;
     let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
     let pack = namespaces::with_credentials(pid, move || {
         let send_chunk = |bytes| to_client.blocking_send(output_chunk(bytes)).is_ok();
-        root.pack(&inner, io::BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: send_chunk }))
+        root.pack(
+            &inner,
+            io::BufWriter::with_capacity(
+                STREAM_CHUNK_MAX,
+                CallbackWriter {
+                    chunk_max: STREAM_CHUNK_MAX,
+                    send: send_chunk,
+                },
+            ),
+        )
     });
     tokio::select! {
         packed = pack => packed.map_err(|error| format!("{path}: {error}")),
@@ -36,9 +55,16 @@ pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChanne
     }
 }
 
-pub(super) async fn upload(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
+pub(super) async fn upload(
+    run: &dyn Run,
+    path: String,
+    channels: AttachChannels,
+) -> Result<(), String> {
     let pid = run.pid();
-    let AttachChannels { mut from_client, to_client: _keep_open } = channels;
+    let AttachChannels {
+        mut from_client,
+        to_client: _keep_open,
+    } = channels;
     let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
     let unpack = namespaces::with_credentials(pid, move || {
         let next_chunk = || loop {

@@ -29,12 +29,23 @@ pub struct AttachChannels {
 }
 
 /// Serves an attach request to completion.
-pub async fn serve(run: Arc<dyn Run>, request: AttachRequest, channels: AttachChannels) -> AttachExit {
+pub async fn serve(
+    run: Arc<dyn Run>,
+    request: AttachRequest,
+    channels: AttachChannels,
+) -> AttachExit {
     let done = match request {
-        AttachRequest::Exec { argv, terminal } => return command::serve(&*run, argv, terminal, channels).await,
-        AttachRequest::Signal { signal } => run.signal(signal.number()).await.map_err(|e| crate::ledger::error_chain(&e)),
+        AttachRequest::Exec { argv, terminal } => {
+            return command::serve(&*run, argv, terminal, channels).await;
+        }
+        AttachRequest::Signal { signal } => run
+            .signal(signal.number())
+            .await
+            .map_err(|e| crate::ledger::error_chain(&e)),
         AttachRequest::Forward { port } => port::forward(&run, port, channels).await,
-        AttachRequest::Checks => Err("health check results are not served through an attach session".to_owned()),
+        AttachRequest::Checks => {
+            Err("health check results are not served through an attach session".to_owned())
+        }
         AttachRequest::Download { path } => files::download(&*run, path, channels).await,
         AttachRequest::Upload { path } => files::upload(&*run, path, channels).await,
     };
@@ -45,5 +56,8 @@ pub async fn serve(run: Arc<dyn Run>, request: AttachRequest, channels: AttachCh
 }
 
 fn output_chunk(bytes: Vec<u8>) -> StreamChunk {
-    StreamChunk { channel: channel::OUTPUT, bytes }
+    StreamChunk {
+        channel: channel::OUTPUT,
+        bytes,
+    }
 }

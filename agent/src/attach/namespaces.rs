@@ -24,7 +24,9 @@ struct Credentials {
 
 impl Credentials {
     fn from_pid(pid: u32) -> io::Result<Self> {
-        let status = Process::new(pid as i32).and_then(|p| p.status()).map_err(io::Error::other)?;
+        let status = Process::new(pid as i32)
+            .and_then(|p| p.status())
+            .map_err(io::Error::other)?;
         Ok(Credentials {
             uid: status.fuid,
             gid: status.fgid,
@@ -48,14 +50,21 @@ impl Credentials {
         if !changed {
             return Err(io::Error::last_os_error());
         }
-        let sets = CapabilitySets { effective: self.capabilities, permitted: self.capabilities, inheritable: CapabilitySet::empty() };
+        let sets = CapabilitySets {
+            effective: self.capabilities,
+            permitted: self.capabilities,
+            inheritable: CapabilitySet::empty(),
+        };
         Ok(rustix::thread::set_capabilities(None, sets)?)
     }
 }
 
 /// Runs `work` on a thread with the credentials of `pid`. Dropping the future does not stop the thread, so `work` must
 /// return once the client is gone.
-pub async fn with_credentials<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub async fn with_credentials<T: Send + 'static>(
+    pid: u32,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     on_thread(move || {
         if rustix::process::geteuid().is_root() {
             Credentials::from_pid(pid)?.apply()?;
@@ -66,13 +75,19 @@ pub async fn with_credentials<T: Send + 'static>(pid: u32, work: impl FnOnce() -
 }
 
 /// Runs `work` on a thread in the network namespace of `pid`.
-pub async fn in_network_namespace<T: Send + 'static>(pid: u32, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub async fn in_network_namespace<T: Send + 'static>(
+    pid: u32,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     on_thread(move || {
         let namespace_path = |pid: &str| PathBuf::from(format!("/proc/{pid}/ns/net"));
         let target_namespace = namespace_path(&pid.to_string());
         if fs::read_link(&target_namespace)? != fs::read_link(namespace_path("thread-self"))? {
             let network = fs::File::open(target_namespace)?;
-            rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&network), Some(LinkNameSpaceType::Network))?;
+            rustix::thread::move_into_link_name_space(
+                std::os::fd::AsFd::as_fd(&network),
+                Some(LinkNameSpaceType::Network),
+            )?;
         }
         work()
     })
@@ -80,15 +95,23 @@ pub async fn in_network_namespace<T: Send + 'static>(pid: u32, work: impl FnOnce
 }
 
 /// Runs `work` on a dedicated thread that is never reused.
-async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let (result_tx, result_rx) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().name("inside".into()).spawn(move || {
-        // Give the thread its own working directory and umask.
-        // SAFETY: no descriptor is unshared.
-        let done = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS) }.map_err(io::Error::from).and_then(|()| work());
-        let _ = result_tx.send(done); // the caller may be gone
-    })?;
-    result_rx.await.unwrap_or_else(|_| Err(io::Error::other("the worker thread panicked")))
+    std::thread::Builder::new()
+        .name("inside".into())
+        .spawn(move || {
+            // Give the thread its own working directory and umask.
+            // SAFETY: no descriptor is unshared.
+            let done = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS) }
+                .map_err(io::Error::from)
+                .and_then(|()| work());
+            let _ = result_tx.send(done); // the caller may be gone
+        })?;
+    result_rx
+        .await
+        .unwrap_or_else(|_| Err(io::Error::other("the worker thread panicked")))
 }
 
 #[cfg(test)]
@@ -98,22 +121,41 @@ mod tests {
 
     #[test]
     fn file_thread_is_not_root_and_cannot_be_killed_by_workload() {
-        assert!(rustix::process::geteuid().is_root(), "this test needs root: it assumes the credentials of another user");
-        let credentials = Credentials { uid: 60_001, gid: 60_002, groups: vec![], capabilities: CapabilitySet::empty() };
+        assert!(
+            rustix::process::geteuid().is_root(),
+            "this test needs root: it assumes the credentials of another user"
+        );
+        let credentials = Credentials {
+            uid: 60_001,
+            gid: 60_002,
+            groups: vec![],
+            capabilities: CapabilitySet::empty(),
+        };
         let probe = std::thread::spawn(move || {
             credentials.apply().unwrap();
-            let setting = fs::OpenOptions::new().write(true).open("/proc/sys/kernel/core_pattern"); // nothing is written
-            (setting.is_err(), fs::read_to_string("/proc/thread-self/status").unwrap())
+            let setting = fs::OpenOptions::new()
+                .write(true)
+                .open("/proc/sys/kernel/core_pattern"); // nothing is written
+            (
+                setting.is_err(),
+                fs::read_to_string("/proc/thread-self/status").unwrap(),
+            )
         });
         let (is_refused, status) = probe.join().unwrap();
         let words = |name: &str| -> Vec<String> {
-            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+            let line = status
+                .lines()
+                .find_map(|line| line.strip_prefix(name))
+                .unwrap();
             line.split_whitespace().map(str::to_owned).collect()
         };
         // Real, effective, saved and filesystem ids.
         assert_eq!(words("Uid:"), ["0", "60001", "0", "60001"]);
         assert_eq!(words("Gid:"), ["0", "60002", "0", "60002"]);
         assert!(words("CapEff:")[0].bytes().all(|digit| digit == b'0'));
-        assert!(is_refused, "the thread must not be able to change kernel settings");
+        assert!(
+            is_refused,
+            "the thread must not be able to change kernel settings"
+        );
     }
 }

@@ -6,7 +6,10 @@ use std::process::Stdio;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use optimus_common::backup::{BackupLimits, BackupSource, ContinuousTask, UnarchivedChanges, WORKER_SUBCOMMAND, WalWatchParams};
+use optimus_common::backup::{
+    BackupLimits, BackupSource, ContinuousTask, UnarchivedChanges, WORKER_SUBCOMMAND,
+    WalWatchParams,
+};
 use optimus_common::spec::{BackupPolicy, ContinuousDatabase, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use optimus_host::spawn::restart_on_panic;
@@ -40,17 +43,31 @@ pub(super) struct FollowerState {
 
 impl Backups {
     /// Follows a workload's databases if its policy is continuous, until the last returned guard is dropped.
-    pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, runtime: &Runtime) -> Option<Arc<FollowGuard>> {
-        let policy = spec.backup.as_deref().filter(|policy| policy.continuous.is_some())?;
+    pub fn follow(
+        self: &Arc<Self>,
+        key: &WorkloadKey,
+        spec: &WorkloadSpec,
+        runtime: &Runtime,
+    ) -> Option<Arc<FollowGuard>> {
+        let policy = spec
+            .backup
+            .as_deref()
+            .filter(|policy| policy.continuous.is_some())?;
         let mut followers = self.followers.lock();
         let follower = followers.entry(key.clone()).or_default();
         if let Some(followed) = follower.guard.upgrade() {
             return Some(followed);
         }
         let stop = CancellationToken::new();
-        let followed = Arc::new(FollowGuard { _stop: stop.clone().drop_guard() });
+        let followed = Arc::new(FollowGuard {
+            _stop: stop.clone().drop_guard(),
+        });
         follower.guard = Arc::downgrade(&followed);
-        let volumes = if policy.volumes.is_empty() { &spec.placement.volumes } else { &policy.volumes };
+        let volumes = if policy.volumes.is_empty() {
+            &spec.placement.volumes
+        } else {
+            &policy.volumes
+        };
         let exclusive = Arc::clone(&follower.exclusive);
         let unsaved = Arc::clone(&follower.unarchived);
         let this = Arc::clone(self);
@@ -92,14 +109,28 @@ impl Backups {
     ) -> Result<(), String> {
         let log = self.writable_wal_dir(key, policy.to.as_deref())?;
         let volumes_dir = self.volumes(key, None);
-        let volumes = volumes.iter().map(|name| BackupSource { name: name.to_string(), path: volumes_dir.join(name.as_str()) }).collect();
+        let volumes = volumes
+            .iter()
+            .map(|name| BackupSource {
+                name: name.to_string(),
+                path: volumes_dir.join(name.as_str()),
+            })
+            .collect();
         let request = match policy.continuous {
-            Some(ContinuousDatabase::Postgres) => {
-                ContinuousTask::Postgres(WalWatchParams { wal_dir: log, volumes, inbox: Some(wal_inbox(&self.data_dir, key)) })
-            }
-            _ => ContinuousTask::Sqlite(WalWatchParams { wal_dir: log, volumes, inbox: None }),
+            Some(ContinuousDatabase::Postgres) => ContinuousTask::Postgres(WalWatchParams {
+                wal_dir: log,
+                volumes,
+                inbox: Some(wal_inbox(&self.data_dir, key)),
+            }),
+            _ => ContinuousTask::Sqlite(WalWatchParams {
+                wal_dir: log,
+                volumes,
+                inbox: None,
+            }),
         };
-        let followed = self.run_follow_worker(&request, BackupLimits::default(), stop, unsaved).await;
+        let followed = self
+            .run_follow_worker(&request, BackupLimits::default(), stop, unsaved)
+            .await;
         followed.map_err(|error| format!("the backup worker failed: {error}"))
     }
 
@@ -112,10 +143,16 @@ impl Backups {
         unsaved: &Mutex<Option<UnarchivedChanges>>,
     ) -> io::Result<()> {
         let mut command = tokio::process::Command::new("/proc/self/exe");
-        command.arg(WORKER_SUBCOMMAND).arg("--follow").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command
+            .arg(WORKER_SUBCOMMAND)
+            .arg("--follow")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
         let mut worker = self.spawn_worker(&mut command, limits)?;
         let pipes = worker.child.stdin.take().zip(worker.child.stdout.take());
-        let (mut input, output) = pipes.ok_or_else(|| io::Error::other("the worker has no standard input"))?;
+        let (mut input, output) =
+            pipes.ok_or_else(|| io::Error::other("the worker has no standard input"))?;
         let mut line = zeroize::Zeroizing::new(serde_json::to_vec(request)?);
         line.push(b'\n');
         input.write_all(&line).await?;
@@ -141,13 +178,17 @@ impl Backups {
 
     /// Returns the follower's report of changes at risk, if any.
     pub(super) fn follower_problem(&self, key: &WorkloadKey) -> Option<UnarchivedChanges> {
-        self.followers.lock().get(key).and_then(|databases| databases.unarchived.lock().clone())
+        self.followers
+            .lock()
+            .get(key)
+            .and_then(|databases| databases.unarchived.lock().clone())
     }
 
     /// Waits until every follower has archived its last changes. Call it after the replicas have stopped.
     pub async fn wait_for_followers(&self) {
         let workloads: Vec<WorkloadKey> = self.followers.lock().keys().cloned().collect();
-        futures_util::future::join_all(workloads.iter().map(|key| self.wait_for_follower(key))).await;
+        futures_util::future::join_all(workloads.iter().map(|key| self.wait_for_follower(key)))
+            .await;
     }
 
     /// Closes the WAL socket, and makes each shipping task send the remaining files and end.
@@ -157,7 +198,13 @@ impl Backups {
 
     /// Waits until the follower has archived its last changes and stopped. No follower starts while the guard is held.
     pub(super) async fn wait_for_follower(&self, key: &WorkloadKey) -> Option<OwnedMutexGuard<()>> {
-        let exclusive = self.followers.lock().get(key).map(|databases| Arc::clone(&databases.exclusive))?;
-        tokio::time::timeout(2 * STOP_TIMEOUT, exclusive.lock_owned()).await.ok()
+        let exclusive = self
+            .followers
+            .lock()
+            .get(key)
+            .map(|databases| Arc::clone(&databases.exclusive))?;
+        tokio::time::timeout(2 * STOP_TIMEOUT, exclusive.lock_owned())
+            .await
+            .ok()
     }
 }

@@ -23,10 +23,25 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 
 /// Checks that the workload `key` may access the directory `path`, and returns its real location. The error is
 /// human-readable.
-pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &WorkloadKey, path: &str) -> Result<PathBuf, String> {
+pub(super) fn resolve(
+    allowed: &AllowedDirectories,
+    data_dir: &Path,
+    key: &WorkloadKey,
+    path: &str,
+) -> Result<PathBuf, String> {
     directory::check(path)?;
-    let below = |root: &PathBuf| Some((root.clone(), Path::new(path).strip_prefix(root).ok()?.to_owned()));
-    let Some((root, rest)) = allowed.get(&key.project).into_iter().flatten().find_map(below) else {
+    let below = |root: &PathBuf| {
+        Some((
+            root.clone(),
+            Path::new(path).strip_prefix(root).ok()?.to_owned(),
+        ))
+    };
+    let Some((root, rest)) = allowed
+        .get(&key.project)
+        .into_iter()
+        .flatten()
+        .find_map(below)
+    else {
         return Err(format!(
             "project {} is not allowed to use {path} on this node; to allow it, add {} = [{path:?}] under [backup.directories] in \
              the node's node.toml",
@@ -38,7 +53,9 @@ pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &Workl
     let resolved = real(&root)?.join(rest).components().collect::<PathBuf>();
     let agent_dir = real(data_dir)?;
     if resolved.starts_with(&agent_dir) || agent_dir.starts_with(&resolved) {
-        return Err(format!("{path} overlaps the agent's data directory, which also contains the backups"));
+        return Err(format!(
+            "{path} overlaps the agent's data directory, which also contains the backups"
+        ));
     }
     Ok(resolved)
 }
@@ -48,7 +65,8 @@ pub(super) fn check_swappable(target: &Path, volumes: &Path) -> Result<(), Strin
     let device = |path: &Path| Some(open(path).ok()?.metadata().ok()?.dev());
     // A missing directory is recreated in its parent.
     let target_device = device(target).or_else(|| device(target.parent()?));
-    if target_device.is_some() && target_device == fs::metadata(volumes).ok().map(|meta| meta.dev()) {
+    if target_device.is_some() && target_device == fs::metadata(volumes).ok().map(|meta| meta.dev())
+    {
         return Ok(());
     }
     Err(format!(
@@ -80,11 +98,33 @@ mod tests {
         symlink(root.join("secret"), disk.join("site/link")).unwrap();
         let name = |text: &str| text.parse::<Name>().unwrap();
         let allowed = AllowedDirectories::from([(name("shop"), vec![root.join("srv")])]);
-        let key = |project: &str| WorkloadKey { project: name(project), environment: name("prod"), workload: name("db") };
-        let resolve_for = |project: &str, path: &str| resolve(&allowed, &data, &key(project), &root.join(path).display().to_string());
+        let key = |project: &str| WorkloadKey {
+            project: name(project),
+            environment: name("prod"),
+            workload: name("db"),
+        };
+        let resolve_for = |project: &str, path: &str| {
+            resolve(
+                &allowed,
+                &data,
+                &key(project),
+                &root.join(path).display().to_string(),
+            )
+        };
         assert_eq!(resolve_for("shop", "srv/site"), Ok(disk.join("site")));
-        assert!(resolve_for("bank", "srv/site").unwrap_err().contains("project bank is not allowed to use"));
-        for refused in ["secret", "srvx", "srv/../secret", "srv", "srv/agent", "srv/agent/volumes"] {
+        assert!(
+            resolve_for("bank", "srv/site")
+                .unwrap_err()
+                .contains("project bank is not allowed to use")
+        );
+        for refused in [
+            "secret",
+            "srvx",
+            "srv/../secret",
+            "srv",
+            "srv/agent",
+            "srv/agent/volumes",
+        ] {
             assert!(resolve_for("shop", refused).is_err(), "{refused}");
         }
         assert!(open(&resolve_for("shop", "srv/site/files").unwrap()).is_ok());

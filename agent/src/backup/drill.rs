@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Progress, ReplayParams, RepositoryConfig,
-    RestoreParams, WorkerJob, WorkerTask,
+    BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Progress,
+    ReplayParams, RepositoryConfig, RestoreParams, WorkerJob, WorkerTask,
 };
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::WorkloadSpec;
@@ -57,8 +57,10 @@ fn remove(dir: &Path) {
 
 /// Removes scratch environments left by a previous agent.
 pub(super) fn sweep(volumes_dir: &Path) {
-    let is_scratch =
-        |name: &str| name.strip_prefix(SCRATCH_PREFIX).is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit()));
+    let is_scratch = |name: &str| {
+        name.strip_prefix(SCRATCH_PREFIX)
+            .is_some_and(|id| id.len() == ID_DIGITS && id.bytes().all(|b| b.is_ascii_hexdigit()))
+    };
     for project in fs::read_dir(volumes_dir).into_iter().flatten().flatten() {
         for environment in fs::read_dir(project.path()).into_iter().flatten().flatten() {
             if environment.file_name().to_str().is_some_and(is_scratch) {
@@ -69,13 +71,33 @@ pub(super) fn sweep(volumes_dir: &Path) {
 }
 
 impl Backups {
-    fn replay_from_destination(&self, request: &BackupRequest, until: Timestamp) -> Result<(ReplayParams, Option<Spool>), String> {
+    fn replay_from_destination(
+        &self,
+        request: &BackupRequest,
+        until: Timestamp,
+    ) -> Result<(ReplayParams, Option<Spool>), String> {
         if BackupDestination::is_local(request.to.as_deref()) {
             let wal = self.wal_dir(&request.workload, request.to.as_deref())?;
-            return Ok((ReplayParams { wal, until, remote_name: None, continues_archiving: false }, None));
+            return Ok((
+                ReplayParams {
+                    wal,
+                    until,
+                    remote_name: None,
+                    continues_archiving: false,
+                },
+                None,
+            ));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((ReplayParams { wal, until, remote_name: Some(request.workload.workload.to_string()), continues_archiving: false }, Some(spool)))
+        Ok((
+            ReplayParams {
+                wal,
+                until,
+                remote_name: Some(request.workload.workload.to_string()),
+                continues_archiving: false,
+            },
+            Some(spool),
+        ))
     }
 
     pub(super) async fn drill(
@@ -89,20 +111,43 @@ impl Backups {
     ) -> BackupEvent {
         let environment = Name::new(format!("{SCRATCH_PREFIX}{}", request.id.0.simple()));
         let environment = environment.expect("letters, a dash and hex digits form a valid name");
-        let dir = self.volumes_dir.join(request.workload.project.as_str()).join(environment.as_str());
+        let dir = self
+            .volumes_dir
+            .join(request.workload.project.as_str())
+            .join(environment.as_str());
         let stale_dir = dir.clone();
         let _ = tokio::task::spawn_blocking(move || remove(&stale_dir)).await; // `remove` logs failures
         let scratch = Scratch(dir);
         // Use only the WAL stored with the backup, so that the drill tests it too.
-        let replay = match drill.until.map(|until| self.replay_from_destination(request, until)).transpose() {
+        let replay = match drill
+            .until
+            .map(|until| self.replay_from_destination(request, until))
+            .transpose()
+        {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
         let (replay, _log) = replay.unzip();
         let snapshot = drill.snapshot.clone();
         let target = scratch.0.clone();
-        let restore = RestoreParams { snapshot, paths: vec![], target, dry_run: false, replay, durable: false };
-        let restored = match self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await {
+        let restore = RestoreParams {
+            snapshot,
+            paths: vec![],
+            target,
+            dry_run: false,
+            replay,
+            durable: false,
+        };
+        let restored = match self
+            .run_job(
+                WorkerJob {
+                    repository,
+                    task: WorkerTask::Restore(restore),
+                },
+                requester,
+            )
+            .await
+        {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             other => return other,
         };
@@ -113,22 +158,42 @@ impl Backups {
                     "the data was restored, but the check command needs a replica on this node, and there is none",
                 );
             };
-            requester.events.send_replace(BackupEvent::Progress(Progress {
-                files: restored.files,
-                bytes: restored.bytes,
-                total_bytes: Some(restored.bytes),
-            }));
+            requester
+                .events
+                .send_replace(BackupEvent::Progress(Progress {
+                    files: restored.files,
+                    bytes: restored.bytes,
+                    total_bytes: Some(restored.bytes),
+                }));
             // Let workload users traverse the directory, as for their own volumes.
             if let Err(error) = fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o711)) {
-                return failed(FailureKind::Storage, format!("{}: {error}", scratch.0.display()));
+                return failed(
+                    FailureKind::Storage,
+                    format!("{}: {error}", scratch.0.display()),
+                );
             }
-            if let Err(reason) = run_check(request, drill, &environment, drill_target, ctx, &requester.cancel).await {
-                return failed(FailureKind::Refused, format!("the data was restored, but the check command {reason}"));
+            if let Err(reason) = run_check(
+                request,
+                drill,
+                &environment,
+                drill_target,
+                ctx,
+                &requester.cancel,
+            )
+            .await
+            {
+                return failed(
+                    FailureKind::Refused,
+                    format!("the data was restored, but the check command {reason}"),
+                );
             }
         }
         let scratch_dir = scratch.0.clone();
         let _ = tokio::task::spawn_blocking(move || remove(&scratch_dir)).await;
-        BackupEvent::Done(BackupTaskOutput::Drilled(DrillSummary { restored, checked: !drill.check.is_empty() }))
+        BackupEvent::Done(BackupTaskOutput::Drilled(DrillSummary {
+            restored,
+            checked: !drill.check.is_empty(),
+        }))
     }
 }
 
@@ -141,10 +206,15 @@ async fn run_check(
     cancel_drill: &CancellationToken,
 ) -> Result<(), String> {
     let DrillTarget { alloc, driver } = drill_target;
-    let spec = alloc.spec().map_err(|error| format!("could not be started: {error}"))?;
+    let spec = alloc
+        .spec()
+        .map_err(|error| format!("could not be started: {error}"))?;
     let spec = Arc::new(to_check_spec(spec, drill.check.clone()));
     // The check gets the replica's variables. From its scratch environment, it cannot connect to the services they name.
-    let spec = ctx.networks.resolve_env(&alloc.key, &spec).map_err(|reason| format!("could not be started: {reason}"))?;
+    let spec = ctx
+        .networks
+        .resolve_env(&alloc.key, &spec)
+        .map_err(|reason| format!("could not be started: {reason}"))?;
     let mut alloc = DesiredAlloc::clone(&alloc);
     let id = AllocId(backup_request.id.0); // a repeated request reuses the same run
     alloc.id = id;
@@ -160,7 +230,15 @@ async fn run_check(
     let alloc = Arc::new(alloc);
     let files = files.map(Arc::new);
     let cancel_start = CancellationToken::new();
-    let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, cancel: cancel_start, network: Default::default() };
+    let request = StartRequest {
+        alloc,
+        spec,
+        attempt: 1,
+        files,
+        lease: None,
+        cancel: cancel_start,
+        network: Default::default(),
+    };
     let started = ctx.networks.start(&*driver, request).await;
     let ended = match started {
         Err(error) => Err(format!("could not be started: {}", error.reason)),
@@ -175,7 +253,12 @@ async fn run_check(
                 Ok(ended) if ended.exit().is_some_and(|exit| exit.code == Some(0)) => Ok(()),
                 Ok(RunEnd { reason }) => {
                     let last = logs::last_lines(&dir, 1).unwrap_or_default();
-                    Err(format!("failed: {reason}{}", last.last().map(|line| format!(": {line}")).unwrap_or_default()))
+                    Err(format!(
+                        "failed: {reason}{}",
+                        last.last()
+                            .map(|line| format!(": {line}"))
+                            .unwrap_or_default()
+                    ))
                 }
                 Err(why) => {
                     let _ = run.kill().await; // reaped below

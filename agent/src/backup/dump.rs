@@ -31,7 +31,10 @@ pub struct Spool(pub PathBuf);
 impl Spool {
     pub fn new(dir: PathBuf) -> std::io::Result<Self> {
         let _ = fs::remove_dir_all(&dir); // may be left from a previous agent
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)?;
         Ok(Spool(dir))
     }
 }
@@ -54,7 +57,10 @@ const RESTORE_ID_FILE: &str = "of";
 
 impl SafetyDump {
     pub fn new(dir: PathBuf, restore: RunId) -> Self {
-        SafetyDump { dir, restore: restore.to_string() }
+        SafetyDump {
+            dir,
+            restore: restore.to_string(),
+        }
     }
 
     pub fn path(&self) -> PathBuf {
@@ -62,12 +68,17 @@ impl SafetyDump {
     }
 
     pub fn exists(&self) -> bool {
-        self.path().exists() && fs::read_to_string(self.dir.join(RESTORE_ID_FILE)).is_ok_and(|stored_id| stored_id == self.restore)
+        self.path().exists()
+            && fs::read_to_string(self.dir.join(RESTORE_ID_FILE))
+                .is_ok_and(|stored_id| stored_id == self.restore)
     }
 
     /// Moves a dump into place. It must be on the same file system.
     pub fn save(&self, dump_file: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)?;
         fs::rename(dump_file, self.path())?;
         let mut id_file = fs::File::create(self.dir.join(RESTORE_ID_FILE))?;
         id_file.write_all(self.restore.as_bytes())?;
@@ -77,7 +88,12 @@ impl SafetyDump {
 
     /// Loads the safety dump back and adds the outcome to `failure`. Used when a previous agent died during a load and
     /// the restore cannot be completed.
-    pub async fn roll_back(&self, runs: &[Arc<dyn Run>], argv: &[String], failure: BackupFailure) -> BackupFailure {
+    pub async fn roll_back(
+        &self,
+        runs: &[Arc<dyn Run>],
+        argv: &[String],
+        failure: BackupFailure,
+    ) -> BackupFailure {
         let path = self.path();
         let dump_path = path.display();
         let cause = &failure.message;
@@ -118,7 +134,11 @@ pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result
             let mut chunk = vec![0; CHUNK_SIZE];
             let length = file.read(&mut chunk).await.map_err(failed)?;
             chunk.truncate(length);
-            let input = if length == 0 { Input::End } else { Input::Bytes(chunk) };
+            let input = if length == 0 {
+                Input::End
+            } else {
+                Input::Bytes(chunk)
+            };
             if input_tx.send(input).await.is_err() || length == 0 {
                 // The command's exit status decides the result. Keep the sender alive until then.
                 return std::future::pending::<Result<(), String>>().await;
@@ -138,13 +158,24 @@ async fn run_in_replica(
     input: mpsc::Receiver<Input>,
     mut stdout_file: Option<&mut tokio::fs::File>,
 ) -> Result<(), String> {
-    let run = runs.first().ok_or("needs a running replica, and there is none")?;
+    let run = runs
+        .first()
+        .ok_or("needs a running replica, and there is none")?;
     let (output, mut output_rx) = mpsc::channel::<Output>(4);
-    let command = run.exec(Command { argv: argv.to_vec(), terminal: None, input, output });
+    let command = run.exec(Command {
+        argv: argv.to_vec(),
+        terminal: None,
+        input,
+        output,
+    });
     let collect = async {
         let mut diagnostics = Vec::new();
         let mut written = Ok(());
-        while let Some(Output { is_stderr: errors, bytes }) = output_rx.recv().await {
+        while let Some(Output {
+            is_stderr: errors,
+            bytes,
+        }) = output_rx.recv().await
+        {
             match &mut stdout_file {
                 Some(file) if !errors && written.is_ok() => written = file.write_all(&bytes).await,
                 Some(_) if !errors => {}
@@ -161,13 +192,22 @@ async fn run_in_replica(
         }
         (diagnostics, written)
     };
-    let (exit, (diagnostics, written)) = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
-        .await
-        .map_err(|_| "timed out after 12 hours".to_owned())?;
-    let last = String::from_utf8_lossy(&diagnostics).lines().last().map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
+    let (exit, (diagnostics, written)) =
+        tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
+            .await
+            .map_err(|_| "timed out after 12 hours".to_owned())?;
+    let last = String::from_utf8_lossy(&diagnostics)
+        .lines()
+        .last()
+        .map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
     match exit {
-        Ok(CommandExit::Code(0)) => written.map_err(|error| format!("produced output that could not be saved: {error}")),
-        Ok(CommandExit::Code(code)) => Err(format!("exited with code {code}{}", last.unwrap_or_default())),
+        Ok(CommandExit::Code(0)) => {
+            written.map_err(|error| format!("produced output that could not be saved: {error}"))
+        }
+        Ok(CommandExit::Code(code)) => Err(format!(
+            "exited with code {code}{}",
+            last.unwrap_or_default()
+        )),
         Ok(CommandExit::Signal(signal)) => Err(format!("was killed by signal {signal}")),
         Err(reason) => Err(format!("could not run: {reason}")),
     }
@@ -181,7 +221,12 @@ mod tests {
     #[test]
     fn safety_dump_belongs_to_one_restore() {
         let dir = tempfile::tempdir().unwrap();
-        let safety_dump = |restore| SafetyDump::new(dir.path().join("before"), RunId(uuid::Uuid::from_u128(restore)));
+        let safety_dump = |restore| {
+            SafetyDump::new(
+                dir.path().join("before"),
+                RunId(uuid::Uuid::from_u128(restore)),
+            )
+        };
         let save_dump = |restore, content: &str| {
             fs::write(dir.path().join("now"), content).unwrap();
             safety_dump(restore).save(&dir.path().join("now")).unwrap();

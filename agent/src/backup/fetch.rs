@@ -5,7 +5,8 @@ use std::path::Path;
 
 use optimus_common::attach::STREAM_CHUNK_MAX;
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
+    BackupEvent, BackupRequest, BackupTaskOutput, FailureKind, RestoreParams, RestoreSummary,
+    WorkerJob, WorkerTask,
 };
 use optimus_host::safe_tar::{CallbackWriter, ConfinedDir};
 use tokio::sync::mpsc;
@@ -17,7 +18,13 @@ use super::{Backups, Requester, failed};
 impl Backups {
     /// Restores and verifies the path locally, then streams it. The request is not resumable, and ends when `out`
     /// closes.
-    pub async fn fetch(&self, request: &BackupRequest, snapshot: &str, path: &str, out: mpsc::Sender<BackupEvent>) {
+    pub async fn fetch(
+        &self,
+        request: &BackupRequest,
+        snapshot: &str,
+        path: &str,
+        out: mpsc::Sender<BackupEvent>,
+    ) {
         tokio::select! {
             () = out.closed() => {}
             final_event = self.restore_and_stream(request, snapshot, path, &out) => drop(out.send(final_event).await), // the receiver may have just closed
@@ -36,14 +43,29 @@ impl Backups {
             Ok(repository) => repository,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let spool = match Spool::new(self.local_backups_dir.join(format!(".fetch-{}", request.id))) {
+        let spool = match Spool::new(
+            self.local_backups_dir
+                .join(format!(".fetch-{}", request.id)),
+        ) {
             Ok(spool) => spool,
-            Err(error) => return failed(FailureKind::Storage, format!("failed to create a temporary directory: {error}")),
+            Err(error) => {
+                return failed(
+                    FailureKind::Storage,
+                    format!("failed to create a temporary directory: {error}"),
+                );
+            }
         };
         let target = spool.0.join("restored");
         let snapshot = snapshot.to_owned();
         let paths = vec![path.to_owned()];
-        let restore = RestoreParams { snapshot, paths, target: target.clone(), dry_run: false, replay: None, durable: false };
+        let restore = RestoreParams {
+            snapshot,
+            paths,
+            target: target.clone(),
+            dry_run: false,
+            replay: None,
+            durable: false,
+        };
         let (requester, mut events) = Requester::new();
         let forward_progress = async {
             while events.changed().await.is_ok() {
@@ -64,12 +86,27 @@ impl Backups {
         let chunk_sender = out.clone();
         let packed = tokio::task::spawn_blocking(move || {
             let _spool = spool;
-            let send_chunk = |bytes| chunk_sender.blocking_send(BackupEvent::Chunk(bytes)).is_ok();
-            ConfinedDir::open(&target)?
-                .pack(&inner, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: send_chunk }))
+            let send_chunk = |bytes| {
+                chunk_sender
+                    .blocking_send(BackupEvent::Chunk(bytes))
+                    .is_ok()
+            };
+            ConfinedDir::open(&target)?.pack(
+                &inner,
+                BufWriter::with_capacity(
+                    STREAM_CHUNK_MAX,
+                    CallbackWriter {
+                        chunk_max: STREAM_CHUNK_MAX,
+                        send: send_chunk,
+                    },
+                ),
+            )
         });
         match packed.await {
-            Ok(Ok(())) => BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { location: String::new(), ..restored })),
+            Ok(Ok(())) => BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+                location: String::new(),
+                ..restored
+            })),
             Ok(Err(error)) => failed(FailureKind::Refused, format!("{path}: {error}")),
             Err(error) => failed(FailureKind::Refused, error.to_string()),
         }

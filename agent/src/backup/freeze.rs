@@ -46,7 +46,10 @@ pub(super) struct FreezeCoordinator<'a> {
 /// full.
 pub(super) fn query_dir(tmpfs: &TmpfsRoot, own_dir: &Path, run: RunId) -> io::Result<Spool> {
     let name = format!("stop-{run}");
-    tmpfs.scratch_dir(&name).map(Spool).or_else(|_| Spool::new(own_dir.join(format!(".{name}"))))
+    tmpfs
+        .scratch_dir(&name)
+        .map(Spool)
+        .or_else(|_| Spool::new(own_dir.join(format!(".{name}"))))
 }
 
 fn pids(runs: &[Arc<dyn Run>]) -> Vec<u32> {
@@ -77,10 +80,24 @@ fn write_reply(query: &Path, switches: &Result<Vec<FreezeSwitch>, String>) -> io
 
 impl<'a> FreezeCoordinator<'a> {
     /// Collects the workload's current runs. The error is human-readable.
-    pub fn new(spool: Spool, key: &'a WorkloadKey, registry: &'a RunRegistry, at_most: Span) -> Result<Self, String> {
+    pub fn new(
+        spool: Spool,
+        key: &'a WorkloadKey,
+        registry: &'a RunRegistry,
+        at_most: Span,
+    ) -> Result<Self, String> {
         let pids = pids(&registry.for_workload(key));
-        let initial_targets = FreezeTargets { switches: switches_of(&pids)?, pids };
-        Ok(FreezeCoordinator { key, run_registry: registry, at_most, spool, targets: Mutex::new(initial_targets) })
+        let initial_targets = FreezeTargets {
+            switches: switches_of(&pids)?,
+            pids,
+        };
+        Ok(FreezeCoordinator {
+            key,
+            run_registry: registry,
+            at_most,
+            spool,
+            targets: Mutex::new(initial_targets),
+        })
     }
 
     fn query_path(&self) -> PathBuf {
@@ -89,7 +106,11 @@ impl<'a> FreezeCoordinator<'a> {
 
     /// Returns the initial freeze settings for the worker.
     pub fn initial_freeze(&self) -> FreezeParams {
-        FreezeParams { switches: self.targets.lock().switches.clone(), timeout: self.at_most, refresh_path: Some(self.query_path()) }
+        FreezeParams {
+            switches: self.targets.lock().switches.clone(),
+            timeout: self.at_most,
+            refresh_path: Some(self.query_path()),
+        }
     }
 
     /// Answers the worker's queries. Never returns.
@@ -101,11 +122,17 @@ impl<'a> FreezeCoordinator<'a> {
                 continue;
             }
             let pids = pids(&self.run_registry.for_workload(self.key));
-            if pids.iter().any(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
+            if pids
+                .iter()
+                .any(|pid| !Path::new("/proc").join(pid.to_string()).exists())
+            {
                 continue; // it has just exited, and its other processes may still write
             }
             let switches = switches_of(&pids);
-            *self.targets.lock() = FreezeTargets { pids, switches: switches.clone().unwrap_or_default() };
+            *self.targets.lock() = FreezeTargets {
+                pids,
+                switches: switches.clone().unwrap_or_default(),
+            };
             if let Err(error) = write_reply(&query, &switches) {
                 tracing::warn!(workload = %self.key, %error, "failed to send the backup worker the replicas to freeze");
             }
@@ -116,7 +143,10 @@ impl<'a> FreezeCoordinator<'a> {
     pub fn missed_a_replica(&self, snapshot: &CreatedSnapshot) -> bool {
         let targets = self.targets.lock();
         let until = snapshot.at + snapshot.frozen.unwrap_or(snapshot.took);
-        self.run_registry.for_workload(self.key).iter().any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
+        self.run_registry
+            .for_workload(self.key)
+            .iter()
+            .any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
     }
 }
 
@@ -162,7 +192,8 @@ mod tests {
         let spec = spec(&["a"]);
         let alloc = Arc::new(desired(1, &spec));
         let spool = Spool::new(dir.path().join("stop")).unwrap();
-        let coordinator = FreezeCoordinator::new(spool, &alloc.key, &registry, Span::secs(10)).unwrap();
+        let coordinator =
+            FreezeCoordinator::new(spool, &alloc.key, &registry, Span::secs(10)).unwrap();
         let query = coordinator.initial_freeze().refresh_path.unwrap();
         fs::write(&query, "").unwrap();
         let answered = async {
@@ -174,7 +205,11 @@ mod tests {
             () = answered => {}
             _ = coordinator.serve_queries(&*env.clock) => panic!("serve_queries must never return"),
         }
-        assert_eq!(fs::read_to_string(&query).unwrap(), r#"{"Ok":[]}"#, "nobody runs");
+        assert_eq!(
+            fs::read_to_string(&query).unwrap(),
+            r#"{"Ok":[]}"#,
+            "nobody runs"
+        );
 
         let spec = Arc::new(spec);
         let cancel_token = CancellationToken::new();
@@ -190,7 +225,13 @@ mod tests {
         let run = MockDriver::new(env).start(request).await.unwrap();
         let started = run.started_at();
         registry.insert(alloc.id, &alloc.key, run);
-        let missed = |at| coordinator.missed_a_replica(&CreatedSnapshot { at, frozen: Some(Span::secs(1)), ..CreatedSnapshot::default() });
+        let missed = |at| {
+            coordinator.missed_a_replica(&CreatedSnapshot {
+                at,
+                frozen: Some(Span::secs(1)),
+                ..CreatedSnapshot::default()
+            })
+        };
         assert!(
             missed(started) && !missed(started - Span::secs(5)),
             "only a replica that started before the freeze ended counts as missed"

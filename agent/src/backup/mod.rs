@@ -26,8 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupEvent, BackupFailure, BackupOperation, BackupParams, BackupRequest, BackupSource, BackupTaskOutput, CopyParams, DumpCommands,
-    FailureKind, Progress, ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
+    BackupEvent, BackupFailure, BackupOperation, BackupParams, BackupRequest, BackupSource,
+    BackupTaskOutput, CopyParams, DumpCommands, FailureKind, Progress, ReplayParams,
+    RepositoryConfig, RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
 };
 use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::spec::backup::directory;
@@ -108,7 +109,13 @@ struct Requester {
 impl Requester {
     fn new() -> (Requester, watch::Receiver<BackupEvent>) {
         let (sender, receiver) = watch::channel(BackupEvent::Progress(Progress::default()));
-        (Requester { events: sender, cancel: CancellationToken::new() }, receiver)
+        (
+            Requester {
+                events: sender,
+                cancel: CancellationToken::new(),
+            },
+            receiver,
+        )
     }
 }
 
@@ -128,21 +135,37 @@ struct LocalContext<'a> {
     requester: &'a Requester,
 }
 
-async fn blocking<T: Send + 'static>(staging: &Staging, work: fn(&Staging) -> io::Result<T>) -> io::Result<T> {
+async fn blocking<T: Send + 'static>(
+    staging: &Staging,
+    work: fn(&Staging) -> io::Result<T>,
+) -> io::Result<T> {
     let staging = staging.clone();
-    tokio::task::spawn_blocking(move || work(&staging)).await.map_err(io::Error::other).flatten()
+    tokio::task::spawn_blocking(move || work(&staging))
+        .await
+        .map_err(io::Error::other)
+        .flatten()
 }
 
 impl Backups {
-    pub fn new(data_dir: &Path, volumes_dir: &Path, cgroup_owner: &str, config: BackupSection) -> Arc<Self> {
-        let BackupSection { directories, instance_role } = config;
+    pub fn new(
+        data_dir: &Path,
+        volumes_dir: &Path,
+        cgroup_owner: &str,
+        config: BackupSection,
+    ) -> Arc<Self> {
+        let BackupSection {
+            directories,
+            instance_role,
+        } = config;
         // The driver has already warned if there are no cgroups.
         let cgroups = CgroupRoot::open(cgroup_owner).ok();
         if let Some(root) = &cgroups {
             root.thaw();
         }
         drill::sweep(volumes_dir);
-        staging::recover_interrupted_swap(volumes_dir, &|key, path| directories::resolve(&directories, data_dir, key, path));
+        staging::recover_interrupted_swap(volumes_dir, &|key, path| {
+            directories::resolve(&directories, data_dir, key, path)
+        });
         let own_dir = data_dir.join("backups");
         Arc::new(Backups {
             volumes_dir: volumes_dir.to_owned(),
@@ -189,16 +212,26 @@ impl Backups {
         }
         while requests.len() >= REQUESTS_MAX {
             // IDs are roughly ordered by creation time.
-            let finished_id =
-                requests.iter().find(|(_, tracked)| !matches!(*tracked.events.borrow(), BackupEvent::Progress(_))).map(|(id, _)| *id);
-            let Some(finished_id) = finished_id else { break };
+            let finished_id = requests
+                .iter()
+                .find(|(_, tracked)| !matches!(*tracked.events.borrow(), BackupEvent::Progress(_)))
+                .map(|(id, _)| *id);
+            let Some(finished_id) = finished_id else {
+                break;
+            };
             requests.remove(&finished_id);
         }
         let (requester, receiver) = Requester::new();
         if request.cancelled {
             requester.cancel.cancel();
         }
-        requests.insert(request.id, TrackedRequest { events: receiver.clone(), cancel: requester.cancel.clone() });
+        requests.insert(
+            request.id,
+            TrackedRequest {
+                events: receiver.clone(),
+                cancel: requester.cancel.clone(),
+            },
+        );
         drop(requests);
         let this = self.clone();
         let detach = ctx.runtime.detach.clone();
@@ -229,47 +262,103 @@ impl Backups {
             Ok(repository) => repository,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
-        let local = LocalContext { runs: &runs, requester: requester_handle };
+        let local = LocalContext {
+            runs: &runs,
+            requester: requester_handle,
+        };
         let task = match &request.task {
-            BackupOperation::Backup { .. } => return self.back_up(request, repository, local, ctx).await,
-            BackupOperation::Restore { snapshot, load: Some(load), .. } => {
+            BackupOperation::Backup { .. } => {
+                return self.back_up(request, repository, local, ctx).await;
+            }
+            BackupOperation::Restore {
+                snapshot,
+                load: Some(load),
+                ..
+            } => {
                 return self.load(request, snapshot, load, repository, local).await;
             }
-            BackupOperation::Restore { .. } => return self.restore(request, repository, requester_handle).await,
-            BackupOperation::Undo { restore, directories } => return self.undo(request, *restore, directories).await,
-            BackupOperation::Drill(drill) => return self.drill(request, drill, repository, drill_target, ctx, requester_handle).await,
+            BackupOperation::Restore { .. } => {
+                return self.restore(request, repository, requester_handle).await;
+            }
+            BackupOperation::Undo {
+                restore,
+                directories,
+            } => return self.undo(request, *restore, directories).await,
+            BackupOperation::Drill(drill) => {
+                return self
+                    .drill(
+                        request,
+                        drill,
+                        repository,
+                        drill_target,
+                        ctx,
+                        requester_handle,
+                    )
+                    .await;
+            }
             BackupOperation::Fetch { .. } | BackupOperation::ShipWal { .. } => {
                 return failed(FailureKind::Refused, "this operation cannot be queued");
             }
-            BackupOperation::List { snapshot, path } => WorkerTask::List { snapshot: snapshot.clone(), path: path.clone() },
+            BackupOperation::List { snapshot, path } => WorkerTask::List {
+                snapshot: snapshot.clone(),
+                path: path.clone(),
+            },
             BackupOperation::Check { subset: part } => WorkerTask::Check { subset: *part },
-            BackupOperation::Forget { snapshots, retain_for, oldest, last } => {
+            BackupOperation::Forget {
+                snapshots,
+                retain_for,
+                oldest,
+                last,
+            } => {
                 let log = oldest.map(|oldest| (request.workload.workload.to_string(), oldest));
-                WorkerTask::Forget { snapshots: snapshots.clone(), retain_for: *retain_for, wal: log, last: *last }
+                WorkerTask::Forget {
+                    snapshots: snapshots.clone(),
+                    retain_for: *retain_for,
+                    wal: log,
+                    last: *last,
+                }
             }
             BackupOperation::Usage => WorkerTask::Usage,
-            BackupOperation::Copy { snapshots, to, access, first } => {
+            BackupOperation::Copy {
+                snapshots,
+                to,
+                access,
+                first,
+            } => {
                 match self.repository_at(request, Some(to), access.as_ref(), *first, &mut tunnels) {
                     Ok(to) => {
                         let workload = request.workload.to_string();
-                        WorkerTask::Copy(CopyParams { snapshots: snapshots.clone(), to, may_create: *first, workload })
+                        WorkerTask::Copy(CopyParams {
+                            snapshots: snapshots.clone(),
+                            to,
+                            may_create: *first,
+                            workload,
+                        })
                     }
                     Err(reason) => return failed(FailureKind::Storage, reason),
                 }
             }
         };
-        self.run_job(WorkerJob { repository, task }, requester_handle).await
+        self.run_job(WorkerJob { repository, task }, requester_handle)
+            .await
     }
 
     /// Returns the directory that holds an environment's volumes.
     fn volumes(&self, key: &WorkloadKey, environment: Option<&Name>) -> PathBuf {
-        self.volumes_dir.join(key.project.as_str()).join(environment.unwrap_or(&key.environment).as_str())
+        self.volumes_dir
+            .join(key.project.as_str())
+            .join(environment.unwrap_or(&key.environment).as_str())
     }
 
     /// Resolves host directories to real paths, keyed by their names in the backup. The error is human-readable.
-    fn directories(&self, request: &BackupRequest, named: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
+    fn directories(
+        &self,
+        request: &BackupRequest,
+        named: &[String],
+    ) -> Result<BTreeMap<String, PathBuf>, String> {
         let find = |path: &String| {
-            let real_path = directories::resolve(&self.directories, &self.data_dir, &request.workload, path)?;
+            let real_path =
+                directories::resolve(&self.directories, &self.data_dir, &request.workload, path)?;
             Ok((directory::to_entry_name(path), real_path))
         };
         named.iter().map(find).collect()
@@ -279,19 +368,37 @@ impl Backups {
         &self,
         order: &BackupRequest,
         repository: RepositoryConfig,
-        LocalContext { runs, requester: requester_handle }: LocalContext<'_>,
+        LocalContext {
+            runs,
+            requester: requester_handle,
+        }: LocalContext<'_>,
         ctx: &BackupContext,
     ) -> BackupEvent {
-        let BackupOperation::Backup { volumes: names, directories, pre, post, freeze, continuous, dump, tolerate, exclude } = &order.task
+        let BackupOperation::Backup {
+            volumes: names,
+            directories,
+            pre,
+            post,
+            freeze,
+            continuous,
+            dump,
+            tolerate,
+            exclude,
+        } = &order.task
         else {
             return failed(FailureKind::Refused, "not a backup request");
         };
-        let wal = match continuous.then(|| self.wal_dir(&order.workload, order.wal_destination.as_deref())).transpose() {
+        let wal = match continuous
+            .then(|| self.wal_dir(&order.workload, order.wal_destination.as_deref()))
+            .transpose()
+        {
             Ok(wal) => wal,
             Err(why) => return failed(FailureKind::Storage, why),
         };
         let new_coordinator = |at_most| {
-            let query_spool = freeze::query_dir(ctx.files.root(), &self.local_backups_dir, order.id).map_err(|error| error.to_string())?;
+            let query_spool =
+                freeze::query_dir(ctx.files.root(), &self.local_backups_dir, order.id)
+                    .map_err(|error| error.to_string())?;
             FreezeCoordinator::new(query_spool, &order.workload, &ctx.run_registry, at_most)
         };
         let coordinator = match freeze.map(new_coordinator).transpose() {
@@ -299,23 +406,40 @@ impl Backups {
             Err(why) => return failed(FailureKind::Refused, why),
         };
         let volumes = self.volumes(&order.workload, None);
-        let mut sources: Vec<_> =
-            names.iter().map(|name| BackupSource { name: name.to_string(), path: volumes.join(name.as_str()) }).collect();
+        let mut sources: Vec<_> = names
+            .iter()
+            .map(|name| BackupSource {
+                name: name.to_string(),
+                path: volumes.join(name.as_str()),
+            })
+            .collect();
         match self.directories(order, directories) {
-            Ok(found) => sources.extend(found.into_iter().map(|(name, path)| BackupSource { name, path })),
+            Ok(found) => sources.extend(
+                found
+                    .into_iter()
+                    .map(|(name, path)| BackupSource { name, path }),
+            ),
             Err(why) => return failed(FailureKind::Refused, why),
         }
         let id = order.id.to_string();
         let workload = order.workload.to_string();
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned();
         let prepared = async {
             self.record_post_hook(&order.workload, post).await;
-            run_hook(runs, pre).await.map_err(|why| format!("the `backup.pre` command {why}"))?;
+            run_hook(runs, pre)
+                .await
+                .map_err(|why| format!("the `backup.pre` command {why}"))?;
             if dump.is_empty() {
                 return Ok(None);
             }
-            let spool = Spool::new(self.local_backups_dir.join(format!(".dump-{}", order.id))).map_err(|error| error.to_string())?;
-            dump::dump(runs, dump, &spool.0.join(dump::FILE)).await.map_err(|why| format!("the `backup.dump` command {why}"))?;
+            let spool = Spool::new(self.local_backups_dir.join(format!(".dump-{}", order.id)))
+                .map_err(|error| error.to_string())?;
+            dump::dump(runs, dump, &spool.0.join(dump::FILE))
+                .await
+                .map_err(|why| format!("the `backup.dump` command {why}"))?;
             Ok::<_, String>(Some(spool))
         };
         let prepared = tokio::select! {
@@ -324,15 +448,30 @@ impl Backups {
         };
         let mut outcome = match prepared {
             Ok(spool) => {
-                sources.extend(spool.iter().map(|spool| BackupSource { name: dump::FILE.to_owned(), path: spool.0.clone() }));
+                sources.extend(spool.iter().map(|spool| BackupSource {
+                    name: dump::FILE.to_owned(),
+                    path: spool.0.clone(),
+                }));
                 let may_create = order.first;
                 let tolerate = tolerate.clone();
                 let exclude = exclude.clone();
                 let freeze = coordinator.as_ref().map(FreezeCoordinator::initial_freeze);
-                let backup = BackupParams { id, workload, host, sources, may_create, freeze, wal, tolerate, exclude };
+                let backup = BackupParams {
+                    id,
+                    workload,
+                    host,
+                    sources,
+                    may_create,
+                    freeze,
+                    wal,
+                    tolerate,
+                    exclude,
+                };
                 let serve_queries = async {
                     match &coordinator {
-                        Some(coordinator) => coordinator.serve_queries(&*ctx.runtime.env.clock).await,
+                        Some(coordinator) => {
+                            coordinator.serve_queries(&*ctx.runtime.env.clock).await
+                        }
                         None => std::future::pending().await,
                     }
                 };
@@ -344,18 +483,23 @@ impl Backups {
             Err(failure) => BackupEvent::Failed(failure),
         };
         let missed_replica = match (&coordinator, &outcome) {
-            (Some(coordinator), BackupEvent::Done(BackupTaskOutput::Backup(snapshot))) => coordinator.missed_a_replica(snapshot),
+            (Some(coordinator), BackupEvent::Done(BackupTaskOutput::Backup(snapshot))) => {
+                coordinator.missed_a_replica(snapshot)
+            }
             _ => false,
         };
         if missed_replica {
             // The next backup removes the snapshot, as for any failed run.
-            outcome =
-                failed(FailureKind::Incomplete, "a replica started while the workload was being frozen and wrote data during the backup");
+            outcome = failed(
+                FailureKind::Incomplete,
+                "a replica started while the workload was being frozen and wrote data during the backup",
+            );
         }
         drop(coordinator);
         if *continuous
             && matches!(outcome, BackupEvent::Done(BackupTaskOutput::Backup(_)))
-            && let Err(error) = self.mark_wal_started(&order.workload, order.wal_destination.as_deref())
+            && let Err(error) =
+                self.mark_wal_started(&order.workload, order.wal_destination.as_deref())
         {
             tracing::warn!(workload = %order.workload, %error, "failed to record the start of the WAL archive; an unmounted archive disk will not be detected");
         }
@@ -373,22 +517,50 @@ impl Backups {
     }
 
     /// Restores volumes and host directories, either in place or alongside the existing ones.
-    async fn restore(&self, request: &BackupRequest, repository: RepositoryConfig, requester: &Requester) -> BackupEvent {
-        let BackupOperation::Restore { snapshot, paths, volumes, directories, in_place, dry_run, until, load: _, into } = &request.task
+    async fn restore(
+        &self,
+        request: &BackupRequest,
+        repository: RepositoryConfig,
+        requester: &Requester,
+    ) -> BackupEvent {
+        let BackupOperation::Restore {
+            snapshot,
+            paths,
+            volumes,
+            directories,
+            in_place,
+            dry_run,
+            until,
+            load: _,
+            into,
+        } = &request.task
         else {
             return failed(FailureKind::Refused, "not a restore request");
         };
-        let mut place = Staging::new(self.volumes(&request.workload, into.as_ref()), request, *in_place);
+        let mut place = Staging::new(
+            self.volumes(&request.workload, into.as_ref()),
+            request,
+            *in_place,
+        );
         if let Some(done) = place.completed_result() {
             if *in_place && until.is_some() {
                 self.record_restore_in_wal(request); // the previous agent may have died before this
             }
-            return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { location: done, ..RestoreSummary::default() }));
+            return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+                location: done,
+                ..RestoreSummary::default()
+            }));
         }
         if *in_place && !*dry_run {
-            let disk = if self.volumes_dir.is_dir() { &self.volumes_dir } else { &self.data_dir };
+            let disk = if self.volumes_dir.is_dir() {
+                &self.volumes_dir
+            } else {
+                &self.data_dir
+            };
             let found = self.directories(request, directories).and_then(|found| {
-                found.values().try_for_each(|at| directories::check_swappable(at, disk))?;
+                found
+                    .values()
+                    .try_for_each(|at| directories::check_swappable(at, disk))?;
                 Ok(found)
             });
             match found {
@@ -396,13 +568,24 @@ impl Backups {
                 Err(reason) => return failed(FailureKind::Refused, reason),
             }
         }
-        let _follower_guard = if *in_place && !*dry_run { self.wait_for_follower(&request.workload).await } else { None };
+        let _follower_guard = if *in_place && !*dry_run {
+            self.wait_for_follower(&request.workload).await
+        } else {
+            None
+        };
         // Do this first: a previous agent may have died in the middle of a swap.
         if let Err(error) = blocking(&place, Staging::clear).await {
-            return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}"));
+            return failed(
+                FailureKind::Storage,
+                format!("failed to prepare a directory for the restored data: {error}"),
+            );
         }
         // WAL that is not archived yet exists only on this disk, and is about to be moved aside.
-        let collect_error = if until.is_some() && !*dry_run { self.collect_unarchived(request, volumes).await.err() } else { None };
+        let collect_error = if until.is_some() && !*dry_run {
+            self.collect_unarchived(request, volumes).await.err()
+        } else {
+            None
+        };
         let (replay, _log) = match self.replay(request, *until, *in_place) {
             Ok(replay) => replay,
             Err(reason) => return failed(FailureKind::Storage, reason),
@@ -410,30 +593,62 @@ impl Backups {
         let snapshot = snapshot.clone();
         let paths = paths.clone();
         let target = place.dir();
-        let restore = RestoreParams { snapshot, paths, target, dry_run: *dry_run, replay, durable: true };
-        let pending = if until.is_some() && *dry_run { self.unarchived_since(request, volumes).await } else { None };
-        let mut restored = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await;
-        if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { replay_end: Some(reached), .. })) = &mut restored {
+        let restore = RestoreParams {
+            snapshot,
+            paths,
+            target,
+            dry_run: *dry_run,
+            replay,
+            durable: true,
+        };
+        let pending = if until.is_some() && *dry_run {
+            self.unarchived_since(request, volumes).await
+        } else {
+            None
+        };
+        let mut restored = self
+            .run_job(
+                WorkerJob {
+                    repository,
+                    task: WorkerTask::Restore(restore),
+                },
+                requester,
+            )
+            .await;
+        if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+            replay_end: Some(reached),
+            ..
+        })) = &mut restored
+        {
             // Unarchived WAL matters only if the archive ends before the target time.
-            reached.pending = pending.filter(|since| reached.next.is_none() && until.is_some_and(|until| *since < until));
+            reached.pending = pending.filter(|since| {
+                reached.next.is_none() && until.is_some_and(|until| *since < until)
+            });
         }
         match restored {
-            BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => match blocking(&place, Staging::commit).await {
-                Ok(place) => {
-                    restored.location = place;
-                    if let Some(reason) = collect_error {
-                        restored.location += &format!("; changes that the database had not archived yet are not included: {reason}");
+            BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => {
+                match blocking(&place, Staging::commit).await {
+                    Ok(place) => {
+                        restored.location = place;
+                        if let Some(reason) = collect_error {
+                            restored.location += &format!(
+                                "; changes that the database had not archived yet are not included: {reason}"
+                            );
+                        }
+                        if *in_place && until.is_some() {
+                            self.record_restore_in_wal(request);
+                        }
+                        BackupEvent::Done(BackupTaskOutput::Restored(restored))
                     }
-                    if *in_place && until.is_some() {
-                        self.record_restore_in_wal(request);
+                    Err(error) => {
+                        let _ = blocking(&place, Staging::clear).await; // best effort, as below
+                        failed(
+                            FailureKind::Storage,
+                            format!("failed to move the restored data into place: {error}"),
+                        )
                     }
-                    BackupEvent::Done(BackupTaskOutput::Restored(restored))
                 }
-                Err(error) => {
-                    let _ = blocking(&place, Staging::clear).await; // best effort, as below
-                    failed(FailureKind::Storage, format!("failed to move the restored data into place: {error}"))
-                }
-            },
+            }
             other if *dry_run => other,
             other => {
                 let _ = blocking(&place, Staging::clear).await; // the data is useless; the next attempt also clears it
@@ -444,30 +659,46 @@ impl Backups {
 
     /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
     fn record_restore_in_wal(&self, order: &BackupRequest) {
-        let recorded = self.wal_dir(&order.workload, order.wal_destination.as_deref()).map(|wal| wal::mark_restored(&wal, order.number));
+        let recorded = self
+            .wal_dir(&order.workload, order.wal_destination.as_deref())
+            .map(|wal| wal::mark_restored(&wal, order.number));
         if let Ok(Err(error)) = recorded {
             tracing::warn!(workload = %order.workload, %error, "failed to record the restore in the WAL archive; a later restore may choose the wrong timeline");
         }
     }
 
     /// Undoes an in-place restore by swapping the previous data back.
-    async fn undo(&self, order: &BackupRequest, restore: RunId, directories: &[String]) -> BackupEvent {
+    async fn undo(
+        &self,
+        order: &BackupRequest,
+        restore: RunId,
+        directories: &[String],
+    ) -> BackupEvent {
         let _follower_guard = self.wait_for_follower(&order.workload).await;
         let directories = match self.directories(order, directories) {
             Ok(directories) => directories,
             Err(reason) => return failed(FailureKind::Refused, reason),
         };
-        let place = Staging::new(self.volumes(&order.workload, None), order, true).with_directories(directories).for_restore(restore);
+        let place = Staging::new(self.volumes(&order.workload, None), order, true)
+            .with_directories(directories)
+            .for_restore(restore);
         match blocking(&place, Staging::undo).await {
             Ok(place) => {
-                let recorded =
-                    self.wal_dir(&order.workload, order.wal_destination.as_deref()).map(|wal| wal::mark_undone(&wal, order.number));
+                let recorded = self
+                    .wal_dir(&order.workload, order.wal_destination.as_deref())
+                    .map(|wal| wal::mark_undone(&wal, order.number));
                 if let Ok(Err(error)) = recorded {
                     tracing::warn!(workload = %order.workload, %error, "failed to record the undo in the WAL archive; a later restore may choose the wrong timeline");
                 }
-                BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { location: place, ..RestoreSummary::default() }))
+                BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary {
+                    location: place,
+                    ..RestoreSummary::default()
+                }))
             }
-            Err(error) => failed(FailureKind::Storage, format!("failed to put the previous data back: {error}")),
+            Err(error) => failed(
+                FailureKind::Storage,
+                format!("failed to put the previous data back: {error}"),
+            ),
         }
     }
 
@@ -478,22 +709,58 @@ impl Backups {
         snapshot: &str,
         load: &DumpCommands,
         repository: RepositoryConfig,
-        LocalContext { runs, requester: requester_handle }: LocalContext<'_>,
+        LocalContext {
+            runs,
+            requester: requester_handle,
+        }: LocalContext<'_>,
     ) -> BackupEvent {
         let refused = |reason: String| failed(FailureKind::Refused, reason);
-        let WorkloadKey { project, environment, workload } = &request.workload;
-        let safety_dump = self.local_backups_dir.join(project.as_str()).join(environment.as_str()).join("before").join(workload.as_str());
+        let WorkloadKey {
+            project,
+            environment,
+            workload,
+        } = &request.workload;
+        let safety_dump = self
+            .local_backups_dir
+            .join(project.as_str())
+            .join(environment.as_str())
+            .join("before")
+            .join(workload.as_str());
         let safety_dump = dump::SafetyDump::new(safety_dump, request.id);
         let spool = match Spool::new(self.local_backups_dir.join(format!(".load-{}", request.id))) {
             Ok(spool) => spool,
-            Err(error) => return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}")),
+            Err(error) => {
+                return failed(
+                    FailureKind::Storage,
+                    format!("failed to prepare a directory for the restored data: {error}"),
+                );
+            }
         };
         let target = spool.0.join("restored");
         let current_dump = spool.0.join("now");
         let snapshot = snapshot.to_owned();
-        let restore = RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: false };
-        let event = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester_handle).await;
-        let event = if requester_handle.cancel.is_cancelled() { BackupEvent::Failed(cancelled()) } else { event };
+        let restore = RestoreParams {
+            snapshot,
+            paths: vec![],
+            target: target.clone(),
+            dry_run: false,
+            replay: None,
+            durable: false,
+        };
+        let event = self
+            .run_job(
+                WorkerJob {
+                    repository,
+                    task: WorkerTask::Restore(restore),
+                },
+                requester_handle,
+            )
+            .await;
+        let event = if requester_handle.cancel.is_cancelled() {
+            BackupEvent::Failed(cancelled())
+        } else {
+            event
+        };
         let mut restored = match event {
             BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             BackupEvent::Failed(failure) if safety_dump.exists() => {
@@ -510,15 +777,27 @@ impl Backups {
                 ));
             }
             if let Err(error) = safety_dump.save(&current_dump) {
-                return failed(FailureKind::Storage, format!("nothing was changed because the current data could not be saved: {error}"));
+                return failed(
+                    FailureKind::Storage,
+                    format!(
+                        "nothing was changed because the current data could not be saved: {error}"
+                    ),
+                );
             }
         }
         let safety_dump = safety_dump.path();
-        if let Err(reason) = dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await {
-            return refused(format!("the `backup.load` command {reason}; the previous data is in {}", safety_dump.display()));
+        if let Err(reason) =
+            dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await
+        {
+            return refused(format!(
+                "the `backup.load` command {reason}; the previous data is in {}",
+                safety_dump.display()
+            ));
         }
-        restored.location =
-            format!("loaded by the `backup.load` command; the previous data is kept in {} until the next restore", safety_dump.display());
+        restored.location = format!(
+            "loaded by the `backup.load` command; the previous data is kept in {} until the next restore",
+            safety_dump.display()
+        );
         BackupEvent::Done(BackupTaskOutput::Restored(restored))
     }
 
@@ -530,22 +809,42 @@ impl Backups {
         until: Option<Timestamp>,
         continues_archiving: bool,
     ) -> Result<(Option<ReplayParams>, Option<Spool>), String> {
-        let Some(until) = until else { return Ok((None, None)) };
+        let Some(until) = until else {
+            return Ok((None, None));
+        };
         let log = self.wal_dir(&request.workload, request.wal_destination.as_deref())?;
-        let is_wal_with_backups =
-            BackupDestination::is_local(request.to.as_deref()) && self.wal_dir(&request.workload, request.to.as_deref())? == log;
+        let is_wal_with_backups = BackupDestination::is_local(request.to.as_deref())
+            && self.wal_dir(&request.workload, request.to.as_deref())? == log;
         let remote = (!is_wal_with_backups).then(|| request.workload.workload.to_string());
         if continues_archiving || is_wal_with_backups || log.join(RECIPIENT).exists() {
-            return Ok((Some(ReplayParams { wal: log, until, remote_name: remote, continues_archiving }), None));
+            return Ok((
+                Some(ReplayParams {
+                    wal: log,
+                    until,
+                    remote_name: remote,
+                    continues_archiving,
+                }),
+                None,
+            ));
         }
         let (wal, spool) = self.scratch_wal_dir(request)?;
-        Ok((Some(ReplayParams { wal, until, remote_name: remote, continues_archiving }), Some(spool)))
+        Ok((
+            Some(ReplayParams {
+                wal,
+                until,
+                remote_name: remote,
+                continues_archiving,
+            }),
+            Some(spool),
+        ))
     }
 
     /// Creates a temporary directory for WAL downloaded from a backup's destination.
     fn scratch_wal_dir(&self, request: &BackupRequest) -> Result<(PathBuf, Spool), String> {
         let spool = Spool::new(self.local_backups_dir.join(format!(".log-{}", request.id)))
-            .map_err(|error| format!("failed to create a temporary directory for the WAL: {error}"))?;
+            .map_err(|error| {
+                format!("failed to create a temporary directory for the WAL: {error}")
+            })?;
         Ok((spool.0.clone(), spool))
     }
 }
@@ -555,11 +854,25 @@ async fn run_hook(runs: &[Arc<dyn Run>], argv: &[String]) -> Result<(), String> 
     if argv.is_empty() {
         return Ok(());
     }
-    let run = runs.first().ok_or("needs a running replica, and there is none")?;
-    let result = exec_captured(&**run, argv.to_vec(), HOOK_TIMEOUT).await.map_err(|reason| format!("could not run: {reason}"))?;
+    let run = runs
+        .first()
+        .ok_or("needs a running replica, and there is none")?;
+    let result = exec_captured(&**run, argv.to_vec(), HOOK_TIMEOUT)
+        .await
+        .map_err(|reason| format!("could not run: {reason}"))?;
     if result.code == 0 {
         return Ok(());
     }
     let output = String::from_utf8_lossy(&result.output);
-    Err(format!("exited with code {}: {}", result.code, output.lines().last().unwrap_or_default().chars().take(200).collect::<String>()))
+    Err(format!(
+        "exited with code {}: {}",
+        result.code,
+        output
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .chars()
+            .take(200)
+            .collect::<String>()
+    ))
 }

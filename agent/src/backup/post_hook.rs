@@ -30,15 +30,26 @@ pub(super) type PendingHooks = BTreeMap<WorkloadKey, Mutex<Vec<String>>>;
 
 /// Returns the path of a workload's record. It is unambiguous, because names contain no dots.
 fn record_path(own_dir: &Path, key: &WorkloadKey) -> PathBuf {
-    own_dir.join(PENDING_DIR).join(format!("{}.{}.{}", key.project, key.environment, key.workload))
+    own_dir.join(PENDING_DIR).join(format!(
+        "{}.{}.{}",
+        key.project, key.environment, key.workload
+    ))
 }
 
 /// Loads the pending hooks. An incomplete record is ignored: the agent died while writing it, before anything had
 /// started.
 pub(super) fn load_pending(own_dir: &Path) -> PendingHooks {
-    let read = |record: fs::DirEntry| serde_json::from_slice::<(WorkloadKey, Vec<String>)>(&fs::read(record.path()).ok()?).ok();
-    let records = fs::read_dir(own_dir.join(PENDING_DIR)).into_iter().flatten().flatten();
-    records.filter_map(read).map(|(key, argv)| (key, Mutex::new(argv))).collect()
+    let read = |record: fs::DirEntry| {
+        serde_json::from_slice::<(WorkloadKey, Vec<String>)>(&fs::read(record.path()).ok()?).ok()
+    };
+    let records = fs::read_dir(own_dir.join(PENDING_DIR))
+        .into_iter()
+        .flatten()
+        .flatten();
+    records
+        .filter_map(read)
+        .map(|(key, argv)| (key, Mutex::new(argv)))
+        .collect()
 }
 
 impl Backups {
@@ -51,7 +62,10 @@ impl Backups {
             earlier.lock().await.clear();
         }
         let write = || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.local_backups_dir.join(PENDING_DIR))?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(self.local_backups_dir.join(PENDING_DIR))?;
             let mut record = fs::File::create(record_path(&self.local_backups_dir, key))?;
             record.write_all(&serde_json::to_vec(&(key, argv))?)?;
             record.sync_all()
@@ -82,8 +96,15 @@ impl Backups {
         }
     }
 
-    async fn run_pending_hook(&self, key: &WorkloadKey, run_registry: &RunRegistry, clock: &dyn Clock) {
-        let Some(pending) = self.pending_hooks.get(key) else { return };
+    async fn run_pending_hook(
+        &self,
+        key: &WorkloadKey,
+        run_registry: &RunRegistry,
+        clock: &dyn Clock,
+    ) {
+        let Some(pending) = self.pending_hooks.get(key) else {
+            return;
+        };
         let deadline = clock.monotonic() + REPLICA_TIMEOUT;
         loop {
             {
@@ -135,18 +156,32 @@ mod tests {
             network: Default::default(),
         };
         run_registry.insert(alloc.id, &alloc.key, mock.start(request).await.unwrap());
-        let agent = || Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
+        let agent = || {
+            Backups::new(
+                dir.path(),
+                &dir.path().join("volumes"),
+                "\0",
+                Default::default(),
+            )
+        };
         let post = vec!["rm".to_owned(), "dump".to_owned()];
         agent().record_post_hook(&alloc.key, &post).await;
-        agent().run_pending_hook(&alloc.key, &run_registry, &*env.clock).await;
+        agent()
+            .run_pending_hook(&alloc.key, &run_registry, &*env.clock)
+            .await;
         assert_eq!(*ran.lock(), [(post.clone(), vec![])]);
         assert!(agent().pending_hooks.is_empty(), "once");
 
         agent().record_post_hook(&alloc.key, &post).await;
         let next = agent();
         next.record_post_hook(&alloc.key, &post).await;
-        next.run_pending_hook(&alloc.key, &run_registry, &*env.clock).await;
-        assert_eq!((ran.lock().len(), agent().pending_hooks.len()), (1, 1), "a later backup must take over the pending hook");
+        next.run_pending_hook(&alloc.key, &run_registry, &*env.clock)
+            .await;
+        assert_eq!(
+            (ran.lock().len(), agent().pending_hooks.len()),
+            (1, 1),
+            "a later backup must take over the pending hook"
+        );
         next.clear_post_hook(&alloc.key);
         assert!(agent().pending_hooks.is_empty());
     }

@@ -14,7 +14,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use optimus_common::backup::{BackupLimits, WORKER_SUBCOMMAND};
-use optimus_common::protocol::{Message, PeerRejection, RepositoryOpen, RepositoryReady, RepositoryServe};
+use optimus_common::protocol::{
+    Message, PeerRejection, RepositoryOpen, RepositoryReady, RepositoryServe,
+};
 use optimus_common::reason::code;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use quinn::{RecvStream, SendStream};
@@ -46,12 +48,16 @@ pub(super) struct Tunnel {
 impl Tunnel {
     /// Binds the socket in `dir`, which only the agent's user may enter.
     pub fn new(dir: &Path, name: &str) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)?;
         let path = dir.join(name);
         let _ = fs::remove_file(&path); // may be left from a previous agent
         // Bind through the directory's descriptor, because socket paths are limited to 107 bytes.
         let dir_handle = File::open(dir)?;
-        let listener = UnixListener::bind(format!("/proc/self/fd/{}/{name}", dir_handle.as_raw_fd()))?;
+        let listener =
+            UnixListener::bind(format!("/proc/self/fd/{}/{name}", dir_handle.as_raw_fd()))?;
         Ok(Tunnel { path, listener })
     }
 
@@ -80,9 +86,15 @@ impl Drop for Tunnel {
     }
 }
 
-async fn relay_connection(mut worker: UnixStream, mut link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
+async fn relay_connection(
+    mut worker: UnixStream,
+    mut link: watch::Receiver<Option<ServerLink>>,
+    request: RepositoryOpen,
+) {
     let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&mut link, request)).await;
-    let (first, reason) = match opened.unwrap_or_else(|_| Err("timed out waiting for a server to open the tunnel".into())) {
+    let (first, reason) = match opened
+        .unwrap_or_else(|_| Err("timed out waiting for a server to open the tunnel".into()))
+    {
         Ok(Ok((to, from))) => {
             if worker.write_all(&[OPEN]).await.is_ok() {
                 let (from_worker, to_worker) = worker.into_split();
@@ -93,22 +105,42 @@ async fn relay_connection(mut worker: UnixStream, mut link: watch::Receiver<Opti
         Ok(Err(reason)) => (REFUSED, reason),
         Err(reason) => (CLOSED, reason),
     };
-    let _ = worker.write_all(&[&[first], reason.as_bytes()].concat()).await; // the worker may have exited
+    let _ = worker
+        .write_all(&[&[first], reason.as_bytes()].concat())
+        .await; // the worker may have exited
 }
 
 /// The opened streams, or the reason for a permanent refusal.
 type OpenResult = Result<(SendStream, RecvStream), String>;
 
-async fn open(link: &mut watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) -> Result<OpenResult, String> {
-    let server = link.wait_for(Option::is_some).await.map_err(|error| error.to_string())?.clone();
+async fn open(
+    link: &mut watch::Receiver<Option<ServerLink>>,
+    request: RepositoryOpen,
+) -> Result<OpenResult, String> {
+    let server = link
+        .wait_for(Option::is_some)
+        .await
+        .map_err(|error| error.to_string())?
+        .clone();
     let server = server.ok_or("not connected to a server")?;
-    let (send, receive) = server.connection.open_bi().await.map_err(|error| error.to_string())?;
+    let (send, receive) = server
+        .connection
+        .open_bi()
+        .await
+        .map_err(|error| error.to_string())?;
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, RESPONSE_MAX);
-    writer.send(request).await.map_err(|error| error.to_string())?;
+    writer
+        .send(request)
+        .await
+        .map_err(|error| error.to_string())?;
     match reader.next().await {
-        Ok(Some(Message::RepositoryReady(RepositoryReady {}))) => Ok(Ok((writer.into_stream(), reader.into_stream()))),
-        Ok(Some(Message::PeerRejection(refused))) if refused.code == code::FORBIDDEN.code => Ok(Err(refused.message)),
+        Ok(Some(Message::RepositoryReady(RepositoryReady {}))) => {
+            Ok(Ok((writer.into_stream(), reader.into_stream())))
+        }
+        Ok(Some(Message::PeerRejection(refused))) if refused.code == code::FORBIDDEN.code => {
+            Ok(Err(refused.message))
+        }
         Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => Err(message),
         Ok(_) => Err("unexpected response from the server".into()),
         Err(error) => Err(error.to_string()),
@@ -144,23 +176,45 @@ impl Backups {
     }
 
     /// Serves a hosted repository to a client that a server has already authorized.
-    pub async fn serve_repository(&self, request: RepositoryServe, reader: FrameReader, mut writer: FrameWriter) {
-        let directory = self.hosted_repository_dir(request.project.as_str(), request.environment.as_str());
+    pub async fn serve_repository(
+        &self,
+        request: RepositoryServe,
+        reader: FrameReader,
+        mut writer: FrameWriter,
+    ) {
+        let directory =
+            self.hosted_repository_dir(request.project.as_str(), request.environment.as_str());
         let mut command = tokio::process::Command::new("/proc/self/exe");
-        command.arg(WORKER_SUBCOMMAND).arg("--keep").arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let started =
-            self.serving.try_acquire().map_err(|_| "the node is serving too many repository connections".to_owned()).and_then(|permit| {
+        command
+            .arg(WORKER_SUBCOMMAND)
+            .arg("--keep")
+            .arg(directory)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
+        let started = self
+            .serving
+            .try_acquire()
+            .map_err(|_| "the node is serving too many repository connections".to_owned())
+            .and_then(|permit| {
                 let mut worker = self
                     .spawn_worker(&mut command, BackupLimits::default())
                     .map_err(|error| format!("failed to start the repository worker: {error}"))?;
-                let pipes =
-                    worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or("the repository worker has no standard input")?;
+                let pipes = worker
+                    .child
+                    .stdin
+                    .take()
+                    .zip(worker.child.stdout.take())
+                    .ok_or("the repository worker has no standard input")?;
                 Ok((permit, worker, pipes))
             });
         let (_permit, worker, (input, output)) = match started {
             Ok(started) => started,
             Err(message) => {
-                let refused = PeerRejection { code: code::INTERNAL.code.into(), message };
+                let refused = PeerRejection {
+                    code: code::INTERNAL.code.into(),
+                    message,
+                };
                 let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the client may have left
                 return;
             }

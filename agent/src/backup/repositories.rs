@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::{BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Credentials, S3Location};
+use optimus_common::backup::{
+    BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Credentials, S3Location,
+};
 use optimus_common::protocol::RepositoryOpen;
 use optimus_common::spec::backup::destination::{BackupDestination, Bucket};
 use tokio::task::JoinSet;
@@ -19,8 +21,18 @@ pub(super) type Tunnels = JoinSet<()>;
 
 impl Backups {
     /// Returns the repository that a request refers to.
-    pub(super) fn repository(&self, request: &BackupRequest, tunnels: &mut Tunnels) -> Result<RepositoryConfig, String> {
-        self.repository_at(request, request.to.as_deref(), request.access.as_ref(), request.first, tunnels)
+    pub(super) fn repository(
+        &self,
+        request: &BackupRequest,
+        tunnels: &mut Tunnels,
+    ) -> Result<RepositoryConfig, String> {
+        self.repository_at(
+            request,
+            request.to.as_deref(),
+            request.access.as_ref(),
+            request.first,
+            tunnels,
+        )
     }
 
     /// Returns the environment's repository at the destination `to`. With `may_create`, the repository may not exist
@@ -34,12 +46,26 @@ impl Backups {
         tunnels: &mut Tunnels,
     ) -> Result<RepositoryConfig, String> {
         let storage = self.resolve_storage(request, to, access, may_create, tunnels)?;
-        let BackupRequest { password, previous_passwords, recovery, limits, abandoned_runs, .. } = request;
+        let BackupRequest {
+            password,
+            previous_passwords,
+            recovery,
+            limits,
+            abandoned_runs,
+            ..
+        } = request;
         let password = password.clone();
         let previous_passwords = previous_passwords.clone();
         let recovery = recovery.clone();
         let abandoned_runs = abandoned_runs.clone();
-        Ok(RepositoryConfig { storage, password, previous_passwords, recovery, limits: *limits, abandoned_runs })
+        Ok(RepositoryConfig {
+            storage,
+            password,
+            previous_passwords,
+            recovery,
+            limits: *limits,
+            abandoned_runs,
+        })
     }
 
     pub(super) fn resolve_storage(
@@ -56,14 +82,20 @@ impl Backups {
             (None, _) => self.local_backups_dir.clone(),
             (Some(BackupDestination::Directory(to)), _) => require_mounted(&to)?,
             (Some(BackupDestination::Node(_)), Some(RepositoryAccess::Local)) => {
-                return Ok(RepositoryStorage::Hosted(self.hosted_repository_dir(project, environment)));
+                return Ok(RepositoryStorage::Hosted(
+                    self.hosted_repository_dir(project, environment),
+                ));
             }
             (Some(BackupDestination::Node(name)), Some(RepositoryAccess::Servers)) => {
                 // One request may open several tunnels, each with its own socket.
                 static NUMBER: AtomicU64 = AtomicU64::new(0);
                 let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-                let tunnel = Tunnel::new(&self.local_backups_dir.join(".ways"), &format!("{}-{number}", backup_request.id));
-                let tunnel = tunnel.map_err(|error| format!("failed to open a tunnel to node {name}: {error}"))?;
+                let tunnel = Tunnel::new(
+                    &self.local_backups_dir.join(".ways"),
+                    &format!("{}-{number}", backup_request.id),
+                );
+                let tunnel = tunnel
+                    .map_err(|error| format!("failed to open a tunnel to node {name}: {error}"))?;
                 let socket = tunnel.path().to_owned();
                 let request = RepositoryOpen {
                     workload: backup_request.workload.clone(),
@@ -73,24 +105,52 @@ impl Backups {
                 tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
                 return Ok(RepositoryStorage::Node { name, socket });
             }
-            (Some(BackupDestination::S3(bucket)), Some(RepositoryAccess::Key { id, secret, token })) => {
-                let credentials = S3Credentials::Key { id: id.clone(), secret: secret.clone(), token: token.clone() };
-                return Ok(bucket_storage(&backup_request.workload, bucket, None, credentials));
+            (
+                Some(BackupDestination::S3(bucket)),
+                Some(RepositoryAccess::Key { id, secret, token }),
+            ) => {
+                let credentials = S3Credentials::Key {
+                    id: id.clone(),
+                    secret: secret.clone(),
+                    token: token.clone(),
+                };
+                return Ok(bucket_storage(
+                    &backup_request.workload,
+                    bucket,
+                    None,
+                    credentials,
+                ));
             }
-            (Some(BackupDestination::S3(bucket)), None) => return self.storage_with_instance_role(&backup_request.workload, bucket),
-            (Some(destination), _) => return Err(format!("the server sent no connection details for {destination}")),
+            (Some(BackupDestination::S3(bucket)), None) => {
+                return self.storage_with_instance_role(&backup_request.workload, bucket);
+            }
+            (Some(destination), _) => {
+                return Err(format!(
+                    "the server sent no connection details for {destination}"
+                ));
+            }
         };
         let dir = base_dir.join(project).join(environment);
         if may_create {
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+            let created = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&dir);
             created.map_err(|error| format!("failed to create {}: {error}", dir.display()))?;
         }
         Ok(RepositoryStorage::Directory(dir))
     }
 
     /// Resolves a bucket for which the environment has no access key.
-    fn storage_with_instance_role(&self, key: &WorkloadKey, bucket: Bucket) -> Result<RepositoryStorage, String> {
-        let allowed = self.instance_role.as_ref().and_then(|role| Some((role, role.allowed_entry(&key.project, &bucket)?)));
+    fn storage_with_instance_role(
+        &self,
+        key: &WorkloadKey,
+        bucket: Bucket,
+    ) -> Result<RepositoryStorage, String> {
+        let allowed = self
+            .instance_role
+            .as_ref()
+            .and_then(|role| Some((role, role.allowed_entry(&key.project, &bucket)?)));
         let Some((role, entry)) = allowed else {
             let [id, secret, _] = bucket.secret_names();
             return Err(format!(
@@ -100,15 +160,35 @@ impl Backups {
             ));
         };
         let endpoint = role.credentials_endpoint(|name| std::env::var(name).ok())?;
-        Ok(bucket_storage(key, bucket, entry.region.as_deref(), S3Credentials::Role(endpoint)))
+        Ok(bucket_storage(
+            key,
+            bucket,
+            entry.region.as_deref(),
+            S3Credentials::Role(endpoint),
+        ))
     }
 }
 
-fn bucket_storage(key: &WorkloadKey, bucket: Bucket, fallback_region: Option<&str>, credentials: S3Credentials) -> RepositoryStorage {
+fn bucket_storage(
+    key: &WorkloadKey,
+    bucket: Bucket,
+    fallback_region: Option<&str>,
+    credentials: S3Credentials,
+) -> RepositoryStorage {
     let (endpoint, region) = bucket.locate(fallback_region);
-    let prefix = if bucket.prefix.is_empty() { String::new() } else { format!("{}/", bucket.prefix) };
+    let prefix = if bucket.prefix.is_empty() {
+        String::new()
+    } else {
+        format!("{}/", bucket.prefix)
+    };
     let prefix = format!("{prefix}{}/{}/", key.project, key.environment);
-    RepositoryStorage::S3(S3Location { endpoint, region, bucket: bucket.name, prefix, credentials })
+    RepositoryStorage::S3(S3Location {
+        endpoint,
+        region,
+        bucket: bucket.name,
+        prefix,
+        credentials,
+    })
 }
 
 /// Checks that a policy's directory exists. It is never created, because the mount point of an unmounted disk would
@@ -117,7 +197,9 @@ pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, String> {
     if Path::new(dir).is_dir() {
         Ok(PathBuf::from(dir))
     } else {
-        Err(format!("directory {dir} does not exist on this node; check that its disk is mounted"))
+        Err(format!(
+            "directory {dir} does not exist on this node; check that its disk is mounted"
+        ))
     }
 }
 
@@ -130,10 +212,21 @@ mod tests {
     #[tokio::test]
     async fn tunnels_of_one_request_have_distinct_sockets() {
         let dir = tempfile::tempdir().unwrap();
-        let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
+        let backups = Backups::new(
+            dir.path(),
+            &dir.path().join("volumes"),
+            "\0",
+            Default::default(),
+        );
         let request = test_request(1);
         let socket_for = |to: &str, tunnels: &mut Tunnels| match backups
-            .resolve_storage(&request, Some(to), Some(&RepositoryAccess::Servers), false, tunnels)
+            .resolve_storage(
+                &request,
+                Some(to),
+                Some(&RepositoryAccess::Servers),
+                false,
+                tunnels,
+            )
             .unwrap()
         {
             RepositoryStorage::Node { socket, .. } => socket,
@@ -142,7 +235,10 @@ mod tests {
         // Each destination of a WAL archive has its own worker.
         let mut may_create = Tunnels::new();
         let mut second = Tunnels::new();
-        assert_ne!(socket_for("node:host-a", &mut may_create), socket_for("node:host-b", &mut second));
+        assert_ne!(
+            socket_for("node:host-a", &mut may_create),
+            socket_for("node:host-b", &mut second)
+        );
     }
 
     #[tokio::test]
@@ -150,14 +246,37 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let request = test_request(1);
         let resolve = |config: &str| {
-            let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", toml::from_str(config).unwrap());
-            backups.resolve_storage(&request, Some("s3://acme/optimus"), None, false, &mut Tunnels::new())
+            let backups = Backups::new(
+                dir.path(),
+                &dir.path().join("volumes"),
+                "\0",
+                toml::from_str(config).unwrap(),
+            );
+            backups.resolve_storage(
+                &request,
+                Some("s3://acme/optimus"),
+                None,
+                false,
+                &mut Tunnels::new(),
+            )
         };
         let refused = resolve("").unwrap_err();
-        assert!(refused.contains("AWS_ACCESS_KEY_ID") && refused.contains("[backup.instance_role]"), "{refused}");
+        assert!(
+            refused.contains("AWS_ACCESS_KEY_ID") && refused.contains("[backup.instance_role]"),
+            "{refused}"
+        );
         let role = "[instance_role]\nsource = 'ec2'\nendpoint = 'http://127.0.0.1:1'";
-        let allowed = resolve(&format!("{role}\ndestinations.{} = ['s3://acme?region=eu-west-1']", request.workload.project));
-        let Ok(RepositoryStorage::S3(location)) = allowed else { panic!("{allowed:?}") };
-        assert!(location.region == "eu-west-1" && matches!(location.credentials, S3Credentials::Role(_)), "{location:?}");
+        let allowed = resolve(&format!(
+            "{role}\ndestinations.{} = ['s3://acme?region=eu-west-1']",
+            request.workload.project
+        ));
+        let Ok(RepositoryStorage::S3(location)) = allowed else {
+            panic!("{allowed:?}")
+        };
+        assert!(
+            location.region == "eu-west-1"
+                && matches!(location.credentials, S3Credentials::Role(_)),
+            "{location:?}"
+        );
     }
 }

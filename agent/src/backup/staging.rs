@@ -52,7 +52,14 @@ impl Staging {
         let id = request.id;
         let number = request.number;
         let workload = request.workload.workload.clone();
-        Staging { volumes, id, number, workload, in_place, directories: BTreeMap::new() }
+        Staging {
+            volumes,
+            id,
+            number,
+            workload,
+            in_place,
+            directories: BTreeMap::new(),
+        }
     }
 
     /// Adds host directories to the restore.
@@ -73,12 +80,16 @@ impl Staging {
 
     /// Directory for the workload's data from before the restore. Only the latest one is kept.
     fn previous_dir(&self) -> PathBuf {
-        self.volumes.join(format!("{PRE_RESTORE_PREFIX}{}.{}", self.workload, self.id))
+        self.volumes
+            .join(format!("{PRE_RESTORE_PREFIX}{}.{}", self.workload, self.id))
     }
 
     /// Directory for the restored data after an undo.
     fn undone_dir(&self) -> PathBuf {
-        self.volumes.join(format!("{PRE_RESTORE_PREFIX}{}.{}.undone", self.workload, self.id))
+        self.volumes.join(format!(
+            "{PRE_RESTORE_PREFIX}{}.{}.undone",
+            self.workload, self.id
+        ))
     }
 
     /// Returns the parent directory and name where an entry of the backup belongs.
@@ -86,7 +97,10 @@ impl Staging {
         let Some(host_dir) = name.to_str().and_then(|name| self.directories.get(name)) else {
             return Ok((fs::File::open(&self.volumes)?, name.to_owned()));
         };
-        let (parent, name) = host_dir.parent().zip(host_dir.file_name()).ok_or_else(|| io::Error::other("cannot restore over /"))?;
+        let (parent, name) = host_dir
+            .parent()
+            .zip(host_dir.file_name())
+            .ok_or_else(|| io::Error::other("cannot restore over /"))?;
         Ok((directories::open(parent)?, name.to_owned()))
     }
 
@@ -94,7 +108,10 @@ impl Staging {
     /// committed.
     pub fn clear(&self) -> io::Result<()> {
         // Same mode as for any volume directory: users traverse it to reach their own.
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(&self.volumes)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o711)
+            .create(&self.volumes)?;
         if self.previous_dir().is_dir() {
             let _locks = self.lock_volumes(&self.previous_dir())?;
             self.roll_back(&self.dir(), &self.previous_dir())?; // a previous agent died during the swap
@@ -109,21 +126,32 @@ impl Staging {
     /// restore alongside.
     pub fn completed_result(&self) -> Option<String> {
         if !self.in_place {
-            return self.dir().join(JOURNAL).exists().then(|| self.rename_alongside().ok()).flatten();
+            return self
+                .dir()
+                .join(JOURNAL)
+                .exists()
+                .then(|| self.rename_alongside().ok())
+                .flatten();
         }
         let previous = self.previous_dir();
         (previous.is_dir() && !previous.join(JOURNAL).exists()).then(|| self.in_place_message())
     }
 
     fn in_place_message(&self) -> String {
-        format!("in place; the previous data is kept in {} until the next restore", self.previous_dir().display())
+        format!(
+            "in place; the previous data is kept in {} until the next restore",
+            self.previous_dir().display()
+        )
     }
 
     /// Moves each restored volume into place. On an error, everything is rolled back.
     pub fn commit(&self) -> io::Result<String> {
         if !self.in_place {
             self.remove_expired_journals();
-            let new_names: Vec<String> = names(&self.dir())?.iter().map(|name| self.alongside_name(name)).collect();
+            let new_names: Vec<String> = names(&self.dir())?
+                .iter()
+                .map(|name| self.alongside_name(name))
+                .collect();
             let mut journal = fs::File::create(self.dir().join(JOURNAL))?;
             journal.write_all(new_names.join(", ").as_bytes())?;
             journal.sync_all()?;
@@ -135,8 +163,14 @@ impl Staging {
         // The restore has succeeded, whether or not this cleanup does.
         for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
             // A directory with a journal belongs to an interrupted restore, and may hold the only copy of its data.
-            let is_obsolete = entry.path() != self.previous_dir() && !entry.path().join(JOURNAL).exists();
-            if is_obsolete && entry.file_name().to_string_lossy().starts_with(&workload_prefix) {
+            let is_obsolete =
+                entry.path() != self.previous_dir() && !entry.path().join(JOURNAL).exists();
+            if is_obsolete
+                && entry
+                    .file_name()
+                    .to_string_lossy()
+                    .starts_with(&workload_prefix)
+            {
                 let removed = fs::remove_dir_all(entry.path());
                 if let Err(error) = removed {
                     tracing::warn!(path = %entry.path().display(), %error, "failed to remove the leftovers of an earlier restore");
@@ -149,25 +183,44 @@ impl Staging {
     /// Returns the volume name for an entry that is restored alongside the existing data.
     fn alongside_name(&self, name: &OsStr) -> String {
         let entry_name = name.to_string_lossy();
-        let volume = directory::from_entry_name(&entry_name)
-            .map_or_else(|| entry_name.to_string(), |path| directory::to_volume_name(&path).to_string());
+        let volume = directory::from_entry_name(&entry_name).map_or_else(
+            || entry_name.to_string(),
+            |path| directory::to_volume_name(&path).to_string(),
+        );
         format!("{volume}-restored-{}", self.number)
     }
 
     /// Moves the entries of a restore alongside to their final names. The journal stays, for repeated requests.
     fn rename_alongside(&self) -> io::Result<String> {
         for name in names(&self.dir())? {
-            renameat_with(CWD, self.dir().join(&name), CWD, self.volumes.join(self.alongside_name(&name)), RenameFlags::NOREPLACE)?;
+            renameat_with(
+                CWD,
+                self.dir().join(&name),
+                CWD,
+                self.volumes.join(self.alongside_name(&name)),
+                RenameFlags::NOREPLACE,
+            )?;
         }
-        Ok(format!("as {} in {}", fs::read_to_string(self.dir().join(JOURNAL))?, self.volumes.display()))
+        Ok(format!(
+            "as {} in {}",
+            fs::read_to_string(self.dir().join(JOURNAL))?,
+            self.volumes.display()
+        ))
     }
 
     /// Removes the expired journals of restores alongside.
     fn remove_expired_journals(&self) {
         for entry in fs::read_dir(&self.volumes).into_iter().flatten().flatten() {
-            let journal_age =
-                fs::metadata(entry.path().join(JOURNAL)).and_then(|journal| journal.modified()).ok().and_then(|at| at.elapsed().ok());
-            if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) && journal_age.is_some_and(|age| age > RESULT_RETENTION) {
+            let journal_age = fs::metadata(entry.path().join(JOURNAL))
+                .and_then(|journal| journal.modified())
+                .ok()
+                .and_then(|at| at.elapsed().ok());
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(STAGING_PREFIX)
+                && journal_age.is_some_and(|age| age > RESULT_RETENTION)
+            {
                 let _ = fs::remove_dir_all(entry.path()); // retried next time
             }
         }
@@ -184,9 +237,15 @@ impl Staging {
             let _locks = self.lock_volumes(&undone)?;
             self.finish(&previous, &undone)?;
         } else if !undone.is_dir() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "the previous data no longer exists"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the previous data no longer exists",
+            ));
         }
-        Ok(format!("the previous data was put back, and the restored data is kept in {} until the next restore", undone.display()))
+        Ok(format!(
+            "the previous data was put back, and the restored data is kept in {} until the next restore",
+            undone.display()
+        ))
     }
 
     /// Recovers after a crash: rolls back an interrupted restore, or finishes an interrupted undo.
@@ -198,8 +257,10 @@ impl Staging {
             return self.finish(&previous, &undone);
         }
         let journal_inodes = read_journal(&previous)?;
-        let is_unmoved =
-            |name: &OsString| fs::symlink_metadata(previous.join(name)).is_ok_and(|found| journal_inodes.contains(&found.ino()));
+        let is_unmoved = |name: &OsString| {
+            fs::symlink_metadata(previous.join(name))
+                .is_ok_and(|found| journal_inodes.contains(&found.ino()))
+        };
         if names(&previous)?.iter().all(is_unmoved) {
             return Ok(()); // nothing has moved; only a repeated request knows if this was a restore or an undo
         }
@@ -210,13 +271,20 @@ impl Staging {
     /// Locks the volumes named in `dir`, so that no replica can run on them. The replicas were stopped, but a
     /// deployment may have started new ones.
     fn lock_volumes(&self, dir: &Path) -> io::Result<Vec<fs::File>> {
-        let is_volume = |name: &&OsString| name.to_str().is_none_or(|name| !self.directories.contains_key(name));
+        let is_volume = |name: &&OsString| {
+            name.to_str()
+                .is_none_or(|name| !self.directories.contains_key(name))
+        };
         let lock = |name: &OsString| self.volumes.join(name).with_extension("lock");
         let locks: Vec<PathBuf> = names(dir)?.iter().filter(is_volume).map(lock).collect();
         let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match optimus_runner::acquire_locks(&locks) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline =>
+                {
+                    std::thread::sleep(POLL_INTERVAL)
+                }
                 result => return result,
             }
         }
@@ -225,8 +293,16 @@ impl Staging {
     /// Swaps each entry of `from` with its target. The directory is renamed to `to` before the first swap. On an error,
     /// everything is rolled back.
     fn swap(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let inode = |name: OsString| Ok::<_, io::Error>(format!("{}\n", fs::symlink_metadata(from.join(name))?.ino()));
-        let inodes = names(from)?.into_iter().map(inode).collect::<io::Result<String>>()?;
+        let inode = |name: OsString| {
+            Ok::<_, io::Error>(format!(
+                "{}\n",
+                fs::symlink_metadata(from.join(name))?.ino()
+            ))
+        };
+        let inodes = names(from)?
+            .into_iter()
+            .map(inode)
+            .collect::<io::Result<String>>()?;
         failpoint::hit(RESTORE_STEP);
         let mut journal = fs::File::create(from.join(JOURNAL))?;
         journal.write_all(inodes.as_bytes())?;
@@ -238,7 +314,9 @@ impl Staging {
 
     /// Completes a swap that has started.
     fn finish(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let done = self.swap_entries(to, true).and_then(|()| fs::remove_file(to.join(JOURNAL)));
+        let done = self
+            .swap_entries(to, true)
+            .and_then(|()| fs::remove_file(to.join(JOURNAL)));
         if done.is_err() {
             self.roll_back(from, to)?;
         }
@@ -265,8 +343,8 @@ impl Staging {
                 continue;
             }
             let (parent, target_name) = self.target_of(&name)?;
-            let is_at_target =
-                statat(&parent, &target_name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|found| journal_inodes.contains(&found.st_ino));
+            let is_at_target = statat(&parent, &target_name, AtFlags::SYMLINK_NOFOLLOW)
+                .is_ok_and(|found| journal_inodes.contains(&found.st_ino));
             if is_staged == is_at_target {
                 // Some file systems assign different inodes after a restart.
                 return Err(io::Error::other(format!(
@@ -296,14 +374,28 @@ type ResolveDirectory<'a> = &'a dyn Fn(&WorkloadKey, &str) -> Result<PathBuf, St
 /// Recovers from swaps that a previous agent left unfinished. Must run before any replica starts: the requester may
 /// have abandoned the restore, and the replica would run on a mix of old and restored data.
 pub(super) fn recover_interrupted_swap(volumes_dir: &Path, find: ResolveDirectory<'_>) {
-    let children = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let children = |dir: PathBuf| {
+        fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
     let is_interrupted = |dir: &PathBuf| {
         let name = dir.file_name().unwrap_or_default();
-        name.as_encoded_bytes().starts_with(PRE_RESTORE_PREFIX.as_bytes()) && dir.join(JOURNAL).exists()
+        name.as_encoded_bytes()
+            .starts_with(PRE_RESTORE_PREFIX.as_bytes())
+            && dir.join(JOURNAL).exists()
     };
-    let interrupted: Vec<PathBuf> = children(volumes_dir.to_owned()).flat_map(children).flat_map(children).filter(is_interrupted).collect();
+    let interrupted: Vec<PathBuf> = children(volumes_dir.to_owned())
+        .flat_map(children)
+        .flat_map(children)
+        .filter(is_interrupted)
+        .collect();
     for dir in interrupted {
-        match staging_from_dir(&dir, find).and_then(|staging| staging.recover().map_err(|error| error.to_string())) {
+        match staging_from_dir(&dir, find)
+            .and_then(|staging| staging.recover().map_err(|error| error.to_string()))
+        {
             Ok(()) => {
                 tracing::info!(path = %dir.display(), "recovered from a restore that an agent crash interrupted; the volumes are consistent")
             }
@@ -317,12 +409,24 @@ pub(super) fn recover_interrupted_swap(volumes_dir: &Path, find: ResolveDirector
 /// Reconstructs the restore that left `dir` behind. The error is human-readable.
 fn staging_from_dir(dir: &Path, find: ResolveDirectory<'_>) -> Result<Staging, String> {
     let read = || {
-        let (workload, id) = dir.file_name()?.to_str()?.strip_prefix(PRE_RESTORE_PREFIX)?.split_once('.')?;
+        let (workload, id) = dir
+            .file_name()?
+            .to_str()?
+            .strip_prefix(PRE_RESTORE_PREFIX)?
+            .split_once('.')?;
         let volumes = dir.parent()?;
         let parent = dir.parent()?.parent()?;
         let name = |of: &Path| of.file_name()?.to_str()?.parse::<Name>().ok();
-        let key = WorkloadKey { project: name(parent)?, environment: name(volumes)?, workload: workload.parse().ok()? };
-        Some((volumes.to_owned(), key, id.split('.').next()?.parse::<RunId>().ok()?))
+        let key = WorkloadKey {
+            project: name(parent)?,
+            environment: name(volumes)?,
+            workload: workload.parse().ok()?,
+        };
+        Some((
+            volumes.to_owned(),
+            key,
+            id.split('.').next()?.parse::<RunId>().ok()?,
+        ))
     };
     let (volumes, key, id) = read().ok_or("unrecognized restore directory name")?;
     let mut host_dirs = BTreeMap::new();
@@ -331,18 +435,30 @@ fn staging_from_dir(dir: &Path, find: ResolveDirectory<'_>) -> Result<Staging, S
             host_dirs.insert(directory::to_entry_name(&path), find(&key, &path)?);
         }
     }
-    Ok(Staging { volumes, id, number: 0, workload: key.workload, in_place: true, directories: host_dirs })
+    Ok(Staging {
+        volumes,
+        id,
+        number: 0,
+        workload: key.workload,
+        in_place: true,
+        directories: host_dirs,
+    })
 }
 
 /// Reads the inodes from the journal in `dir`.
 fn read_journal(dir: &Path) -> io::Result<BTreeSet<u64>> {
     let journal = fs::read_to_string(dir.join(JOURNAL))?;
-    Ok(journal.lines().filter_map(|inode| inode.parse().ok()).collect())
+    Ok(journal
+        .lines()
+        .filter_map(|inode| inode.parse().ok())
+        .collect())
 }
 
 fn names(dir: &Path) -> io::Result<Vec<OsString>> {
     let names = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.file_name()));
-    names.filter(|name| !name.as_ref().is_ok_and(|name| name == JOURNAL)).collect()
+    names
+        .filter(|name| !name.as_ref().is_ok_and(|name| name == JOURNAL))
+        .collect()
 }
 
 #[cfg(test)]
@@ -362,7 +478,11 @@ pub(super) mod tests {
         BackupRequest {
             id: RunId(uuid::Uuid::from_u128(id)),
             number: 7,
-            workload: WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("db") },
+            workload: WorkloadKey {
+                project: name("shop"),
+                environment: name("prod"),
+                workload: name("db"),
+            },
             to: None,
             access: None,
             wal_destination: None,
@@ -391,13 +511,28 @@ pub(super) mod tests {
                 fs::write(staging.dir().join(name).join("file"), content).unwrap();
             }
             staging.commit().unwrap();
-            assert!(staging.completed_result().is_some(), "a repeated request must return the earlier result");
-            assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), content);
+            assert!(
+                staging.completed_result().is_some(),
+                "a repeated request must return the earlier result"
+            );
+            assert_eq!(
+                fs::read_to_string(volumes.join("data/file")).unwrap(),
+                content
+            );
         }
         let staging = Staging::new(volumes.clone(), &test_request(2), false);
-        assert_eq!(fs::read_to_string(staging.previous_dir().join("data/file")).unwrap(), "first");
-        let kept = fs::read_dir(&volumes).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
-        assert_eq!(kept.count(), 3, "expected both volumes and the latest pre-restore directory");
+        assert_eq!(
+            fs::read_to_string(staging.previous_dir().join("data/file")).unwrap(),
+            "first"
+        );
+        let kept = fs::read_dir(&volumes)
+            .unwrap()
+            .filter(|entry| entry.as_ref().unwrap().path().is_dir());
+        assert_eq!(
+            kept.count(),
+            3,
+            "expected both volumes and the latest pre-restore directory"
+        );
         fs::create_dir_all(staging.dir().join("data")).unwrap();
         assert!(staging.commit().unwrap().contains("data-restored-7"));
         assert!(volumes.join("data-restored-7").is_dir());
@@ -413,11 +548,20 @@ pub(super) mod tests {
         write(&staging.dir().join("data"), "new");
         let replica_lock = optimus_runner::acquire_locks(&[volumes.join("data.lock")]).unwrap();
         let refused = staging.commit().unwrap_err();
-        assert!(refused.to_string().contains("is locked by another run"), "{refused}");
-        assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), "old");
+        assert!(
+            refused.to_string().contains("is locked by another run"),
+            "{refused}"
+        );
+        assert_eq!(
+            fs::read_to_string(volumes.join("data/file")).unwrap(),
+            "old"
+        );
         drop(replica_lock);
         staging.commit().unwrap();
-        assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), "new");
+        assert_eq!(
+            fs::read_to_string(volumes.join("data/file")).unwrap(),
+            "new"
+        );
     }
 
     #[test]
@@ -434,8 +578,17 @@ pub(super) mod tests {
         let staging = Staging::new(volumes.clone(), &test_request(2), false);
         fs::create_dir_all(staging.dir().join("more")).unwrap();
         fs::create_dir(volumes.join("other-restored-7")).unwrap();
-        fs::write(staging.dir().join(JOURNAL), "other-restored-7, more-restored-7").unwrap();
-        assert!(staging.completed_result().unwrap().contains("other-restored-7, more-restored-7"));
+        fs::write(
+            staging.dir().join(JOURNAL),
+            "other-restored-7, more-restored-7",
+        )
+        .unwrap();
+        assert!(
+            staging
+                .completed_result()
+                .unwrap()
+                .contains("other-restored-7, more-restored-7")
+        );
         assert!(volumes.join("more-restored-7").is_dir());
     }
 
@@ -456,18 +609,26 @@ pub(super) mod tests {
 
     fn restore(staging: &Staging) {
         staging.clear().unwrap();
-        NAMES.iter().for_each(|name| write(&staging.dir().join(name), "new"));
+        NAMES
+            .iter()
+            .for_each(|name| write(&staging.dir().join(name), "new"));
     }
 
     /// Reads the content of each target. An empty directory counts as missing.
     fn read(root: &Path) -> [String; 3] {
-        ["volumes/data", "volumes/more", "srv/site"].map(|at| fs::read_to_string(root.join(at).join("file")).unwrap_or_default())
+        ["volumes/data", "volumes/more", "srv/site"]
+            .map(|at| fs::read_to_string(root.join(at).join("file")).unwrap_or_default())
     }
 
     /// The work of the child process: commits the restore if it is staged, and otherwise undoes it.
     fn commit_or_undo(root: &Path) {
         let staging = staging_in(root);
-        if staging.dir().exists() { staging.commit() } else { staging.undo() }.unwrap();
+        if staging.dir().exists() {
+            staging.commit()
+        } else {
+            staging.undo()
+        }
+        .unwrap();
     }
 
     /// Runs the recovery that the next agent does at startup.
@@ -475,15 +636,29 @@ pub(super) mod tests {
         let volumes = root.join("agent/volumes");
         fs::create_dir_all(volumes.join("shop")).unwrap();
         std::os::unix::fs::symlink(root.join("volumes"), volumes.join("shop/prod")).unwrap();
-        recover_interrupted_swap(&volumes, &|_, path| Ok(root.join(path.trim_start_matches('/'))));
+        recover_interrupted_swap(&volumes, &|_, path| {
+            Ok(root.join(path.trim_start_matches('/')))
+        });
     }
 
     /// Re-executes the current test as a child process with a failpoint at `step`. Returns whether it was killed there.
     fn is_killed_at(step: u32, root: &Path) -> bool {
         let mut agent = Command::new(env::current_exe().unwrap());
-        agent.args(["--exact", std::thread::current().name().unwrap()]).env(ROOT, root).stdout(Stdio::null());
-        let status = agent.env(failpoint::FAILPOINTS_ENV, format!("{RESTORE_STEP}=kill@{step}")).status().unwrap();
-        assert!(status.success() || status.signal() == Some(libc::SIGKILL), "{status}");
+        agent
+            .args(["--exact", std::thread::current().name().unwrap()])
+            .env(ROOT, root)
+            .stdout(Stdio::null());
+        let status = agent
+            .env(
+                failpoint::FAILPOINTS_ENV,
+                format!("{RESTORE_STEP}=kill@{step}"),
+            )
+            .status()
+            .unwrap();
+        assert!(
+            status.success() || status.signal() == Some(libc::SIGKILL),
+            "{status}"
+        );
         !status.success()
     }
 
@@ -494,7 +669,9 @@ pub(super) mod tests {
         }
         let old = ["old", "", "old"];
         let new = ["new"; 3];
-        for (is_undone, is_abandoned) in [(false, false), (true, false), (false, true), (true, true)] {
+        for (is_undone, is_abandoned) in
+            [(false, false), (true, false), (false, true), (true, true)]
+        {
             for step in 1.. {
                 let dir = tempfile::tempdir_in("/dev/shm").unwrap(); // the many syncs are free on tmpfs
                 let root = fs::canonicalize(dir.path()).unwrap();
@@ -509,11 +686,18 @@ pub(super) mod tests {
                 if is_abandoned {
                     start(&root);
                     let now = read(&root);
-                    assert!(now == old || now == new, "step {step}, undone: {is_undone}: replicas would start on mixed data: {now:?}");
+                    assert!(
+                        now == old || now == new,
+                        "step {step}, undone: {is_undone}: replicas would start on mixed data: {now:?}"
+                    );
                 }
                 if !is_undone && staging.completed_result().is_none() {
                     staging.clear().unwrap();
-                    assert_eq!((read(&root), staging.dir().exists()), (old.map(str::to_owned), false), "step {step}");
+                    assert_eq!(
+                        (read(&root), staging.dir().exists()),
+                        (old.map(str::to_owned), false),
+                        "step {step}"
+                    );
                     restore(&staging);
                     staging.commit().unwrap();
                 }
@@ -522,8 +706,15 @@ pub(super) mod tests {
                 }
                 let message = staging.undo().unwrap();
                 assert_eq!(read(&root), old, "step {step}, undone: {is_undone}");
-                assert_eq!(staging.undo().unwrap(), message, "a repeated undo must return the same result");
-                assert!(NAMES.iter().all(|name| fs::read_to_string(staging.undone_dir().join(name).join("file")).unwrap() == "new"));
+                assert_eq!(
+                    staging.undo().unwrap(),
+                    message,
+                    "a repeated undo must return the same result"
+                );
+                assert!(NAMES.iter().all(|name| {
+                    fs::read_to_string(staging.undone_dir().join(name).join("file")).unwrap()
+                        == "new"
+                }));
                 if !is_killed {
                     assert!(step > 8, "this build has no failpoints");
                     break;
@@ -543,6 +734,9 @@ pub(super) mod tests {
         assert_eq!(read(&root), ["old", "", ""]);
         staging.clear().unwrap();
         assert_eq!(read(&root), ["old", "", ""]);
-        assert!(staging.undo().is_err(), "undoing a failed restore must fail");
+        assert!(
+            staging.undo().is_err(),
+            "undoing a failed restore must fail"
+        );
     }
 }

@@ -15,8 +15,8 @@ use optimus_common::WorkloadKey;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::ContinuousDatabase;
 use optimus_common::wal::{
-    ENCRYPTED_SUFFIX, FILE_MAX, LINE_MAX, POSITION_FILE, RECIPIENT, RESTORED_PREFIX, UNDONE_PREFIX, WAL_CHUNK_MAX, WalOffer, WalResponse,
-    is_valid_name,
+    ENCRYPTED_SUFFIX, FILE_MAX, LINE_MAX, POSITION_FILE, RECIPIENT, RESTORED_PREFIX, UNDONE_PREFIX,
+    WAL_CHUNK_MAX, WalOffer, WalResponse, is_valid_name,
 };
 use optimus_host::spawn::restart_on_panic;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -48,7 +48,9 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtim
     let bound = match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         // Any user may connect. The peer's credentials identify the caller.
-        _ => UnixListener::bind(&path).and_then(|socket| fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).map(|()| socket)),
+        _ => UnixListener::bind(&path).and_then(|socket| {
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).map(|()| socket)
+        }),
     };
     let socket = match bound {
         Ok(socket) => socket,
@@ -101,35 +103,62 @@ impl Backups {
     /// Returns a workload's WAL archive directory: beside its backups if they are in a local directory, otherwise in
     /// the agent's own.
     pub(super) fn wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
-        let base_dir = to.filter(|to| to.starts_with('/')).map_or_else(|| Ok(self.local_backups_dir.clone()), require_mounted)?;
-        Ok(base_dir.join(key.project.as_str()).join(key.environment.as_str()).join("wal").join(key.workload.as_str()))
+        let base_dir = to
+            .filter(|to| to.starts_with('/'))
+            .map_or_else(|| Ok(self.local_backups_dir.clone()), require_mounted)?;
+        Ok(base_dir
+            .join(key.project.as_str())
+            .join(key.environment.as_str())
+            .join("wal")
+            .join(key.workload.as_str()))
     }
 
     /// Like `wal_dir`, for writers. Fails if an archive that had started is gone, which means that a disk is not
     /// mounted. That must not be mistaken for a workload without backups, whose WAL is discarded.
-    pub(super) fn writable_wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
+    pub(super) fn writable_wal_dir(
+        &self,
+        key: &WorkloadKey,
+        to: Option<&str>,
+    ) -> Result<PathBuf, String> {
         let log = self.wal_dir(key, to)?;
-        let has_started = to.is_some_and(|to| fs::read_to_string(self.started_marker(key)).is_ok_and(|recorded| recorded == to));
+        let has_started = to.is_some_and(|to| {
+            fs::read_to_string(self.started_marker(key)).is_ok_and(|recorded| recorded == to)
+        });
         if has_started && !log.join(RECIPIENT).exists() {
-            return Err(format!("the WAL archive is no longer in {}; check that its disk is mounted", log.display()));
+            return Err(format!(
+                "the WAL archive is no longer in {}; check that its disk is mounted",
+                log.display()
+            ));
         }
         Ok(log)
     }
 
     fn started_marker(&self, key: &WorkloadKey) -> PathBuf {
-        self.local_backups_dir.join(STARTED_DIR).join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
+        self.local_backups_dir
+            .join(STARTED_DIR)
+            .join(key.project.as_str())
+            .join(key.environment.as_str())
+            .join(key.workload.as_str())
     }
 
     /// Records that an archive has started, if it is in a policy's directory.
     pub(super) fn mark_wal_started(&self, key: &WorkloadKey, to: Option<&str>) -> io::Result<()> {
-        let Some(to) = to.filter(|to| to.starts_with('/')) else { return Ok(()) };
+        let Some(to) = to.filter(|to| to.starts_with('/')) else {
+            return Ok(());
+        };
         let marker = self.started_marker(key);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(marker.parent().unwrap_or(&self.local_backups_dir))?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(marker.parent().unwrap_or(&self.local_backups_dir))?;
         fs::write(marker, to)
     }
 
     async fn handle_push(&self, stream: UnixStream, owner_of: &OwnerOf) -> io::Result<()> {
-        let pid = stream.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok());
+        let pid = stream
+            .peer_cred()?
+            .pid()
+            .and_then(|pid| u32::try_from(pid).ok());
         let (read, mut write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
         let mut line = String::new();
@@ -137,49 +166,82 @@ impl Backups {
         let offer: WalOffer = serde_json::from_str(&line)?;
         let owner_of = Arc::clone(owner_of);
         let checked_offer = offer.clone();
-        let owner = tokio::task::spawn_blocking(move || pid.and_then(|pid| owner_of(pid))).await.map_err(io::Error::other)?;
+        let owner = tokio::task::spawn_blocking(move || pid.and_then(|pid| owner_of(pid)))
+            .await
+            .map_err(io::Error::other)?;
         let reply = match self.push_target(owner.as_deref(), &checked_offer) {
             Err(reply) => reply,
             Ok(target) => {
-                send_reply(&mut write, &WalResponse::Send { recipient: target.recipient.clone() }).await?;
+                send_reply(
+                    &mut write,
+                    &WalResponse::Send {
+                        recipient: target.recipient.clone(),
+                    },
+                )
+                .await?;
                 match receive_file(&mut read, &target.dir, &offer).await {
                     Ok(reply) => reply,
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error),
-                    Err(error) => {
-                        WalResponse::Refused { why: format!("failed to archive {} in {}: {error}", offer.name, target.dir.display()) }
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                        return Err(error);
                     }
+                    Err(error) => WalResponse::Refused {
+                        why: format!(
+                            "failed to archive {} in {}: {error}",
+                            offer.name,
+                            target.dir.display()
+                        ),
+                    },
                 }
             }
         };
         if let WalResponse::Refused { why } = &reply {
-            tracing::warn!(workload = owner.map(|owner| owner.key.to_string()), why, "rejected a WAL file");
+            tracing::warn!(
+                workload = owner.map(|owner| owner.key.to_string()),
+                why,
+                "rejected a WAL file"
+            );
         }
         send_reply(&mut write, &reply).await
     }
 
-    fn push_target(&self, owner: Option<&DesiredAlloc>, offer: &WalOffer) -> Result<PushTarget, WalResponse> {
+    fn push_target(
+        &self,
+        owner: Option<&DesiredAlloc>,
+        offer: &WalOffer,
+    ) -> Result<PushTarget, WalResponse> {
         let refused = |why: String| WalResponse::Refused { why };
-        let owner = owner.ok_or_else(|| refused("only workload replicas can push WAL files".into()))?;
+        let owner =
+            owner.ok_or_else(|| refused("only workload replicas can push WAL files".into()))?;
         let spec = owner.spec().map_err(|error| refused(error.to_string()))?;
-        let policy = spec.backup.filter(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
+        let policy = spec
+            .backup
+            .filter(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
         let policy = policy.ok_or_else(|| {
             refused(
                 "continuous backup is not enabled for this workload; set backup = { continuous = \"postgres\" } in its project file".into(),
             )
         })?;
         if !is_valid_name(&offer.name) || offer.bytes > FILE_MAX {
-            return Err(refused(format!("{:?} ({} bytes) is not a valid WAL file", offer.name, offer.bytes)));
+            return Err(refused(format!(
+                "{:?} ({} bytes) is not a valid WAL file",
+                offer.name, offer.bytes
+            )));
         }
         // A `.partial` segment belongs to an abandoned timeline and is never read.
         if offer.name.ends_with(".partial") {
             return Err(WalResponse::Unneeded);
         }
-        let log = self.writable_wal_dir(&owner.key, policy.to.as_deref()).map_err(refused)?;
+        let log = self
+            .writable_wal_dir(&owner.key, policy.to.as_deref())
+            .map_err(refused)?;
         let dir = log.join(offer.system.to_string());
         match fs::read_to_string(log.join(RECIPIENT)) {
             Ok(recipient) => match check_existing(&dir, offer) {
                 Some(reply) => Err(reply),
-                None => Ok(PushTarget { dir, recipient: recipient.trim().to_owned() }),
+                None => Ok(PushTarget {
+                    dir,
+                    recipient: recipient.trim().to_owned(),
+                }),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(WalResponse::Unneeded),
             Err(error) => Err(refused(format!("{}: {error}", dir.display()))),
@@ -189,35 +251,61 @@ impl Backups {
 
 /// Returns the reply for a file that is already stored, or `None` if it is new.
 fn check_existing(dir: &Path, offer: &WalOffer) -> Option<WalResponse> {
-    if !dir.join(format!("{}{ENCRYPTED_SUFFIX}", offer.name)).exists() {
+    if !dir
+        .join(format!("{}{ENCRYPTED_SUFFIX}", offer.name))
+        .exists()
+    {
         return None;
     }
-    let checksum = fs::read_to_string(dir.join(format!("{}.sha256", offer.name))).unwrap_or_default();
+    let checksum =
+        fs::read_to_string(dir.join(format!("{}.sha256", offer.name))).unwrap_or_default();
     if checksum.split_whitespace().next() == Some(offer.sha256.as_str()) {
         return Some(WalResponse::AlreadyArchived);
     }
-    let why = format!("{} is already archived with different content: two database servers are writing to the same timeline", offer.name);
+    let why = format!(
+        "{} is already archived with different content: two database servers are writing to the same timeline",
+        offer.name
+    );
     Some(WalResponse::Refused { why })
 }
 
 async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(IO_TIMEOUT, work)
         .await
-        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::UnexpectedEof, "timed out waiting for data")))
+        .unwrap_or_else(|_| {
+            Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "timed out waiting for data",
+            ))
+        })
 }
 
-async fn send_reply(write: &mut tokio::net::unix::OwnedWriteHalf, reply: &WalResponse) -> io::Result<()> {
+async fn send_reply(
+    write: &mut tokio::net::unix::OwnedWriteHalf,
+    reply: &WalResponse,
+) -> io::Result<()> {
     let mut line = serde_json::to_vec(reply)?;
     line.push(b'\n');
     with_timeout(write.write_all(&line)).await
 }
 
 /// Receives a file. It gets its final name once it is complete and synced.
-async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path, offer: &WalOffer) -> io::Result<WalResponse> {
+async fn receive_file(
+    read: &mut (impl tokio::io::AsyncRead + Unpin),
+    dir: &Path,
+    offer: &WalOffer,
+) -> io::Result<WalResponse> {
     // Gives concurrent writes distinct temporary names. A previous agent's leftovers are overwritten.
     static WRITES: AtomicU64 = AtomicU64::new(0);
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let temp_file = TempFile(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
+    let temp_file = TempFile(dir.join(format!(
+        ".{}.{}",
+        offer.name,
+        WRITES.fetch_add(1, Ordering::Relaxed)
+    )));
     let mut file = tokio::fs::File::create(&temp_file.0).await?;
     let mut chunk = Vec::new();
     let mut total = 0;
@@ -238,11 +326,18 @@ async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path
     file.sync_all().await?;
     let dir = dir.to_owned();
     let offer = offer.clone();
-    tokio::task::spawn_blocking(move || commit_file(&temp_file.0, &dir, &offer)).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(move || commit_file(&temp_file.0, &dir, &offer))
+        .await
+        .map_err(io::Error::other)?
 }
 
 fn commit_file(temp_file: &Path, dir: &Path, offer: &WalOffer) -> io::Result<WalResponse> {
-    let WalOffer { system: _, name, sha256, bytes: _ } = offer;
+    let WalOffer {
+        system: _,
+        name,
+        sha256,
+        bytes: _,
+    } = offer;
     if let Some(reply) = check_existing(dir, offer) {
         return Ok(reply); // another push was quicker
     }
@@ -255,7 +350,12 @@ fn commit_file(temp_file: &Path, dir: &Path, offer: &WalOffer) -> io::Result<Wal
     let sealed = dir.join(format!("{name}{ENCRYPTED_SUFFIX}"));
     // Use a hard link, which never replaces an existing file. Fall back to a rename where links are unsupported.
     match fs::hard_link(temp_file, &sealed) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported
+            ) =>
+        {
             fs::rename(temp_file, sealed)?
         }
         linked => linked?,
@@ -300,7 +400,12 @@ mod tests {
     use crate::testing::{desired, spec};
 
     fn offer(sha256: &str) -> WalOffer {
-        WalOffer { system: 7, name: "000000010000000000000001".into(), bytes: 5, sha256: sha256.into() }
+        WalOffer {
+            system: 7,
+            name: "000000010000000000000001".into(),
+            bytes: 5,
+            sha256: sha256.into(),
+        }
     }
 
     async fn push(dir: &Path, offer: &WalOffer, chunks: &[&[u8]]) -> io::Result<WalResponse> {
@@ -317,29 +422,82 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sealed = dir.path().join("000000010000000000000001.zst.age");
         let truncated = push(dir.path(), &offer("aa"), &[b"he"]).await;
-        assert!(truncated.is_err() && fs::read_dir(dir.path()).unwrap().count() == 0, "a truncated push must not leave any file");
-        assert_eq!(push(dir.path(), &offer("aa"), &[b"he", b"llo", b""]).await.unwrap(), WalResponse::Stored);
-        assert_eq!(push(dir.path(), &offer("aa"), &[b"again", b""]).await.unwrap(), WalResponse::AlreadyArchived);
-        assert!(matches!(push(dir.path(), &offer("bb"), &[b"other", b""]).await.unwrap(), WalResponse::Refused { .. }));
+        assert!(
+            truncated.is_err() && fs::read_dir(dir.path()).unwrap().count() == 0,
+            "a truncated push must not leave any file"
+        );
+        assert_eq!(
+            push(dir.path(), &offer("aa"), &[b"he", b"llo", b""])
+                .await
+                .unwrap(),
+            WalResponse::Stored
+        );
+        assert_eq!(
+            push(dir.path(), &offer("aa"), &[b"again", b""])
+                .await
+                .unwrap(),
+            WalResponse::AlreadyArchived
+        );
+        assert!(matches!(
+            push(dir.path(), &offer("bb"), &[b"other", b""])
+                .await
+                .unwrap(),
+            WalResponse::Refused { .. }
+        ));
         assert_eq!(fs::read(&sealed).unwrap(), b"hello");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
         let max_chunk = vec![0; WAL_CHUNK_MAX];
-        assert!(push(dir.path(), &WalOffer { name: "2".into(), ..offer("aa") }, &[&max_chunk, &max_chunk, b""]).await.is_err());
+        assert!(
+            push(
+                dir.path(),
+                &WalOffer {
+                    name: "2".into(),
+                    ..offer("aa")
+                },
+                &[&max_chunk, &max_chunk, b""]
+            )
+            .await
+            .is_err()
+        );
     }
 
     #[test]
     fn unmounted_archive_is_not_treated_as_unneeded() {
         let dir = tempfile::tempdir().unwrap();
         let disk = tempfile::tempdir().unwrap();
-        let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
+        let backups = Backups::new(
+            dir.path(),
+            &dir.path().join("volumes"),
+            "\0",
+            Default::default(),
+        );
         let to = disk.path().display().to_string();
-        let policy = BackupPolicy { continuous: Some(ContinuousDatabase::Postgres), to: Some(to.clone()), ..BackupPolicy::default() };
-        let replica = desired(1, &WorkloadSpec { backup: Some(Box::new(policy)), ..spec(&["postgres"]) });
+        let policy = BackupPolicy {
+            continuous: Some(ContinuousDatabase::Postgres),
+            to: Some(to.clone()),
+            ..BackupPolicy::default()
+        };
+        let replica = desired(
+            1,
+            &WorkloadSpec {
+                backup: Some(Box::new(policy)),
+                ..spec(&["postgres"])
+            },
+        );
         let refused = || backups.push_target(Some(&replica), &offer("aa")).err();
-        assert_eq!(refused(), Some(WalResponse::Unneeded), "WAL is not needed before the first backup");
+        assert_eq!(
+            refused(),
+            Some(WalResponse::Unneeded),
+            "WAL is not needed before the first backup"
+        );
         backups.mark_wal_started(&replica.key, Some(&to)).unwrap();
-        assert!(matches!(refused(), Some(WalResponse::Refused { why }) if why.contains("check that its disk is mounted")));
-        assert!(backups.writable_wal_dir(&replica.key, None).is_ok(), "a destination without a started archive must be writable");
+        assert!(
+            matches!(refused(), Some(WalResponse::Refused { why }) if why.contains("check that its disk is mounted"))
+        );
+        assert!(
+            backups.writable_wal_dir(&replica.key, None).is_ok(),
+            "a destination without a started archive must be writable"
+        );
         let log = backups.wal_dir(&replica.key, Some(&to)).unwrap();
         fs::create_dir_all(&log).unwrap();
         fs::write(log.join(RECIPIENT), "age1").unwrap();

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::{
-    BackupEvent, BackupRequest, BackupTaskOutput, CollectWalParams, ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges,
-    WalBacklog, WalDestination, WalShippingParams, WorkerJob, WorkerTask,
+    BackupEvent, BackupRequest, BackupTaskOutput, CollectWalParams, ContinuousTask, FailureKind,
+    RepositoryConfig, UnarchivedChanges, WalBacklog, WalDestination, WalShippingParams, WorkerJob,
+    WorkerTask,
 };
 use optimus_common::env::Clock;
 use optimus_common::spec::backup::destination::BackupDestination;
@@ -53,7 +54,14 @@ pub(super) struct ShipperHandle {
 }
 
 fn timestamp(at: SystemTime) -> Timestamp {
-    Timestamp(u64::try_from(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0))
+    Timestamp(
+        u64::try_from(
+            at.duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_millis(),
+        )
+        .unwrap_or(0),
+    )
 }
 
 impl Backups {
@@ -79,7 +87,8 @@ impl Backups {
         destinations: &[WalDestination],
         runtime: &Runtime,
     ) -> BackupEvent {
-        let log = match self.writable_wal_dir(&request.workload, request.wal_destination.as_deref()) {
+        let log = match self.writable_wal_dir(&request.workload, request.wal_destination.as_deref())
+        {
             Ok(log) => log,
             Err(reason) => return failed(FailureKind::Storage, reason),
         };
@@ -98,56 +107,108 @@ impl Backups {
                 ))
             })
         };
-        let (lagging_since, continuous_since) = match status.await.map_err(io::Error::other).flatten() {
-            Ok((Some(_), lagging_since, continuous_since)) => (lagging_since, continuous_since),
-            Ok((None, ..)) => {
-                let not_started = UnarchivedChanges { since: Timestamp(0), why: "WAL archiving starts with the next backup".into() };
-                let backlog = Some(WalBacklog { unarchived: Some(not_started), ..WalBacklog::default() });
-                return BackupEvent::Done(BackupTaskOutput::WalStatus { unarchived: None, continuous_since: None, backlog });
-            }
-            Err(error) => return failed(FailureKind::Storage, format!("{}: {error}", log.display())),
-        };
+        let (lagging_since, continuous_since) =
+            match status.await.map_err(io::Error::other).flatten() {
+                Ok((Some(_), lagging_since, continuous_since)) => (lagging_since, continuous_since),
+                Ok((None, ..)) => {
+                    let not_started = UnarchivedChanges {
+                        since: Timestamp(0),
+                        why: "WAL archiving starts with the next backup".into(),
+                    };
+                    let backlog = Some(WalBacklog {
+                        unarchived: Some(not_started),
+                        ..WalBacklog::default()
+                    });
+                    return BackupEvent::Done(BackupTaskOutput::WalStatus {
+                        unarchived: None,
+                        continuous_since: None,
+                        backlog,
+                    });
+                }
+                Err(error) => {
+                    return failed(FailureKind::Storage, format!("{}: {error}", log.display()));
+                }
+            };
         let local_lag = lagging_since.map(|since| UnarchivedChanges {
             since: timestamp(since),
             why: "the database has not archived its WAL; check archive_mode, archive_command and archive_timeout".into(),
         });
-        let ship = |destination: &WalDestination| Some((destination.to.clone(), self.ship(request, destination, runtime)?));
-        let unshipped: BTreeMap<String, UnarchivedChanges> = destinations.iter().filter_map(ship).collect();
-        if unshipped.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.wal_destination.as_deref()) {
+        let ship = |destination: &WalDestination| {
+            Some((
+                destination.to.clone(),
+                self.ship(request, destination, runtime)?,
+            ))
+        };
+        let unshipped: BTreeMap<String, UnarchivedChanges> =
+            destinations.iter().filter_map(ship).collect();
+        if unshipped.is_empty()
+            && !destinations.is_empty()
+            && !BackupDestination::is_local(request.wal_destination.as_deref())
+        {
             self.trim_shipped(request, &log).await;
         }
         let unarchived = local_lag.or_else(|| self.follower_problem(&request.workload));
-        let unsaved = unarchived.iter().chain(unshipped.values()).min_by_key(|unsaved| unsaved.since).cloned();
+        let unsaved = unarchived
+            .iter()
+            .chain(unshipped.values())
+            .min_by_key(|unsaved| unsaved.since)
+            .cloned();
         BackupEvent::Done(BackupTaskOutput::WalStatus {
             unarchived: unsaved,
             continuous_since,
-            backlog: Some(WalBacklog { unarchived, unshipped }),
+            backlog: Some(WalBacklog {
+                unarchived,
+                unshipped,
+            }),
         })
     }
 
     /// Removes old local files. Call it only when all destinations have them.
     async fn trim_shipped(&self, order: &BackupRequest, log: &Path) {
         let stamp = log.join(TRIM_STAMP);
-        let age = fs::metadata(&stamp).and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
+        let age = fs::metadata(&stamp)
+            .and_then(|meta| meta.modified())
+            .ok()
+            .and_then(|at| at.elapsed().ok());
         if age.is_some_and(|age| age < TRIM_INTERVAL) {
             return;
         }
         let clear_before = Some(timestamp(SystemTime::now() - LOCAL_RETENTION));
         let done = self
-            .run_collect_job(order, CollectWalParams { inbox: None, volumes: vec![], wal_dir: log.to_owned(), system: 0, clear_before })
+            .run_collect_job(
+                order,
+                CollectWalParams {
+                    inbox: None,
+                    volumes: vec![],
+                    wal_dir: log.to_owned(),
+                    system: 0,
+                    clear_before,
+                },
+            )
             .await;
-        if let Err(why) = done.and_then(|()| fs::write(stamp, "").map_err(|error| error.to_string())) {
+        if let Err(why) =
+            done.and_then(|()| fs::write(stamp, "").map_err(|error| error.to_string()))
+        {
             tracing::warn!(workload = %order.workload, why, "failed to remove local WAL files that were already shipped");
         }
     }
 
     fn volume_paths(&self, key: &WorkloadKey, volumes: &[Name]) -> Vec<PathBuf> {
-        volumes.iter().map(|name| self.volumes(key, None).join(name.as_str())).collect()
+        volumes
+            .iter()
+            .map(|name| self.volumes(key, None).join(name.as_str()))
+            .collect()
     }
 
     /// Returns since when the database in these volumes has had unarchived writes.
-    pub(super) async fn unarchived_since(&self, request: &BackupRequest, volumes: &[Name]) -> Option<Timestamp> {
-        let log = self.wal_dir(&request.workload, request.wal_destination.as_deref()).ok()?;
+    pub(super) async fn unarchived_since(
+        &self,
+        request: &BackupRequest,
+        volumes: &[Name],
+    ) -> Option<Timestamp> {
+        let log = self
+            .wal_dir(&request.workload, request.wal_destination.as_deref())
+            .ok()?;
         let volumes = self.volume_paths(&request.workload, volumes);
         let found = tokio::task::spawn_blocking(move || {
             let archived_at = last_archived_at(&log).ok()??;
@@ -157,37 +218,80 @@ impl Backups {
     }
 
     /// Archives the WAL that the database in these volumes has not archived itself, whether or not it is running.
-    pub(super) async fn collect_unarchived(&self, request: &BackupRequest, volumes: &[Name]) -> Result<(), String> {
+    pub(super) async fn collect_unarchived(
+        &self,
+        request: &BackupRequest,
+        volumes: &[Name],
+    ) -> Result<(), String> {
         let log = self.writable_wal_dir(&request.workload, request.wal_destination.as_deref())?;
         let volumes = self.volume_paths(&request.workload, volumes);
         self.collect_inbox(request, &log, &volumes).await?;
         if !log.join(RECIPIENT).exists() {
             return Ok(()); // there is no backup to continue
         }
-        self.run_collect_job(request, CollectWalParams { inbox: None, wal_dir: log, system: 0, volumes, clear_before: None }).await
+        self.run_collect_job(
+            request,
+            CollectWalParams {
+                inbox: None,
+                wal_dir: log,
+                system: 0,
+                volumes,
+                clear_before: None,
+            },
+        )
+        .await
     }
 
     /// Archives the files that containerized replicas have put in the inbox.
-    async fn collect_inbox(&self, request: &BackupRequest, log: &Path, volumes: &[PathBuf]) -> Result<(), String> {
+    async fn collect_inbox(
+        &self,
+        request: &BackupRequest,
+        log: &Path,
+        volumes: &[PathBuf],
+    ) -> Result<(), String> {
         let inbox = wal_inbox(&self.data_dir, &request.workload);
-        let is_complete = |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
+        let is_complete =
+            |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
         if !fs::read_dir(&inbox).is_ok_and(|entries| entries.flatten().any(is_complete)) {
             return Ok(());
         }
         let volumes = volumes.to_vec();
         // Read in a blocking task: the workload controls this file and its size.
         let system = move || volumes.iter().find_map(|volume| system_identifier(volume));
-        let system = tokio::task::spawn_blocking(system).await.ok().flatten().unwrap_or(0);
+        let system = tokio::task::spawn_blocking(system)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(0);
         self.run_collect_job(
             request,
-            CollectWalParams { inbox: Some(inbox), wal_dir: log.to_owned(), system, volumes: vec![], clear_before: None },
+            CollectWalParams {
+                inbox: Some(inbox),
+                wal_dir: log.to_owned(),
+                system,
+                volumes: vec![],
+                clear_before: None,
+            },
         )
         .await
     }
 
-    async fn run_collect_job(&self, request: &BackupRequest, params: CollectWalParams) -> Result<(), String> {
+    async fn run_collect_job(
+        &self,
+        request: &BackupRequest,
+        params: CollectWalParams,
+    ) -> Result<(), String> {
         let repository = RepositoryConfig::in_directory(&params.wal_dir, request.password.clone()); // this task never opens it
-        match self.run_job(WorkerJob { repository, task: WorkerTask::CollectWal(params) }, &Requester::new().0).await {
+        match self
+            .run_job(
+                WorkerJob {
+                    repository,
+                    task: WorkerTask::CollectWal(params),
+                },
+                &Requester::new().0,
+            )
+            .await
+        {
             BackupEvent::Done(_) => Ok(()),
             BackupEvent::Failed(failure) => Err(failure.message),
             _ => Err("the backup worker ended without a result".into()),
@@ -195,7 +299,12 @@ impl Backups {
     }
 
     /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
-    fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, runtime: &Runtime) -> Option<UnarchivedChanges> {
+    fn ship(
+        self: &Arc<Self>,
+        request: &BackupRequest,
+        destination: &WalDestination,
+        runtime: &Runtime,
+    ) -> Option<UnarchivedChanges> {
         let key = (request.workload.clone(), destination.to.clone());
         let wanted = (request.clone(), destination.clone());
         let mut shippers = self.wal_shippers.lock();
@@ -205,10 +314,15 @@ impl Backups {
             return existing.unshipped.lock().clone();
         }
         shippers.retain(|_, existing| !existing.latest_request.is_closed());
-        let missing =
-            UnarchivedChanges { since: runtime.env.clock.now(), why: format!("the WAL is still being shipped to {}", destination.to) };
+        let missing = UnarchivedChanges {
+            since: runtime.env.clock.now(),
+            why: format!("the WAL is still being shipped to {}", destination.to),
+        };
         let (sender, wanted) = watch::channel(wanted);
-        let handle = ShipperHandle { latest_request: sender, unshipped: Arc::new(Mutex::new(Some(missing.clone()))) };
+        let handle = ShipperHandle {
+            latest_request: sender,
+            unshipped: Arc::new(Mutex::new(Some(missing.clone()))),
+        };
         let this = Arc::clone(self);
         let shared = runtime.clone();
         let unsaved = Arc::clone(&handle.unshipped);
@@ -229,7 +343,9 @@ impl Backups {
         clock: &dyn Clock,
     ) {
         let mut last_request_at = clock.monotonic();
-        while !self.wal_complete.is_cancelled() && clock.monotonic().saturating_sub(last_request_at) < SHIPPING_TTL {
+        while !self.wal_complete.is_cancelled()
+            && clock.monotonic().saturating_sub(last_request_at) < SHIPPING_TTL
+        {
             let (order, destination) = wanted.borrow_and_update().clone();
             let stop = self.wal_complete.child_token();
             let mut work = std::pin::pin!(self.ship_until(&order, &destination, &stop, missing));
@@ -251,8 +367,13 @@ impl Backups {
                 if previous.as_ref().is_none_or(|previous| previous.why != why) {
                     tracing::warn!(workload = %order.workload, to = destination.to, why, "failed to ship the WAL");
                 }
-                *missing.lock() = Some(UnarchivedChanges { since: previous.map_or_else(|| clock.now(), |previous| previous.since), why });
-                self.wal_complete.run_until_cancelled(clock.sleep(RESTART_DELAY)).await;
+                *missing.lock() = Some(UnarchivedChanges {
+                    since: previous.map_or_else(|| clock.now(), |previous| previous.since),
+                    why,
+                });
+                self.wal_complete
+                    .run_until_cancelled(clock.sleep(RESTART_DELAY))
+                    .await;
                 if wanted.has_changed().is_ok_and(|changed| changed) {
                     last_request_at = clock.monotonic();
                 }
@@ -268,12 +389,25 @@ impl Backups {
         missing: &Mutex<Option<UnarchivedChanges>>,
     ) -> Result<(), String> {
         let mut tunnels = Tunnels::new();
-        let storage = self.resolve_storage(request, Some(&destination.to), destination.access.as_ref(), false, &mut tunnels)?;
+        let storage = self.resolve_storage(
+            request,
+            Some(&destination.to),
+            destination.access.as_ref(),
+            false,
+            &mut tunnels,
+        )?;
         let log = self.wal_dir(&request.workload, request.wal_destination.as_deref())?;
         let name = request.workload.workload.to_string();
-        let shipping =
-            ContinuousTask::ShipWal(WalShippingParams { wal_dir: log, name, storage, from: destination.from, rate: request.limits.rate });
-        let shipped = self.run_follow_worker(&shipping, request.limits, stop, missing).await;
+        let shipping = ContinuousTask::ShipWal(WalShippingParams {
+            wal_dir: log,
+            name,
+            storage,
+            from: destination.from,
+            rate: request.limits.rate,
+        });
+        let shipped = self
+            .run_follow_worker(&shipping, request.limits, stop, missing)
+            .await;
         shipped.map_err(|error| format!("the backup worker failed: {error}"))
     }
 }
@@ -286,7 +420,11 @@ fn last_archived_at(log: &Path) -> io::Result<Option<SystemTime>> {
     let mut newest = UNIX_EPOCH;
     for entry in fs::read_dir(log)? {
         let entry = entry?;
-        let inner = if entry.file_type()?.is_dir() { fs::read_dir(entry.path())?.collect() } else { vec![Ok(entry)] };
+        let inner = if entry.file_type()?.is_dir() {
+            fs::read_dir(entry.path())?.collect()
+        } else {
+            vec![Ok(entry)]
+        };
         for entry in inner {
             let entry = entry?;
             let name = entry.file_name();
@@ -307,10 +445,17 @@ fn last_archived_at(log: &Path) -> io::Result<Option<SystemTime>> {
 /// Returns since when the archive has had no gap in any database. `None` if it never had one, or gaps cannot be
 /// detected.
 fn contiguous_since(log: &Path, now: SystemTime) -> Option<Timestamp> {
-    let segment = |file: &fs::DirEntry| SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?);
+    let segment = |file: &fs::DirEntry| {
+        SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)
+    };
     let since = |system: fs::DirEntry| {
-        let files: Vec<fs::DirEntry> = fs::read_dir(system.path()).into_iter().flatten().flatten().collect();
-        SqliteSegment::contiguous_since(files.iter().filter_map(segment).collect()).or_else(|| after_gap(&files, now))
+        let files: Vec<fs::DirEntry> = fs::read_dir(system.path())
+            .into_iter()
+            .flatten()
+            .flatten()
+            .collect();
+        SqliteSegment::contiguous_since(files.iter().filter_map(segment).collect())
+            .or_else(|| after_gap(&files, now))
     };
     fs::read_dir(log).ok()?.flatten().filter_map(since).max()
 }
@@ -322,24 +467,40 @@ fn after_gap(files: &[fs::DirEntry], now: SystemTime) -> Option<Timestamp> {
     let mut segments: Vec<(String, &fs::DirEntry)> = files
         .iter()
         .filter_map(|file| {
-            Some((file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX).filter(|name| name.len() == 24)?.to_owned(), file))
+            Some((
+                file.file_name()
+                    .to_str()?
+                    .strip_suffix(ENCRYPTED_SUFFIX)
+                    .filter(|name| name.len() == 24)?
+                    .to_owned(),
+                file,
+            ))
         })
         .collect();
     segments.sort_by(|a, b| a.0.cmp(&b.0));
     let gaps = segments.windows(2).filter(|pair| {
-        !is_consecutive(&pair[0].0, &pair[1].0) && modified_at(pair[0].1).is_some_and(|modified_at| modified_at + LOCAL_RETENTION > now)
+        !is_consecutive(&pair[0].0, &pair[1].0)
+            && modified_at(pair[0].1).is_some_and(|modified_at| modified_at + LOCAL_RETENTION > now)
     });
-    gaps.filter_map(|pair| modified_at(pair[1].1).map(timestamp)).max()
+    gaps.filter_map(|pair| modified_at(pair[1].1).map(timestamp))
+        .max()
 }
 
 /// Whether no segment can be missing between two segment names. A new timeline may start at any position.
 fn is_consecutive(before: &str, next: &str) -> bool {
-    let hex_field = |name: &str, n: usize| name.get(n * 8..n * 8 + 8).and_then(|hex_field| u32::from_str_radix(hex_field, 16).ok());
+    let hex_field = |name: &str, n: usize| {
+        name.get(n * 8..n * 8 + 8)
+            .and_then(|hex_field| u32::from_str_radix(hex_field, 16).ok())
+    };
     let [(timeline, high, low), (next_timeline, next_high, next_low)] =
         [before, next].map(|name| (hex_field(name, 0), hex_field(name, 1), hex_field(name, 2)));
     // The range of the low number depends on the segment size.
-    let is_next = |number: Option<u32>, next: Option<u32>| number.and_then(|number| number.checked_add(1)) == next;
-    timeline != next_timeline || (high == next_high && is_next(low, next_low)) || (is_next(high, next_high) && next_low == Some(0))
+    let is_next = |number: Option<u32>, next: Option<u32>| {
+        number.and_then(|number| number.checked_add(1)) == next
+    };
+    timeline != next_timeline
+        || (high == next_high && is_next(low, next_low))
+        || (is_next(high, next_high) && next_low == Some(0))
 }
 
 /// Returns since when a database has had unarchived writes. `archived_at` is the time it last archived a file.
@@ -351,16 +512,31 @@ fn archive_lag_since(volumes: &[PathBuf], archived_at: SystemTime) -> Option<Sys
 
 /// Counts the WAL segments that a database has written to since it last archived one.
 fn segments_written_since(volumes: &[PathBuf], archived_at: SystemTime) -> usize {
-    let Some((volume, data)) = volumes.iter().find_map(|volume| find_database(volume)) else { return 0 };
-    let files = volume.list(&data.join("pg_wal")).into_iter().flatten().filter(|(name, _)| name.len() == 24);
-    files.filter(|(_, meta)| meta.modified().is_ok_and(|written| written > archived_at + MTIME_TOLERANCE)).count()
+    let Some((volume, data)) = volumes.iter().find_map(|volume| find_database(volume)) else {
+        return 0;
+    };
+    let files = volume
+        .list(&data.join("pg_wal"))
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| name.len() == 24);
+    files
+        .filter(|(_, meta)| {
+            meta.modified()
+                .is_ok_and(|written| written > archived_at + MTIME_TOLERANCE)
+        })
+        .count()
 }
 
 /// Returns the system identifier of the database in a volume.
 fn system_identifier(volume: &Path) -> Option<u64> {
     let (volume, data) = find_database(volume)?;
     let mut first = [0; 8];
-    volume.open_file(&data.join(CONTROL)).ok()?.read_exact(&mut first).ok()?;
+    volume
+        .open_file(&data.join(CONTROL))
+        .ok()?
+        .read_exact(&mut first)
+        .ok()?;
     Some(u64::from_le_bytes(first))
 }
 
@@ -373,10 +549,17 @@ fn find_database(volume: &Path) -> Option<(ConfinedDir, PathBuf)> {
 }
 
 fn data_dir(volume: &ConfinedDir, dir: &Path, depth: usize) -> Option<PathBuf> {
-    if ["PG_VERSION", CONTROL].iter().all(|file| volume.open_file(&dir.join(file)).is_ok()) {
+    if ["PG_VERSION", CONTROL]
+        .iter()
+        .all(|file| volume.open_file(&dir.join(file)).is_ok())
+    {
         return Some(dir.to_owned());
     }
-    let mut inner = volume.list(dir).ok().filter(|_| depth < DEPTH_MAX)?.filter(|(_, meta)| meta.is_dir());
+    let mut inner = volume
+        .list(dir)
+        .ok()
+        .filter(|_| depth < DEPTH_MAX)?
+        .filter(|(_, meta)| meta.is_dir());
     inner.find_map(|(name, _)| data_dir(volume, &dir.join(name), depth + 1))
 }
 
@@ -399,16 +582,27 @@ mod tests {
             fs::write(volume.join(file), "16").unwrap();
         }
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
-        let touch = |path: PathBuf, seconds| fs::File::create(path).unwrap().set_modified(at(seconds)).unwrap();
+        let touch = |path: PathBuf, seconds| {
+            fs::File::create(path)
+                .unwrap()
+                .set_modified(at(seconds))
+                .unwrap()
+        };
         touch(log.join(RECIPIENT), 100);
         touch(log.join("7/000000010000000000000001.zst.age"), 200);
         touch(log.join("7/.unfinished"), 300);
-        touch(log.join("7/000000010000000000000002.more-1777897800250-3.zst.age"), 300);
+        touch(
+            log.join("7/000000010000000000000002.more-1777897800250-3.zst.age"),
+            300,
+        );
         let archived_at = last_archived_at(&log).unwrap().unwrap();
         assert_eq!(archived_at, at(200));
         touch(wal.join("000000010000000000000002"), 201);
         touch(wal.join("other"), 900);
-        assert_eq!(archive_lag_since(std::slice::from_ref(&volume), archived_at), None);
+        assert_eq!(
+            archive_lag_since(std::slice::from_ref(&volume), archived_at),
+            None
+        );
         touch(wal.join("000000010000000000000002"), 210);
         assert_eq!(
             archive_lag_since(std::slice::from_ref(&volume), archived_at),
@@ -418,21 +612,53 @@ mod tests {
         touch(wal.join("000000010000000000000003"), 220);
         assert_eq!(archive_lag_since(&[volume], archived_at), Some(at(200)));
         assert_eq!(contiguous_since(&log, at(1000)), None);
-        for (file, seconds) in [("0000000100000000000000FE", 300), ("0000000100000000000000FF", 301), ("000000010000000100000000", 302)] {
+        for (file, seconds) in [
+            ("0000000100000000000000FE", 300),
+            ("0000000100000000000000FF", 301),
+            ("000000010000000100000000", 302),
+        ] {
             touch(log.join(format!("7/{file}.zst.age")), seconds);
         }
         let gap = Some(timestamp(at(300)));
-        assert_eq!(contiguous_since(&log, at(1000)), gap, "the gap after the first segment must be detected");
+        assert_eq!(
+            contiguous_since(&log, at(1000)),
+            gap,
+            "the gap after the first segment must be detected"
+        );
         touch(log.join("7/000000020000000100000005.zst.age"), 400);
-        touch(log.join("7/000000020000000100000007.unfinished-1777897800250.zst.age"), 500);
-        assert_eq!(contiguous_since(&log, at(1000)), gap, "a new timeline must not count as a gap");
-        for (system, segment) in [(8, (1, 5)), (8, (5, 9)), (9, (2, 3)), (9, (4, 4)), (9, (4, 8))] {
+        touch(
+            log.join("7/000000020000000100000007.unfinished-1777897800250.zst.age"),
+            500,
+        );
+        assert_eq!(
+            contiguous_since(&log, at(1000)),
+            gap,
+            "a new timeline must not count as a gap"
+        );
+        for (system, segment) in [
+            (8, (1, 5)),
+            (8, (5, 9)),
+            (9, (2, 3)),
+            (9, (4, 4)),
+            (9, (4, 8)),
+        ] {
             let at = |moment: u64| Timestamp(1_777_897_800_000 + moment);
-            let segment = SqliteSegment { from: at(segment.0), until: at(segment.1) };
+            let segment = SqliteSegment {
+                from: at(segment.0),
+                until: at(segment.1),
+            };
             fs::create_dir_all(log.join(system.to_string())).unwrap();
-            fs::write(log.join(format!("{system}/{segment}{ENCRYPTED_SUFFIX}")), "").unwrap();
+            fs::write(
+                log.join(format!("{system}/{segment}{ENCRYPTED_SUFFIX}")),
+                "",
+            )
+            .unwrap();
         }
-        assert_eq!(contiguous_since(&log, at(1000)), Some(Timestamp(1_777_897_800_004)), "the latest gap of any database must be reported");
+        assert_eq!(
+            contiguous_since(&log, at(1000)),
+            Some(Timestamp(1_777_897_800_004)),
+            "the latest gap of any database must be reported"
+        );
     }
 
     #[test]
@@ -448,9 +674,24 @@ mod tests {
         assert_eq!(system_identifier(&volume), Some(7));
         fs::remove_file(&control).unwrap();
         std::os::unix::fs::symlink(&outside, &control).unwrap();
-        assert_eq!(system_identifier(&volume), None, "a symlink that leaves the volume must not be followed");
+        assert_eq!(
+            system_identifier(&volume),
+            None,
+            "a symlink that leaves the volume must not be followed"
+        );
         fs::remove_file(&control).unwrap();
-        rustix::fs::mknodat(rustix::fs::CWD, &control, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0).unwrap();
-        assert_eq!(system_identifier(&volume), None, "a FIFO must be ignored without blocking");
+        rustix::fs::mknodat(
+            rustix::fs::CWD,
+            &control,
+            rustix::fs::FileType::Fifo,
+            rustix::fs::Mode::RWXU,
+            0,
+        )
+        .unwrap();
+        assert_eq!(
+            system_identifier(&volume),
+            None,
+            "a FIFO must be ignored without blocking"
+        );
     }
 }

@@ -5,7 +5,9 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use optimus_common::backup::{BackupEvent, BackupLimits, BackupParams, FailureKind, WORKER_SUBCOMMAND, WorkerJob, WorkerTask};
+use optimus_common::backup::{
+    BackupEvent, BackupLimits, BackupParams, FailureKind, WORKER_SUBCOMMAND, WorkerJob, WorkerTask,
+};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{Backups, Requester, cancelled, failed};
@@ -31,19 +33,44 @@ impl Backups {
     pub(super) async fn run_job(&self, job: WorkerJob, requester: &Requester) -> BackupEvent {
         match self.try_run_job(job, requester).await {
             Ok(final_event) => final_event,
-            Err(error) => failed(FailureKind::Refused, format!("the backup worker failed: {error}")),
+            Err(error) => failed(
+                FailureKind::Refused,
+                format!("the backup worker failed: {error}"),
+            ),
         }
     }
 
-    async fn try_run_job(&self, mut job: WorkerJob, requester: &Requester) -> io::Result<BackupEvent> {
+    async fn try_run_job(
+        &self,
+        mut job: WorkerJob,
+        requester: &Requester,
+    ) -> io::Result<BackupEvent> {
         // Run this same binary, even if its path has since been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
-        command.arg(WORKER_SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let backup_limits = if matches!(job.task, WorkerTask::Restore(_)) { BackupLimits::default() } else { job.repository.limits };
+        command
+            .arg(WORKER_SUBCOMMAND)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
+        let backup_limits = if matches!(job.task, WorkerTask::Restore(_)) {
+            BackupLimits::default()
+        } else {
+            job.repository.limits
+        };
         let mut worker = self.spawn_worker(&mut command, backup_limits)?;
-        if let (WorkerTask::Backup(BackupParams { freeze: Some(freeze), .. }), Some(group)) = (&mut job.task, &worker.group) {
+        if let (
+            WorkerTask::Backup(BackupParams {
+                freeze: Some(freeze),
+                ..
+            }),
+            Some(group),
+        ) = (&mut job.task, &worker.group)
+        {
             // Lift the worker's limits while the workload is frozen for it.
-            freeze.switches.splice(0..0, group.limit_lift_switches(Disk::from_path(&self.volumes_dir).ok().as_ref()));
+            freeze.switches.splice(
+                0..0,
+                group.limit_lift_switches(Disk::from_path(&self.volumes_dir).ok().as_ref()),
+            );
         }
         let (mut input, output) = worker
             .child
@@ -63,7 +90,9 @@ impl Backups {
                     return Ok::<_, io::Error>(None);
                 }
                 match serde_json::from_str::<BackupEvent>(&text)? {
-                    progress @ BackupEvent::Progress(_) => drop(requester.events.send_replace(progress)),
+                    progress @ BackupEvent::Progress(_) => {
+                        drop(requester.events.send_replace(progress))
+                    }
                     final_event => return Ok(Some(final_event)),
                 }
             }
@@ -81,16 +110,30 @@ impl Backups {
             }
         };
         let status = worker.child.wait().await?;
-        let was_oom_killed = worker.group.as_ref().and_then(|group| group.usage().ok()).is_some_and(|usage| usage.oom_kills > 0);
+        let was_oom_killed = worker
+            .group
+            .as_ref()
+            .and_then(|group| group.usage().ok())
+            .is_some_and(|usage| usage.oom_kills > 0);
         worker.kill().await;
         final_event.ok_or_else(|| {
-            let reason = if was_oom_killed { "the worker ran out of memory".to_owned() } else { format!("the worker exited ({status})") };
+            let reason = if was_oom_killed {
+                "the worker ran out of memory".to_owned()
+            } else {
+                format!("the worker exited ({status})")
+            };
             io::Error::other(reason)
         })
     }
 
-    pub(super) fn spawn_worker(&self, command: &mut tokio::process::Command, backup_limits: BackupLimits) -> io::Result<Worker> {
-        let child = command.env_remove(crate::systemd::NOTIFY_SOCKET_ENV).spawn()?;
+    pub(super) fn spawn_worker(
+        &self,
+        command: &mut tokio::process::Command,
+        backup_limits: BackupLimits,
+    ) -> io::Result<Worker> {
+        let child = command
+            .env_remove(crate::systemd::NOTIFY_SOCKET_ENV)
+            .spawn()?;
         let group = self.create_cgroup(child.id().unwrap_or_default(), backup_limits);
         Ok(Worker { child, group })
     }
@@ -98,12 +141,23 @@ impl Backups {
     /// Moves the process into a new cgroup. Without cgroups it runs unlimited, like everything else on such a host.
     fn create_cgroup(&self, pid: u32, backup_limits: BackupLimits) -> Option<ControlGroup> {
         let cpu_millicores = backup_limits.cpu.map(|cpu| cpu.0);
-        let limits = Limits { cpu_millicores, memory_limit: Some(WORKER_MEMORY), pids: Some(WORKER_PIDS), ..Limits::default() };
-        let group = self.cgroups.as_ref()?.create(&format!("backup.{pid}"), &limits);
+        let limits = Limits {
+            cpu_millicores,
+            memory_limit: Some(WORKER_MEMORY),
+            pids: Some(WORKER_PIDS),
+            ..Limits::default()
+        };
+        let group = self
+            .cgroups
+            .as_ref()?
+            .create(&format!("backup.{pid}"), &limits);
         let group = group.inspect_err(|error| tracing::warn!(%error, "the backup worker is running without resource limits")).ok()?;
         if !backup_limits.io.is_unlimited() {
-            let limited = Disk::from_path(&self.volumes_dir)
-                .and_then(|disk| group.limit_io(&disk, &backup_limits.io).map_err(|error| error_chain(&error)));
+            let limited = Disk::from_path(&self.volumes_dir).and_then(|disk| {
+                group
+                    .limit_io(&disk, &backup_limits.io)
+                    .map_err(|error| error_chain(&error))
+            });
             if let Err(why) = limited {
                 tracing::warn!(why, "the backup worker is running without disk I/O limits");
             }

@@ -38,12 +38,22 @@ pub struct Caches {
 impl Caches {
     pub fn open(dir: &Path) -> io::Result<Caches> {
         optimus_host::files::create_private_dir(dir)?;
-        Ok(Caches { dir: dir.to_owned(), copying: Mutex::default(), images: Arc::default() })
+        Ok(Caches {
+            dir: dir.to_owned(),
+            copying: Mutex::default(),
+            images: Arc::default(),
+        })
     }
 
     /// Returns the storage path of a workload's cache. `source` is the directory where the steps run, and `tools` lists
     /// the toolchain versions.
-    pub fn path_for(&self, workload: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
+    pub fn path_for(
+        &self,
+        workload: &WorkloadKey,
+        cache: &Cache,
+        source: &Path,
+        tools: &str,
+    ) -> io::Result<PathBuf> {
         let mut key_material = format!("{workload}\0{}\0{:?}\0", cache.name, cache.at).into_bytes();
         if !cache.key.is_empty() {
             key_material.extend_from_slice(tools.as_bytes());
@@ -51,10 +61,18 @@ impl Caches {
         for file in &cache.key {
             // Ignore symlinks, which could point outside the source.
             let is_file = fs::symlink_metadata(source.join(file)).is_ok_and(|meta| meta.is_file());
-            let content = if is_file { compute_digest(File::open(source.join(file))?)?.0.to_string() } else { "none".into() };
+            let content = if is_file {
+                compute_digest(File::open(source.join(file))?)?
+                    .0
+                    .to_string()
+            } else {
+                "none".into()
+            };
             key_material.extend_from_slice(format!("{file}\0{content}\0").as_bytes());
         }
-        Ok(self.dir.join(compute_digest(&key_material[..])?.0.to_string()))
+        Ok(self
+            .dir
+            .join(compute_digest(&key_material[..])?.0.to_string()))
     }
 
     /// Copies a cache to where the steps expect it. Returns false if the cache does not exist.
@@ -124,7 +142,13 @@ impl Caches {
         for (used_at, path) in entries.into_iter().rev() {
             total_bytes += crate::storage::artifacts::dir_size(&path);
             let is_used = images.is_err() && path.ends_with(IMAGES);
-            if !is_used && (total_bytes > BYTES_MAX || SystemTime::now().duration_since(used_at).unwrap_or_default() >= CACHE_TTL) {
+            if !is_used
+                && (total_bytes > BYTES_MAX
+                    || SystemTime::now()
+                        .duration_since(used_at)
+                        .unwrap_or_default()
+                        >= CACHE_TTL)
+            {
                 fs::remove_dir_all(path)?;
             }
         }
@@ -144,14 +168,17 @@ pub fn path_in_build(cache: &Cache, home: &Path, source: &Path) -> PathBuf {
 /// has run yet, so the result cannot change.
 pub fn path_contains_symlink(build_dir: &Path, at: &Path) -> bool {
     let below = at.ancestors().take_while(|dir| *dir != build_dir);
-    below.into_iter().any(|dir| fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_symlink()))
+    below
+        .into_iter()
+        .any(|dir| fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_symlink()))
 }
 
 fn make_dirs(dir: &Path, owner: Owner) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    dir.parent().map_or(Ok(()), |parent_dir| make_dirs(parent_dir, owner))?;
+    dir.parent()
+        .map_or(Ok(()), |parent_dir| make_dirs(parent_dir, owner))?;
     fs::create_dir(dir)?;
     lchown(dir, Some(owner.0), Some(owner.1))
 }
@@ -205,9 +232,16 @@ mod tests {
         fs::write(source.join("lock"), "1").unwrap();
         fs::write(source.join("node_modules/a/index.js"), "a").unwrap();
         let name = |text: &str| text.parse().unwrap();
-        let web = WorkloadKey { project: name("shop"), environment: name("dev"), workload: name("web") };
-        let cache =
-            Cache { name: "modules".into(), at: CacheLocation::Source("node_modules".into()), key: vec!["lock".into(), "gone".into()] };
+        let web = WorkloadKey {
+            project: name("shop"),
+            environment: name("dev"),
+            workload: name("web"),
+        };
+        let cache = Cache {
+            name: "modules".into(),
+            at: CacheLocation::Source("node_modules".into()),
+            key: vec!["lock".into(), "gone".into()],
+        };
         let cache_dir = || caches.path_for(&web, &cache, &source, "node 20.1").unwrap();
         let meta = fs::metadata(&source).unwrap();
         let owner = (meta.uid(), meta.gid());
@@ -221,10 +255,17 @@ mod tests {
         assert_eq!(fs::read_to_string(from.join("a/index.js")).unwrap(), "a");
 
         fs::write(source.join("lock"), "2").unwrap();
-        assert_ne!(cache_dir(), first, "a changed lock file must select a different cache");
+        assert_ne!(
+            cache_dir(),
+            first,
+            "a changed lock file must select a different cache"
+        );
         fs::write(source.join("lock"), "1").unwrap();
         assert_eq!(cache_dir(), first);
-        assert_ne!(caches.path_for(&web, &cache, &source, "node 22.0").unwrap(), first);
+        assert_ne!(
+            caches.path_for(&web, &cache, &source, "node 22.0").unwrap(),
+            first
+        );
         caches.sweep().unwrap();
         assert!(first.is_dir());
     }
@@ -254,20 +295,30 @@ mod tests {
         let builds = ["one", "two"].map(|name| dir.path().join(name));
         for build in &builds {
             fs::create_dir(build).unwrap();
-            (0..FILES).for_each(|n| fs::write(build.join(n.to_string()), build.display().to_string()).unwrap());
+            (0..FILES).for_each(|n| {
+                fs::write(build.join(n.to_string()), build.display().to_string()).unwrap()
+            });
         }
         let caches = &caches;
         let cache_dir = &cache_dir;
         caches.save(cache_dir, &builds[0], owner).unwrap();
         std::thread::scope(|scope| {
             for build in &builds {
-                scope.spawn(move || (0..20).for_each(|_| caches.save(cache_dir, build, owner).unwrap()));
+                scope.spawn(move || {
+                    (0..20).for_each(|_| caches.save(cache_dir, build, owner).unwrap())
+                });
             }
             for _ in 0..20 {
                 let at = dir.path().join("out");
                 assert!(caches.restore(cache_dir, &at, owner).unwrap());
-                let found: Vec<String> = fs::read_dir(&at).unwrap().map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
-                assert!(found.len() == FILES && found.iter().all(|text| *text == found[0]), "{found:?}");
+                let found: Vec<String> = fs::read_dir(&at)
+                    .unwrap()
+                    .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
+                    .collect();
+                assert!(
+                    found.len() == FILES && found.iter().all(|text| *text == found[0]),
+                    "{found:?}"
+                );
             }
         });
     }
@@ -279,7 +330,10 @@ mod tests {
         fs::create_dir_all(source.join("web/node_modules")).unwrap();
         symlink("/etc", source.join("away")).unwrap();
         let behind = |at: &str| path_contains_symlink(build_dir.path(), &source.join(at));
-        assert_eq!(["web/node_modules", "web/not/there/yet"].map(behind), [false; 2]);
+        assert_eq!(
+            ["web/node_modules", "web/not/there/yet"].map(behind),
+            [false; 2]
+        );
         assert_eq!(["away", "away/node_modules"].map(behind), [true; 2]);
     }
 }

@@ -22,18 +22,33 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of blocked addresses reported in the build log.
 const REPORTED_MAX: usize = 20;
 /// Cloud metadata service addresses outside the link-local range.
-const METADATA: [Ipv4Addr; 3] = [Ipv4Addr::new(100, 100, 100, 200), Ipv4Addr::new(168, 63, 129, 16), Ipv4Addr::new(192, 0, 0, 192)];
+const METADATA: [Ipv4Addr; 3] = [
+    Ipv4Addr::new(100, 100, 100, 200),
+    Ipv4Addr::new(168, 63, 129, 16),
+    Ipv4Addr::new(192, 0, 0, 192),
+];
 
 /// Returns the reason a build may not reach an address, or `None` if it may.
-pub fn deny_reason(address: IpAddr, servers: &BTreeSet<IpAddr>, is_own: impl FnOnce(IpAddr) -> bool) -> Option<&'static str> {
-    let IpAddr::V4(v4) = address else { return Some("builds support only IPv4") };
+pub fn deny_reason(
+    address: IpAddr,
+    servers: &BTreeSet<IpAddr>,
+    is_own: impl FnOnce(IpAddr) -> bool,
+) -> Option<&'static str> {
+    let IpAddr::V4(v4) = address else {
+        return Some("builds support only IPv4");
+    };
     if v4.is_link_local() || METADATA.contains(&v4) {
         return Some("builds may not access the node's metadata service");
     }
     if servers.contains(&address) {
         return Some("builds may not access the control plane");
     }
-    if v4.is_loopback() || v4.is_unspecified() || v4.is_broadcast() || v4.is_multicast() || is_own(address) {
+    if v4.is_loopback()
+        || v4.is_unspecified()
+        || v4.is_broadcast()
+        || v4.is_multicast()
+        || is_own(address)
+    {
         return Some("builds may not access the node's own services");
     }
     None
@@ -50,13 +65,24 @@ fn is_own(address: IpAddr) -> bool {
 
 /// Proxies a build's permitted connections and its DNS queries. Calls `remark` once for each blocked address. Dropping
 /// the future closes all connections.
-pub async fn serve(sockets: EgressSockets, servers: BTreeSet<IpAddr>, remark: impl Fn(String) + Send + Sync + 'static) -> io::Result<()> {
-    let EgressSockets { connections, dns: dns_socket, steering: _steering } = sockets;
+pub async fn serve(
+    sockets: EgressSockets,
+    servers: BTreeSet<IpAddr>,
+    remark: impl Fn(String) + Send + Sync + 'static,
+) -> io::Result<()> {
+    let EgressSockets {
+        connections,
+        dns: dns_socket,
+        steering: _steering,
+    } = sockets;
     let connections = TcpListener::from_std(connections)?;
     let dns_socket = UdpSocket::from_std(dns_socket)?;
     let servers = Arc::new(servers);
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let denials = Arc::new(DenialLog { reported: Mutex::default(), log_message: remark });
+    let denials = Arc::new(DenialLog {
+        reported: Mutex::default(),
+        log_message: remark,
+    });
     let mut tasks = JoinSet::new();
     let mut forward_dns = std::pin::pin!(dns::forward(dns_socket));
     loop {
@@ -93,16 +119,29 @@ impl<F: Fn(String)> DenialLog<F> {
     }
 }
 
-async fn connect<F: Fn(String)>(mut stream: TcpStream, servers: &BTreeSet<IpAddr>, denials: &DenialLog<F>) {
-    let Ok(destination) = stream.local_addr() else { return };
+async fn connect<F: Fn(String)>(
+    mut stream: TcpStream,
+    servers: &BTreeSet<IpAddr>,
+    denials: &DenialLog<F>,
+) {
+    let Ok(destination) = stream.local_addr() else {
+        return;
+    };
     let is_dns = destination.ip() == IpAddr::V4(RESOLVER);
-    let refused = if is_dns { None } else { deny_reason(destination.ip(), servers, is_own) };
+    let refused = if is_dns {
+        None
+    } else {
+        deny_reason(destination.ip(), servers, is_own)
+    };
     let connected = match refused {
         Some(reason) => {
             denials.refused(destination, reason);
             None
         }
-        None => tokio::time::timeout(CONNECT_TIMEOUT, dns::connect_outbound(destination)).await.ok().and_then(Result::ok),
+        None => tokio::time::timeout(CONNECT_TIMEOUT, dns::connect_outbound(destination))
+            .await
+            .ok()
+            .and_then(Result::ok),
     };
     match connected {
         // Either side may disconnect at any time.
@@ -120,9 +159,23 @@ mod tests {
     #[test]
     fn build_cannot_reach_the_host_metadata_or_control_plane() {
         let servers = BTreeSet::from(["10.0.0.5".parse().unwrap()]);
-        let refused = |address: &str| deny_reason(address.parse().unwrap(), &servers, |own| own.to_string() == "10.0.0.9").is_some();
-        for address in ["127.0.0.1", "127.8.8.8", "0.0.0.0", "169.254.169.254", "168.63.129.16", "10.0.0.5", "10.0.0.9", "224.0.0.1", "::1"]
-        {
+        let refused = |address: &str| {
+            deny_reason(address.parse().unwrap(), &servers, |own| {
+                own.to_string() == "10.0.0.9"
+            })
+            .is_some()
+        };
+        for address in [
+            "127.0.0.1",
+            "127.8.8.8",
+            "0.0.0.0",
+            "169.254.169.254",
+            "168.63.129.16",
+            "10.0.0.5",
+            "10.0.0.9",
+            "224.0.0.1",
+            "::1",
+        ] {
             assert!(refused(address), "{address}");
         }
         for address in ["10.0.0.6", "203.0.113.80", "192.168.1.4"] {

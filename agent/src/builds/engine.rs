@@ -69,7 +69,11 @@ pub fn group_name(id: BuildId) -> String {
 }
 
 /// Starts the engine once no other one is using the image directory. It runs until the build is killed.
-pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWriter) -> Result<ImageEngine, ExecuteError> {
+pub(super) async fn start(
+    builds: &Arc<Builds>,
+    job: &BuildJob,
+    log: &BuildLogWriter,
+) -> Result<ImageEngine, ExecuteError> {
     let mut acquire_images = std::pin::pin!(builds.caches.images());
     let (images, images_guard) = tokio::select! {
         biased;
@@ -81,12 +85,23 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
     };
     let this = builds.clone();
     let job_clone = job.clone();
-    let (isolation, engine_egress) = blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
+    let (isolation, engine_egress) =
+        blocking(move || EngineIsolation::make(&this, &job_clone)).await?;
     let this = builds.clone();
     let id = job.id;
     let name = layers_name(&job.key.project, &job.plan);
     let env = log.env.clone();
-    let run = blocking(move || launch(&this, id, &isolation, layers_dir(&images, &name)?, images_guard, &env)).await?;
+    let run = blocking(move || {
+        launch(
+            &this,
+            id,
+            &isolation,
+            layers_dir(&images, &name)?,
+            images_guard,
+            &env,
+        )
+    })
+    .await?;
 
     let dir = File::open(builds.dir_of(id).join(sandbox::ENGINE))?;
     let socket = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
@@ -106,7 +121,9 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
     };
     let output = logs::last_lines(&builds.dir_of(id).join(RUN), ATTEMPT).unwrap_or_default();
     let output = output[output.len().saturating_sub(ERROR_LINES)..].join("; ");
-    Err(ExecuteError::NodeFault(format!("the image build engine did not become ready: {reason}; output: {output}")))
+    Err(ExecuteError::NodeFault(format!(
+        "the image build engine did not become ready: {reason}; output: {output}"
+    )))
 }
 
 /// Returns the name of the directory for a build's images and layers.
@@ -114,7 +131,10 @@ pub(super) async fn start(builds: &Arc<Builds>, job: &BuildJob, log: &BuildLogWr
 /// BuildKit reuses a step's layer whatever its cache mounts contained, so builds that share layers can plant files in
 /// each other's images. Each project therefore has its own directory, and separate ones for its previews and forks.
 fn layers_name(project: &Name, plan: &BuildPlan) -> String {
-    let kind = match (plan.env.contains_key(FORK_VARIABLE), plan.env.contains_key(PREVIEW_VARIABLE)) {
+    let kind = match (
+        plan.env.contains_key(FORK_VARIABLE),
+        plan.env.contains_key(PREVIEW_VARIABLE),
+    ) {
         (true, _) => "forks",
         (false, true) => "previews",
         (false, false) => "project",
@@ -144,7 +164,10 @@ struct EngineIsolation {
 
 impl EngineIsolation {
     /// Creates the cgroups and the network. Blocking.
-    fn make(builds: &Builds, job: &BuildJob) -> Result<(EngineIsolation, Option<EgressSockets>), ExecuteError> {
+    fn make(
+        builds: &Builds,
+        job: &BuildJob,
+    ) -> Result<(EngineIsolation, Option<EgressSockets>), ExecuteError> {
         if users::current().uid != 0 || !dynamic_user::is_range_available() {
             return Err(ExecuteError::NodeFault(
                 "building images requires an agent that runs as root on the node, outside a container".into(),
@@ -152,11 +175,22 @@ impl EngineIsolation {
         }
         let steps = sandbox::group(builds, job).map_err(ExecuteError::NodeFault)?;
         let (Some(steps), Some(root)) = (steps, &builds.cgroups) else {
-            return Err(ExecuteError::NodeFault("building images requires cgroups, which are not available on this node".into()));
+            return Err(ExecuteError::NodeFault(
+                "building images requires cgroups, which are not available on this node".into(),
+            ));
         };
-        let group = root.create(&group_name(job.id), &Limits::default()).map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
+        let group = root
+            .create(&group_name(job.id), &Limits::default())
+            .map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
         let (network, egress) = sandbox::network(job).map_err(ExecuteError::NodeFault)?;
-        Ok((EngineIsolation { group: Arc::new(group), steps, network }, egress))
+        Ok((
+            EngineIsolation {
+                group: Arc::new(group),
+                steps,
+                network,
+            },
+            egress,
+        ))
     }
 }
 
@@ -176,11 +210,18 @@ fn launch(
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }
-    for dir in [&engine_dir, &engine_dir.join("containerd"), &dir.join(RUN), &run_dir] {
+    for dir in [
+        &engine_dir,
+        &engine_dir.join("containerd"),
+        &dir.join(RUN),
+        &run_dir,
+    ] {
         make_dir(dir)?;
     }
     // Any non-root user works: it only selects the ID range in the subordinate ID files.
-    let nobody = users::by_name("nobody")?.ok_or_else(|| ExecuteError::NodeFault("user `nobody` does not exist on this node".into()))?;
+    let nobody = users::by_name("nobody")?.ok_or_else(|| {
+        ExecuteError::NodeFault("user `nobody` does not exist on this node".into())
+    })?;
     let (first, count) = dynamic_user::IMAGE_BUILD_UIDS;
     // The bridge exists only in the engine's network namespace, where every address is local. The steps' connections
     // therefore end at the egress proxy without any forwarding or firewall rules.
@@ -199,11 +240,20 @@ fn launch(
         "ip-forward": false,
     });
     fs::write(engine_dir.join("config"), config.to_string())?;
-    fs::write(engine_dir.join("users"), format!("{}:{first}:{count}\n", nobody.name))?;
-    fs::write(engine_dir.join("resolv.conf"), format!("nameserver {RESOLVER}\n"))?;
+    fs::write(
+        engine_dir.join("users"),
+        format!("{}:{first}:{count}\n", nobody.name),
+    )?;
+    fs::write(
+        engine_dir.join("resolv.conf"),
+        format!("nameserver {RESOLVER}\n"),
+    )?;
 
-    let mut binds: Vec<(PathBuf, PathBuf)> =
-        vec![(engine_dir.clone(), ENGINE_MOUNT.into()), (images, IMAGES.into()), (engine_dir.join("containerd"), CONTAINERD.into())];
+    let mut binds: Vec<(PathBuf, PathBuf)> = vec![
+        (engine_dir.clone(), ENGINE_MOUNT.into()),
+        (images, IMAGES.into()),
+        (engine_dir.join("containerd"), CONTAINERD.into()),
+    ];
     for (_, target) in &binds {
         fs::create_dir_all(target)?;
     }
@@ -216,20 +266,43 @@ fn launch(
     if let Ok(target) = fs::canonicalize("/etc/resolv.conf") {
         binds.push((engine_dir.join("resolv.conf"), target));
     }
-    let dockerd = builds.config.settings.dockerd.as_deref().unwrap_or(Path::new("dockerd"));
+    let dockerd = builds
+        .config
+        .settings
+        .dockerd
+        .as_deref()
+        .unwrap_or(Path::new("dockerd"));
     let path = match dockerd.parent().filter(|dir| dir.is_absolute()) {
         Some(dir) => format!("{}:{}", dir.display(), default_path()),
         None => default_path().to_owned(),
     };
     // For `ADD` of a repository, BuildKit would run Git as the host's root, outside the build's limits.
     fs::write(engine_dir.join("empty"), "")?;
-    let git_programs: BTreeSet<PathBuf> = path.split(':').filter_map(|dir| fs::canonicalize(Path::new(dir).join("git")).ok()).collect();
-    binds.extend(git_programs.into_iter().map(|git| (engine_dir.join("empty"), git)));
+    let git_programs: BTreeSet<PathBuf> = path
+        .split(':')
+        .filter_map(|dir| fs::canonicalize(Path::new(dir).join("git")).ok())
+        .collect();
+    binds.extend(
+        git_programs
+            .into_iter()
+            .map(|git| (engine_dir.join("empty"), git)),
+    );
     let start = StartFile {
         alloc: id.to_string(),
         attempt: ATTEMPT,
-        argv: vec![dockerd.display().to_string(), "--config-file".to_owned(), format!("{ENGINE_MOUNT}/config")],
-        env: builds.config.settings.env.clone().into_iter().chain([("PATH".to_owned(), path)]).collect(),
+        argv: vec![
+            dockerd.display().to_string(),
+            "--config-file".to_owned(),
+            format!("{ENGINE_MOUNT}/config"),
+        ],
+        env: builds
+            .config
+            .settings
+            .env
+            .clone()
+            .into_iter()
+            .chain([("PATH".to_owned(), path)])
+            .collect(),
         cwd: "/".into(),
         cgroup_procs: isolation.group.procs_files(),
         cgroup_kill: isolation.group.kill_file(),
@@ -242,9 +315,22 @@ fn launch(
         allow_new_privs: true,
         ..StartFile::default()
     };
-    let supervised = start_in(Some(&isolation.network), &builds.config.runner, &run_dir, &start);
-    let supervised = supervised.map_err(|reason| ExecuteError::NodeFault(format!("the image build engine failed to start: {reason}")))?;
-    let run = process::adopt_runner(env.clone(), Some(isolation.group.clone()), run_dir, ATTEMPT, supervised)?;
+    let supervised = start_in(
+        Some(&isolation.network),
+        &builds.config.runner,
+        &run_dir,
+        &start,
+    );
+    let supervised = supervised.map_err(|reason| {
+        ExecuteError::NodeFault(format!("the image build engine failed to start: {reason}"))
+    })?;
+    let run = process::adopt_runner(
+        env.clone(),
+        Some(isolation.group.clone()),
+        run_dir,
+        ATTEMPT,
+        supervised,
+    )?;
     let watched_run = run.clone();
     env.spawn.spawn(
         "image-engine",
@@ -264,10 +350,23 @@ mod tests {
     #[test]
     fn previews_and_forks_share_no_layers_with_their_project() {
         let name = |variables: &[&str]| {
-            let env = variables.iter().map(|variable| ((*variable).to_owned(), "x".to_owned())).collect();
-            layers_name(&Name::new("shop").unwrap(), &BuildPlan { env, ..BuildPlan::default() })
+            let env = variables
+                .iter()
+                .map(|variable| ((*variable).to_owned(), "x".to_owned()))
+                .collect();
+            layers_name(
+                &Name::new("shop").unwrap(),
+                &BuildPlan {
+                    env,
+                    ..BuildPlan::default()
+                },
+            )
         };
-        let names = [name(&[]), name(&[PREVIEW_VARIABLE]), name(&[PREVIEW_VARIABLE, FORK_VARIABLE])];
+        let names = [
+            name(&[]),
+            name(&[PREVIEW_VARIABLE]),
+            name(&[PREVIEW_VARIABLE, FORK_VARIABLE]),
+        ];
         assert_eq!(names, ["project.shop", "previews.shop", "forks.shop"]);
     }
 }

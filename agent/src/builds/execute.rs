@@ -38,7 +38,10 @@ pub(super) enum ExecuteError {
 
 impl ExecuteError {
     pub(super) fn failed(why: impl Into<String>) -> ExecuteError {
-        ExecuteError::Failed(BuildFailure { why: why.into(), last_lines: vec![] })
+        ExecuteError::Failed(BuildFailure {
+            why: why.into(),
+            last_lines: vec![],
+        })
     }
 }
 
@@ -48,11 +51,28 @@ impl From<std::io::Error> for ExecuteError {
     }
 }
 
-pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, progress: &watch::Sender<BuildUpdate>, env: &Env) -> BuildUpdate {
-    let log = BuildLogWriter { dir: builds.dir_of(order.id), env: env.clone() };
+pub(super) async fn run_build(
+    builds: &Arc<Builds>,
+    order: &BuildJob,
+    progress: &watch::Sender<BuildUpdate>,
+    env: &Env,
+) -> BuildUpdate {
+    let log = BuildLogWriter {
+        dir: builds.dir_of(order.id),
+        env: env.clone(),
+    };
     let result = match &order.plan.dockerfile {
         Some(file) => image::build(builds, order, file, progress, &log).await,
-        None => BuildExecutor { builds, job: order, updates: progress, log: &log }.run().await,
+        None => {
+            BuildExecutor {
+                builds,
+                job: order,
+                updates: progress,
+                log: &log,
+            }
+            .run()
+            .await
+        }
     };
     match result {
         Ok(outcome) => BuildUpdate::Done(outcome),
@@ -61,7 +81,10 @@ pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, progress: 
             BuildUpdate::Failed(failure)
         }
         Err(ExecuteError::NodeFault(why)) => {
-            log.log_message(u32::MAX, &format!("this node could not run the build: {why}"));
+            log.log_message(
+                u32::MAX,
+                &format!("this node could not run the build: {why}"),
+            );
             tracing::warn!(build = %order.id, why, "build failed because of a node error");
             BuildUpdate::NodeFailed(why)
         }
@@ -79,10 +102,18 @@ impl BuildLogWriter {
     pub fn log_message(&self, attempt: u32, text: &str) {
         let dir = self.dir.join(attempt.to_string());
         let Timestamp(now) = self.env.clock.now();
-        let lines: String = text.lines().map(|line| format!("{now} E {line}\n")).collect();
+        let lines: String = text
+            .lines()
+            .map(|line| format!("{now} E {line}\n"))
+            .collect();
         let written = make_dir(&self.dir)
             .and_then(|()| make_dir(&dir))
-            .and_then(|()| fs::OpenOptions::new().append(true).create(true).open(dir.join("log.0")))
+            .and_then(|()| {
+                fs::OpenOptions::new()
+                    .append(true)
+                    .create(true)
+                    .open(dir.join("log.0"))
+            })
             .and_then(|mut file| file.write_all(lines.as_bytes()));
         if let Err(error) = written {
             tracing::warn!(dir = %dir.display(), %error, "failed to write to the build log");
@@ -94,7 +125,9 @@ impl BuildLogWriter {
 pub(super) async fn disk_is_full(log: &BuildLogWriter) -> String {
     loop {
         log.env.clock.sleep(DISK_POLL_INTERVAL).await;
-        let Ok(disk) = rustix::fs::statvfs(&log.dir) else { continue };
+        let Ok(disk) = rustix::fs::statvfs(&log.dir) else {
+            continue;
+        };
         if disk.f_bavail.saturating_mul(disk.f_frsize) < DISK_FREE_MIN {
             return "the node's disk is nearly full".into();
         }
@@ -116,15 +149,31 @@ fn attempt(step: usize) -> u32 {
 
 impl BuildExecutor<'_> {
     async fn run(&self) -> Result<BuildProduct, ExecuteError> {
-        let BuildExecutor { builds, job: build_job, updates: progress, log } = *self;
-        let tree = builds.config.artifacts.tree(build_job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+        let BuildExecutor {
+            builds,
+            job: build_job,
+            updates: progress,
+            log,
+        } = *self;
+        let tree = builds
+            .config
+            .artifacts
+            .tree(build_job.source)
+            .await
+            .map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
         let tools = self.select_tools().await?;
         let this = builds.clone();
         let job_clone = build_job.clone();
         let (build_sandbox, egress, servers) = blocking(move || {
             this.sweep_caches();
-            let (build_sandbox, egress) = BuildSandbox::make(&this, &job_clone, &tree.path(), tools).map_err(ExecuteError::NodeFault)?;
-            Ok((Arc::new(build_sandbox), egress, sandbox::addresses(&job_clone.servers)))
+            let (build_sandbox, egress) =
+                BuildSandbox::make(&this, &job_clone, &tree.path(), tools)
+                    .map_err(ExecuteError::NodeFault)?;
+            Ok((
+                Arc::new(build_sandbox),
+                egress,
+                sandbox::addresses(&job_clone.servers),
+            ))
         })
         .await?;
         for remark in &build_sandbox.warnings {
@@ -138,9 +187,15 @@ impl BuildExecutor<'_> {
                 Ok(done) => done?,
                 Err(_) => {
                     let BuildUpdate::Step(step) = *progress.borrow() else {
-                        return Err(ExecuteError::NodeFault("the build timed out at an unknown step".into()));
+                        return Err(ExecuteError::NodeFault(
+                            "the build timed out at an unknown step".into(),
+                        ));
                     };
-                    let why = format!("{} exceeded `build.timeout` ({})", self.describe_step(step as usize), build_job.plan.timeout);
+                    let why = format!(
+                        "{} exceeded `build.timeout` ({})",
+                        self.describe_step(step as usize),
+                        build_job.plan.timeout
+                    );
                     let last_lines = self.last_lines(attempt(step as usize));
                     return Err(ExecuteError::Failed(BuildFailure { why, last_lines }));
                 }
@@ -150,10 +205,18 @@ impl BuildExecutor<'_> {
         };
         let dir = log.dir.clone();
         let env = log.env.clone();
-        let remark = move |text: String| BuildLogWriter { dir: dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
+        let remark = move |text: String| {
+            BuildLogWriter {
+                dir: dir.clone(),
+                env: env.clone(),
+            }
+            .log_message(u32::MAX - 1, &text)
+        };
         let run_proxy = async {
             match egress {
-                Some(egress) => egress_proxy::serve(egress, servers, remark).await.map_err(ExecuteError::from),
+                Some(egress) => egress_proxy::serve(egress, servers, remark)
+                    .await
+                    .map_err(ExecuteError::from),
                 None => std::future::pending().await,
             }
         };
@@ -167,7 +230,14 @@ impl BuildExecutor<'_> {
 
     async fn select_tools(&self) -> Result<Selection, ExecuteError> {
         let log = |message: &str| self.log.log_message(0, message);
-        let tools = Box::pin(self.builds.config.toolchains.for_build(&self.job.plan, &log)).await.map_err(|error| match error {
+        let tools = Box::pin(
+            self.builds
+                .config
+                .toolchains
+                .for_build(&self.job.plan, &log),
+        )
+        .await
+        .map_err(|error| match error {
             ToolchainError::NoSuchVersion(why) => ExecuteError::failed(why),
             ToolchainError::Node(why) => ExecuteError::NodeFault(why),
         })?;
@@ -180,26 +250,43 @@ impl BuildExecutor<'_> {
     /// Describes a step, as in `step 2 of 3 (npm ci)`.
     fn describe_step(&self, step: usize) -> String {
         let steps = self.job.plan.display_steps();
-        format!("step {step} of {} ({})", steps.len(), steps.get(step.wrapping_sub(1)).map_or("", String::as_str))
+        format!(
+            "step {step} of {} ({})",
+            steps.len(),
+            steps.get(step.wrapping_sub(1)).map_or("", String::as_str)
+        )
     }
 
     fn last_lines(&self, attempt: u32) -> Vec<String> {
         logs::last_lines(&self.log.dir, attempt).unwrap_or_default()
     }
 
-    async fn run_steps(&self, sandbox: &Arc<BuildSandbox>, slot: &[CacheSlot]) -> Result<(), ExecuteError> {
+    async fn run_steps(
+        &self,
+        sandbox: &Arc<BuildSandbox>,
+        slot: &[CacheSlot],
+    ) -> Result<(), ExecuteError> {
         let plan = &self.job.plan;
         for (n, step) in plan.steps.iter().enumerate() {
             let number = n + 1;
             self.updates.send_replace(BuildUpdate::Step(number as u32));
-            let fills = step.fills.as_ref().and_then(|name| slot.iter().find(|slot| slot.cache.name == *name));
+            let fills = step
+                .fills
+                .as_ref()
+                .and_then(|name| slot.iter().find(|slot| slot.cache.name == *name));
             if fills.is_some_and(|slot| slot.was_restored) {
-                self.log.log_message(attempt(number) - 1, &format!("# {}: cached, skipping", step.run.display()));
+                self.log.log_message(
+                    attempt(number) - 1,
+                    &format!("# {}: cached, skipping", step.run.display()),
+                );
                 continue;
             }
-            self.log.log_message(attempt(number) - 1, &format!("$ {}", step.run.display()));
+            self.log
+                .log_message(attempt(number) - 1, &format!("$ {}", step.run.display()));
             self.run_step(sandbox, number, step.run.argv()).await?;
-            let last = !plan.steps[number..].iter().any(|later| later.fills == step.fills);
+            let last = !plan.steps[number..]
+                .iter()
+                .any(|later| later.fills == step.fills);
             if let Some(slot) = fills.filter(|_| last) {
                 self.save_cache(sandbox, slot).await?;
             }
@@ -207,7 +294,12 @@ impl BuildExecutor<'_> {
         Ok(())
     }
 
-    async fn run_step(&self, sandbox: &Arc<BuildSandbox>, number: usize, argv: Vec<String>) -> Result<(), ExecuteError> {
+    async fn run_step(
+        &self,
+        sandbox: &Arc<BuildSandbox>,
+        number: usize,
+        argv: Vec<String>,
+    ) -> Result<(), ExecuteError> {
         let sandbox = sandbox.clone();
         let runner = self.builds.config.runner.clone();
         let env = self.log.env.clone();
@@ -215,9 +307,10 @@ impl BuildExecutor<'_> {
         let run = blocking(move || launch(&sandbox, &runner, attempt, argv, &env)).await;
         let run = run.map_err(|end| match end {
             // The message names the missing program. A failure in another start step is this node's fault.
-            ExecuteError::Failed(failure) => {
-                ExecuteError::Failed(BuildFailure { why: format!("{}: {}", self.describe_step(number), failure.why), ..failure })
-            }
+            ExecuteError::Failed(failure) => ExecuteError::Failed(BuildFailure {
+                why: format!("{}: {}", self.describe_step(number), failure.why),
+                ..failure
+            }),
             broken => broken,
         })?;
         let ended = run.wait().await;
@@ -226,12 +319,18 @@ impl BuildExecutor<'_> {
             Reason::ExitUnknown { what } => Err(ExecuteError::NodeFault(what)),
             reason => {
                 let why = format!("{}: {reason}", self.describe_step(number));
-                Err(ExecuteError::Failed(BuildFailure { why, last_lines: self.last_lines(attempt) }))
+                Err(ExecuteError::Failed(BuildFailure {
+                    why,
+                    last_lines: self.last_lines(attempt),
+                }))
             }
         }
     }
 
-    async fn restore_caches(&self, sandbox: &Arc<BuildSandbox>) -> Result<Vec<CacheSlot>, ExecuteError> {
+    async fn restore_caches(
+        &self,
+        sandbox: &Arc<BuildSandbox>,
+    ) -> Result<Vec<CacheSlot>, ExecuteError> {
         let builds = self.builds.clone();
         let build_job = self.job.clone();
         let sandbox = sandbox.clone();
@@ -239,20 +338,34 @@ impl BuildExecutor<'_> {
             let source = join_optional(&sandbox.app, build_job.dir.as_deref());
             let tools = sandbox.tools.cache_key();
             let restore_slot = |cache: &Cache| {
-                let storage_dir = builds.caches.path_for(&build_job.key, cache, &source, &tools)?;
+                let storage_dir = builds
+                    .caches
+                    .path_for(&build_job.key, cache, &source, &tools)?;
                 let at = caches::path_in_build(cache, &sandbox.home, &source);
                 if caches::path_contains_symlink(&sandbox.dir, &at) {
-                    return Err(ExecuteError::failed(format!("the path of cache {} goes through a symlink", cache.name)));
+                    return Err(ExecuteError::failed(format!(
+                        "the path of cache {} goes through a symlink",
+                        cache.name
+                    )));
                 }
                 let found = builds.caches.restore(&storage_dir, &at, sandbox.owner)?;
-                Ok(CacheSlot { cache: cache.clone(), cache_dir: storage_dir, build_path: at, was_restored: found })
+                Ok(CacheSlot {
+                    cache: cache.clone(),
+                    cache_dir: storage_dir,
+                    build_path: at,
+                    was_restored: found,
+                })
             };
             build_job.plan.caches.iter().map(restore_slot).collect()
         })
         .await
     }
 
-    async fn save_cache(&self, sandbox: &Arc<BuildSandbox>, slot: &CacheSlot) -> Result<(), ExecuteError> {
+    async fn save_cache(
+        &self,
+        sandbox: &Arc<BuildSandbox>,
+        slot: &CacheSlot,
+    ) -> Result<(), ExecuteError> {
         let builds = self.builds.clone();
         let owner = sandbox.owner;
         let cache_dir = slot.cache_dir.clone();
@@ -269,7 +382,11 @@ impl BuildExecutor<'_> {
     }
 
     /// Saves the unkeyed caches, which each build finds as the previous one left them.
-    async fn save_unkeyed_caches(&self, sandbox: &Arc<BuildSandbox>, slots: &[CacheSlot]) -> Result<(), ExecuteError> {
+    async fn save_unkeyed_caches(
+        &self,
+        sandbox: &Arc<BuildSandbox>,
+        slots: &[CacheSlot],
+    ) -> Result<(), ExecuteError> {
         for slot in slots.iter().filter(|slot| slot.cache.key.is_empty()) {
             self.save_cache(sandbox, slot).await?;
         }
@@ -288,23 +405,50 @@ impl BuildExecutor<'_> {
                 group.kill_all();
             }
             shebang::relocate(&build_sandbox.app, &build_sandbox.app_in_sandbox)?;
-            let prefix_with_dir = |path: String| dir.as_ref().map_or_else(|| path.clone(), |dir| format!("{dir}/{path}"));
-            let options = PackOptions::built(leave_out.into_iter().map(prefix_with_dir).collect(), build_sandbox.owner.0);
-            let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
+            let prefix_with_dir = |path: String| {
+                dir.as_ref()
+                    .map_or_else(|| path.clone(), |dir| format!("{dir}/{path}"))
+            };
+            let options = PackOptions::built(
+                leave_out.into_iter().map(prefix_with_dir).collect(),
+                build_sandbox.owner.0,
+            );
+            let mut out = File::options()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .open(&to)?;
             pack(&build_sandbox.app, &mut out, &options).map_err(|error| match error {
                 PackError::Write(error) => ExecuteError::NodeFault(error.to_string()),
-                error => ExecuteError::failed(format!("failed to pack the build output: {}", ErrorChain(&error))),
+                error => ExecuteError::failed(format!(
+                    "failed to pack the build output: {}",
+                    ErrorChain(&error)
+                )),
             })
         });
         let packed = packed.await?;
         upload_artifact(self.builds, self.job, &packed, &file).await?;
-        Ok(BuildProduct { artifact: packed.digest, image: None, tools })
+        Ok(BuildProduct {
+            artifact: packed.digest,
+            image: None,
+            tools,
+        })
     }
 }
 
 /// Uploads the artifact to the servers and deletes the file.
-pub(super) async fn upload_artifact(builds: &Builds, build_job: &BuildJob, packed: &PackedBundle, file: &Path) -> Result<(), ExecuteError> {
-    let offer = ArtifactOffer { build: build_job.id, digest: packed.digest, size: packed.size };
+pub(super) async fn upload_artifact(
+    builds: &Builds,
+    build_job: &BuildJob,
+    packed: &PackedBundle,
+    file: &Path,
+) -> Result<(), ExecuteError> {
+    let offer = ArtifactOffer {
+        build: build_job.id,
+        digest: packed.digest,
+        size: packed.size,
+    };
     let offered = builds.config.artifacts.upload(&offer, file).await;
     if let Err(error) = fs::remove_file(file) {
         tracing::warn!(file = %file.display(), %error, "failed to delete a packed artifact");
@@ -321,15 +465,30 @@ struct CacheSlot {
 }
 
 /// Starts a step. Blocking.
-fn launch(sandbox: &BuildSandbox, runner: &Path, attempt: u32, argv: Vec<String>, env: &Env) -> Result<Arc<dyn Run>, ExecuteError> {
+fn launch(
+    sandbox: &BuildSandbox,
+    runner: &Path,
+    attempt: u32,
+    argv: Vec<String>,
+    env: &Env,
+) -> Result<Arc<dyn Run>, ExecuteError> {
     let run_dir = sandbox.dir.join(attempt.to_string());
     make_dir(&run_dir)?;
     let start = sandbox.start(attempt, argv);
-    let supervised = start_in(sandbox.network.as_deref(), runner, &run_dir, &start).map_err(|reason| match reason {
-        Reason::StartFailed { .. } => ExecuteError::NodeFault(reason.to_string()),
-        reason => ExecuteError::failed(reason.to_string()),
-    })?;
-    Ok(process::adopt_runner(env.clone(), sandbox.group.clone(), run_dir, attempt, supervised)?)
+    let supervised =
+        start_in(sandbox.network.as_deref(), runner, &run_dir, &start).map_err(|reason| {
+            match reason {
+                Reason::StartFailed { .. } => ExecuteError::NodeFault(reason.to_string()),
+                reason => ExecuteError::failed(reason.to_string()),
+            }
+        })?;
+    Ok(process::adopt_runner(
+        env.clone(),
+        sandbox.group.clone(),
+        run_dir,
+        attempt,
+        supervised,
+    )?)
 }
 
 /// Starts a program in a network namespace. Blocking.
@@ -342,10 +501,17 @@ pub(super) fn start_in(
     let launched = std::thread::scope(|scope| {
         // Use a short-lived thread, so that only it and its children enter the namespace.
         let launch = || {
-            network.map_or(Ok(()), NetworkNamespace::enter).map_err(|error| StartError::step("enter the network namespace", error))?;
+            network
+                .map_or(Ok(()), NetworkNamespace::enter)
+                .map_err(|error| StartError::step("enter the network namespace", error))?;
             supervisor::launch(runner, run_dir, start)
         };
-        scope.spawn(launch).join().unwrap_or_else(|_| Err(StartError::step("start the process", "an agent thread panicked")))
+        scope.spawn(launch).join().unwrap_or_else(|_| {
+            Err(StartError::step(
+                "start the process",
+                "an agent thread panicked",
+            ))
+        })
     });
     launched.map_err(|error| error.reason)
 }

@@ -83,10 +83,21 @@ impl Builds {
         crate::data_dir::make_dir(&dir)?;
         let cgroups = CgroupRoot::open(&config.cgroup_owner).ok(); // the driver has already warned if there are none
         let caches = Caches::open(&config.data_dir.join("build-caches"))?;
-        let builds = Builds { dir, cgroups, caches, config, tracked: Mutex::default(), users: Arc::default() };
+        let builds = Builds {
+            dir,
+            cgroups,
+            caches,
+            config,
+            tracked: Mutex::default(),
+            users: Arc::default(),
+        };
         for build in fs::read_dir(&builds.dir)? {
             let build = build?;
-            if let Some(id) = build.file_name().to_str().and_then(|name| name.parse().ok()) {
+            if let Some(id) = build
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse().ok())
+            {
                 builds.kill_build(id);
             }
             sandbox::clear(&build.path());
@@ -99,7 +110,9 @@ impl Builds {
         let Some(root) = &self.cgroups else { return };
         // Kill the image engine first, because it could start more steps.
         for name in [engine::group_name(id), sandbox::group_name(id)] {
-            let Some(group) = root.open_group(&name) else { continue };
+            let Some(group) = root.open_group(&name) else {
+                continue;
+            };
             let kill_and_delete = || {
                 group.kill_all();
                 group.delete()
@@ -124,7 +137,11 @@ impl Builds {
     }
 
     /// Starts a build or finds it by its ID, and returns its updates. Returns `None` for a stop request.
-    pub fn handle_request(self: &Arc<Self>, request: BuildRequest, runtime: &Runtime) -> Option<watch::Receiver<BuildUpdate>> {
+    pub fn handle_request(
+        self: &Arc<Self>,
+        request: BuildRequest,
+        runtime: &Runtime,
+    ) -> Option<watch::Receiver<BuildUpdate>> {
         let mut tracked = self.tracked.lock();
         let job = match request {
             BuildRequest::Start(job) => *job,
@@ -136,23 +153,33 @@ impl Builds {
             }
         };
         // A build that failed through a node fault is run again: the scheduler has chosen to retry it here.
-        if let Some(existing) =
-            tracked.get(&job.id).filter(|tracked_build| !matches!(*tracked_build.updates.borrow(), BuildUpdate::NodeFailed(_)))
-        {
+        if let Some(existing) = tracked.get(&job.id).filter(|tracked_build| {
+            !matches!(*tracked_build.updates.borrow(), BuildUpdate::NodeFailed(_))
+        }) {
             return Some(existing.updates.clone());
         }
         while tracked.len() >= RESULTS_KEPT {
             // IDs are roughly ordered by creation time.
             let finished_id = tracked
                 .iter()
-                .find(|(_, tracked_build)| !matches!(*tracked_build.updates.borrow(), BuildUpdate::Step(_)))
+                .find(|(_, tracked_build)| {
+                    !matches!(*tracked_build.updates.borrow(), BuildUpdate::Step(_))
+                })
                 .map(|(id, _)| *id);
-            let Some(finished_id) = finished_id else { break };
+            let Some(finished_id) = finished_id else {
+                break;
+            };
             tracked.remove(&finished_id);
         }
         let (updates_tx, updates_rx) = watch::channel(BuildUpdate::Step(0));
         let cancel_token = CancellationToken::new();
-        tracked.insert(job.id, TrackedBuild { updates: updates_rx.clone(), cancel: cancel_token.clone() });
+        tracked.insert(
+            job.id,
+            TrackedBuild {
+                updates: updates_rx.clone(),
+                cancel: cancel_token.clone(),
+            },
+        );
         drop(tracked);
         let this = self.clone();
         let detach = runtime.detach.clone();
@@ -197,12 +224,19 @@ impl Builds {
 
     /// Deletes the logs of the oldest builds. Blocking.
     fn prune_logs(&self) {
-        let names = fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let names = fs::read_dir(&self.dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok());
         let mut ids: Vec<BuildId> = names.filter_map(|name| name.parse().ok()).collect();
         ids.sort_unstable();
         for id in ids.iter().rev().skip(LOGS_KEPT) {
             let live = self.tracked.lock();
-            if live.get(id).is_some_and(|work| matches!(*work.updates.borrow(), BuildUpdate::Step(_))) {
+            if live
+                .get(id)
+                .is_some_and(|work| matches!(*work.updates.borrow(), BuildUpdate::Step(_)))
+            {
                 continue;
             }
             drop(live);
@@ -213,16 +247,33 @@ impl Builds {
     }
 
     /// Streams a build's logs. With `follow`, continues until the build ends.
-    pub async fn logs(&self, request: BuildLogRequest, runtime: &Runtime, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
-        let BuildLogRequest { build, tail, follow } = request;
+    pub async fn logs(
+        &self,
+        request: BuildLogRequest,
+        runtime: &Runtime,
+        out: mpsc::Sender<LogChunk>,
+    ) -> Result<(), LogError> {
+        let BuildLogRequest {
+            build,
+            tail,
+            follow,
+        } = request;
         let dir = self.dir_of(build);
         let clock = &*runtime.env.clock;
         if !dir.is_dir() {
             return Err(LogError::NoSuchBuild(build));
         }
-        let updates = self.tracked.lock().get(&build).map(|entry| entry.updates.clone());
-        let Some(mut updates) = updates.filter(|updates| follow && matches!(*updates.borrow(), BuildUpdate::Step(_))) else {
-            return logs::stream(dir, None, tail, None, false, clock, out).await.map_err(LogError::Read);
+        let updates = self
+            .tracked
+            .lock()
+            .get(&build)
+            .map(|entry| entry.updates.clone());
+        let Some(mut updates) =
+            updates.filter(|updates| follow && matches!(*updates.borrow(), BuildUpdate::Step(_)))
+        else {
+            return logs::stream(dir, None, tail, None, false, clock, out)
+                .await
+                .map_err(LogError::Read);
         };
         tokio::select! {
             read = logs::stream(dir, None, tail, None, true, clock, out) => read.map_err(LogError::Read),

@@ -57,7 +57,10 @@ impl BuildUid {
         let mut all = uids_in_use.lock();
         let number = USERS.into_iter().find(|number| !all.contains(number))?;
         all.insert(number);
-        Some(BuildUid { number, in_use: uids_in_use.clone() })
+        Some(BuildUid {
+            number,
+            in_use: uids_in_use.clone(),
+        })
     }
 }
 
@@ -117,8 +120,14 @@ pub fn clear(dir: &Path) {
 
 impl BuildSandbox {
     /// Creates the sandbox and copies the source into it. The error says what this node cannot do. Blocking.
-    pub fn make(builds: &Builds, job: &BuildJob, source: &Path, tools: Selection) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
-        let failed = |action: &'static str| move |error: io::Error| format!("failed to {action}: {error}");
+    pub fn make(
+        builds: &Builds,
+        job: &BuildJob,
+        source: &Path,
+        tools: Selection,
+    ) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
+        let failed =
+            |action: &'static str| move |error: io::Error| format!("failed to {action}: {error}");
         let root = users::current().uid == 0;
         let mut isolation_warnings = Vec::new();
         if !root {
@@ -128,36 +137,59 @@ impl BuildSandbox {
             isolation_warnings
                 .push("the agent is not running as root: this build runs as the agent's user, on the host network".to_owned());
         }
-        let user = if root { Some(BuildUid::take(&builds.users).ok_or("too many concurrent builds")?) } else { None };
+        let user = if root {
+            Some(BuildUid::take(&builds.users).ok_or("too many concurrent builds")?)
+        } else {
+            None
+        };
         let current = users::current();
-        let owner = user.as_ref().map_or((current.uid, current.gid), |user| (user.number, user.number));
+        let owner = user.as_ref().map_or((current.uid, current.gid), |user| {
+            (user.number, user.number)
+        });
 
         let dir = builds.dir_of(job.id);
         make_dir(&dir).map_err(failed("create the build directory"))?;
         clear(&dir);
         copy_tree(source, &dir.join("app"), Some(owner)).map_err(failed("copy the source"))?;
         for subdir in ["home", "tmp", "shm"] {
-            fs::DirBuilder::new().mode(0o700).create(dir.join(subdir)).map_err(failed("create the build directories"))?;
-            chown(dir.join(subdir), Some(owner.0), Some(owner.1)).map_err(failed("create the build directories"))?;
+            fs::DirBuilder::new()
+                .mode(0o700)
+                .create(dir.join(subdir))
+                .map_err(failed("create the build directories"))?;
+            chown(dir.join(subdir), Some(owner.0), Some(owner.1))
+                .map_err(failed("create the build directories"))?;
         }
         if let Some(home) = &builds.config.settings.home {
-            fs::remove_dir(dir.join("home")).map_err(failed("create the build's home directory"))?;
-            copy_tree(home, &dir.join("home"), Some(owner)).map_err(|error| format!("failed to copy {}: {error}", home.display()))?;
+            fs::remove_dir(dir.join("home"))
+                .map_err(failed("create the build's home directory"))?;
+            copy_tree(home, &dir.join("home"), Some(owner))
+                .map_err(|error| format!("failed to copy {}: {error}", home.display()))?;
         }
 
         let (binds, home_in_sandbox, sandbox_app) = match root {
-            true => prepare_mounts(&dir, owner, job.plan.network).map_err(failed("prepare the build's mounts"))?,
+            true => prepare_mounts(&dir, owner, job.plan.network)
+                .map_err(failed("prepare the build's mounts"))?,
             false => (vec![], dir.join("home"), dir.join("app")),
         };
-        let tmp_in_sandbox = if root { PathBuf::from("/tmp") } else { dir.join("tmp") };
-        let base_path = if root { format!("{DEFAULT_PATH}:{OWN_BIN}") } else { default_path().to_owned() };
-        let writable = binds.iter().map(|(_, to)| to.clone()).filter(|to| !to.starts_with("/etc") && !to.is_file());
+        let tmp_in_sandbox = if root {
+            PathBuf::from("/tmp")
+        } else {
+            dir.join("tmp")
+        };
+        let base_path = if root {
+            format!("{DEFAULT_PATH}:{OWN_BIN}")
+        } else {
+            default_path().to_owned()
+        };
+        let writable = binds
+            .iter()
+            .map(|(_, to)| to.clone())
+            .filter(|to| !to.starts_with("/etc") && !to.is_file());
         let policy = match root {
             // Without Landlock the build may write wherever its user may, which outside its own files is nothing
             // persistent.
-            true => {
-                sandbox::build_policy(SandboxProfile::Strict, writable).or_else(|_| sandbox::build_policy(SandboxProfile::Default, []))?
-            }
+            true => sandbox::build_policy(SandboxProfile::Strict, writable)
+                .or_else(|_| sandbox::build_policy(SandboxProfile::Default, []))?,
             false => Default::default(),
         };
         let (network, egress) = match root {
@@ -169,15 +201,30 @@ impl BuildSandbox {
         };
         let group = group(builds, job)?;
         if group.is_none() {
-            isolation_warnings.push("cgroups are not available on this node: the build runs without resource limits".to_owned());
+            isolation_warnings.push(
+                "cgroups are not available on this node: the build runs without resource limits"
+                    .to_owned(),
+            );
         }
         let limits = group.as_deref();
-        let path = tools.path(&job.plan.path, &join_optional(&sandbox_app, job.dir.as_deref()), &base_path);
+        let path = tools.path(
+            &job.plan.path,
+            &join_optional(&sandbox_app, job.dir.as_deref()),
+            &base_path,
+        );
         let template = StartFile {
             alloc: job.id.to_string(),
-            env: environment(builds, job, &home_in_sandbox, &tmp_in_sandbox, path).into_iter().collect(),
-            cwd: join_optional(&sandbox_app, job.dir.as_deref()).display().to_string(),
-            user: user.as_ref().map(|_| User { uid: owner.0, gid: owner.1, groups: vec![owner.1] }),
+            env: environment(builds, job, &home_in_sandbox, &tmp_in_sandbox, path)
+                .into_iter()
+                .collect(),
+            cwd: join_optional(&sandbox_app, job.dir.as_deref())
+                .display()
+                .to_string(),
+            user: user.as_ref().map(|_| User {
+                uid: owner.0,
+                gid: owner.1,
+                groups: vec![owner.1],
+            }),
             cgroup_procs: limits.map_or_else(Vec::new, ControlGroup::procs_files),
             cgroup_kill: limits.and_then(ControlGroup::kill_file),
             cgroup_freezer: limits.and_then(ControlGroup::freezer_file),
@@ -217,7 +264,11 @@ impl BuildSandbox {
 
     /// Returns the runner's start file for one command.
     pub fn start(&self, attempt: u32, argv: Vec<String>) -> StartFile {
-        StartFile { attempt, argv, ..self.template.clone() }
+        StartFile {
+            attempt,
+            argv,
+            ..self.template.clone()
+        }
     }
 }
 
@@ -229,15 +280,23 @@ pub fn network(job: &BuildJob) -> Result<(NetworkNamespace, Option<EgressSockets
 
 /// Creates the cgroup that limits a build. Returns `None` if the host has no cgroups and may run without them.
 pub fn group(builds: &Builds, job: &BuildJob) -> Result<Option<Arc<ControlGroup>>, String> {
-    let limits =
-        Limits { cpu_millicores: Some(job.plan.cpu.0), memory_limit: Some(job.plan.memory.0), memory_request: None, pids: Some(PIDS) };
+    let limits = Limits {
+        cpu_millicores: Some(job.plan.cpu.0),
+        memory_limit: Some(job.plan.memory.0),
+        memory_request: None,
+        pids: Some(PIDS),
+    };
     match &builds.cgroups {
         Some(root) => {
             let group = root.create(&group_name(job.id), &limits);
-            group.map(|group| Some(Arc::new(group))).map_err(|error| crate::ledger::error_chain(&error))
+            group
+                .map(|group| Some(Arc::new(group)))
+                .map_err(|error| crate::ledger::error_chain(&error))
         }
         None if builds.config.allow_unenforced => Ok(None),
-        None => Err("cgroups are not available on this node, so build limits cannot be enforced".into()),
+        None => {
+            Err("cgroups are not available on this node, so build limits cannot be enforced".into())
+        }
     }
 }
 
@@ -254,18 +313,37 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
     make_dir(&etc)?;
     // Programs look up their user and home directory.
     let (user, group) = owner;
-    let read_host_file = |file: &str| fs::read_to_string(format!("/etc/{file}")).unwrap_or_default();
-    fs::write(etc.join("passwd"), format!("build:x:{user}:{group}::{}:/bin/sh\n{}", home.display(), read_host_file("passwd")))?;
-    fs::write(etc.join("group"), format!("build:x:{group}:\n{}", read_host_file("group")))?;
+    let read_host_file =
+        |file: &str| fs::read_to_string(format!("/etc/{file}")).unwrap_or_default();
+    fs::write(
+        etc.join("passwd"),
+        format!(
+            "build:x:{user}:{group}::{}:/bin/sh\n{}",
+            home.display(),
+            read_host_file("passwd")
+        ),
+    )?;
+    fs::write(
+        etc.join("group"),
+        format!("build:x:{group}:\n{}", read_host_file("group")),
+    )?;
     let resolver = match network {
         BuildNetwork::Internet => format!("nameserver {RESOLVER}\n"),
         BuildNetwork::None => String::new(),
     };
     let host_options = read_host_file("resolv.conf");
-    let host_options = host_options.lines().filter(|line| line.starts_with("search") || line.starts_with("options"));
-    fs::write(etc.join("resolv.conf"), host_options.fold(resolver, |text, line| text + line + "\n"))?;
+    let host_options = host_options
+        .lines()
+        .filter(|line| line.starts_with("search") || line.starts_with("options"));
+    fs::write(
+        etc.join("resolv.conf"),
+        host_options.fold(resolver, |text, line| text + line + "\n"),
+    )?;
 
-    let mut binds = vec![(dir.join("app"), app.clone()), (dir.join("home"), home.clone())];
+    let mut binds = vec![
+        (dir.join("app"), app.clone()),
+        (dir.join("home"), home.clone()),
+    ];
     for file in ["passwd", "group", "resolv.conf"] {
         if let Ok(target) = fs::canonicalize(format!("/etc/{file}")) {
             binds.push((etc.join(file), target));
@@ -274,7 +352,10 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
     if let Some(executable) = uninstalled_executable().filter(|executable| executable.is_file()) {
         let target = Path::new(OWN_BIN).join("optimus");
         fs::create_dir_all(OWN_BIN)?;
-        fs::OpenOptions::new().create(true).append(true).open(&target)?;
+        fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&target)?;
         binds.push((executable.to_owned(), target));
     }
     binds.extend(temporary_binds(dir).filter(|(_, target)| target.is_dir()));
@@ -283,25 +364,49 @@ fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result
 
 /// Returns the mounts of a build's private temporary directories. A target that contains `dir` hides it, so it is last.
 fn temporary_binds(dir: &Path) -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    let mut binds =
-        [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")].map(|(part, target)| (dir.join(part), PathBuf::from(target)));
+    let mut binds = [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")]
+        .map(|(part, target)| (dir.join(part), PathBuf::from(target)));
     binds.sort_by_key(|(_, target)| dir.starts_with(target));
     binds.into_iter()
 }
 
 /// Builds the steps' environment. The plan overrides the operator's settings, which override the defaults.
-fn environment(builds: &Builds, job: &BuildJob, home: &Path, tmp: &Path, path: String) -> BTreeMap<String, String> {
-    let fixed = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
-    let defaults = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let configured = builds.config.settings.env.clone().into_iter().chain(job.plan.env.clone());
+fn environment(
+    builds: &Builds,
+    job: &BuildJob,
+    home: &Path,
+    tmp: &Path,
+    path: String,
+) -> BTreeMap<String, String> {
+    let fixed = [("HOME", home), ("TMPDIR", tmp)]
+        .map(|(key, path)| (key.to_owned(), path.display().to_string()));
+    let defaults = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let configured = builds
+        .config
+        .settings
+        .env
+        .clone()
+        .into_iter()
+        .chain(job.plan.env.clone());
     let path = ("PATH".to_owned(), path);
-    defaults.into_iter().chain([path]).chain(configured).chain(fixed).collect()
+    defaults
+        .into_iter()
+        .chain([path])
+        .chain(configured)
+        .chain(fixed)
+        .collect()
 }
 
 /// Resolves the addresses of the control plane's servers. Blocking, because of DNS lookups.
 pub fn addresses(servers: &[String]) -> BTreeSet<IpAddr> {
     use std::net::ToSocketAddrs as _;
-    servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten().map(|address| address.ip()).collect()
+    servers
+        .iter()
+        .filter_map(|server| server.to_socket_addrs().ok())
+        .flatten()
+        .map(|address| address.ip())
+        .collect()
 }
 
 #[cfg(test)]
@@ -311,7 +416,9 @@ mod tests {
     #[test]
     fn directory_that_contains_the_build_is_mounted_last() {
         for parent in ["/tmp", "/var/tmp", "/dev/shm"] {
-            let last = temporary_binds(&Path::new(parent).join("agent/builds/1")).last().map(|(_, target)| target);
+            let last = temporary_binds(&Path::new(parent).join("agent/builds/1"))
+                .last()
+                .map(|(_, target)| target);
             assert_eq!(last, Some(PathBuf::from(parent)));
         }
     }

@@ -29,7 +29,9 @@ pub fn relocate(dir: &Path, sandbox_path: &Path) -> io::Result<usize> {
         }
         let mut begin = [0; 2];
         let is_script = fs::File::open(&path)?.read(&mut begin)? == 2 && &begin == b"#!";
-        let Some(text) = is_script.then(|| fs::read_to_string(&path).ok()).flatten() else { continue };
+        let Some(text) = is_script.then(|| fs::read_to_string(&path).ok()).flatten() else {
+            continue;
+        };
         if let Some(text) = relocated(&text, sandbox_path) {
             fs::write(&path, text)?; // preserves owner and mode
             changed += 1;
@@ -42,7 +44,10 @@ pub fn relocate(dir: &Path, sandbox_path: &Path) -> io::Result<usize> {
 fn relocated(text: &str, dir: &Path) -> Option<String> {
     let (first, rest) = text.split_once('\n')?;
     let shebang = first.strip_prefix("#!")?.trim();
-    let (interpreter, rest) = match rest.strip_prefix("'''exec' ").filter(|_| shebang == "/bin/sh") {
+    let (interpreter, rest) = match rest
+        .strip_prefix("'''exec' ")
+        .filter(|_| shebang == "/bin/sh")
+    {
         // Already in the long form: `'''exec' "/long/path/python" "$0" "$@"`, followed by a line `' '''`.
         Some(line) => {
             let line = line.trim_start_matches(['"', '\'']);
@@ -56,17 +61,25 @@ fn relocated(text: &str, dir: &Path) -> Option<String> {
         return None;
     }
     let relative_interpreter = relative(dir, interpreter)?;
-    Some(format!("#!/bin/sh\n'''exec' \"$(dirname -- \"$(realpath -- \"$0\")\")\"/'{relative_interpreter}' \"$0\" \"$@\"\n' '''\n{rest}"))
+    Some(format!(
+        "#!/bin/sh\n'''exec' \"$(dirname -- \"$(realpath -- \"$0\")\")\"/'{relative_interpreter}' \"$0\" \"$@\"\n' '''\n{rest}"
+    ))
 }
 
 /// Returns the relative path from `dir` to the file `to`. `None` if they share too little of their path to move
 /// together.
 fn relative(dir: &Path, to: &Path) -> Option<String> {
-    let shared: PathBuf = dir.components().zip(to.components()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
+    let shared: PathBuf = dir
+        .components()
+        .zip(to.components())
+        .take_while(|(a, b)| a == b)
+        .map(|(a, _)| a)
+        .collect();
     let up = dir.strip_prefix(&shared).ok()?.components().count();
     let down = to.strip_prefix(&shared).ok()?;
     // The interpreter must be in the same environment: beside the script or a few directories away.
-    let near = shared.components().count() > 2 && !to.starts_with("/usr") && !to.starts_with("/opt");
+    let near =
+        shared.components().count() > 2 && !to.starts_with("/usr") && !to.starts_with("/opt");
     near.then(|| "../".repeat(up) + &down.display().to_string())
 }
 
@@ -91,20 +104,39 @@ mod tests {
         // A stand-in for Python that prints its arguments.
         write("python3", "#!/bin/sh\necho \"$1\" \"$2\"\n");
         write("short", "#!/build/here/app/venv/bin/python3\nprint(1)\n");
-        write("long", "#!/bin/sh\n'''exec' \"/build/here/app/venv/bin/python3\" \"$0\" \"$@\"\n' '''\nprint(1)\n");
+        write(
+            "long",
+            "#!/bin/sh\n'''exec' \"/build/here/app/venv/bin/python3\" \"$0\" \"$@\"\n' '''\nprint(1)\n",
+        );
         write("other", "#!/usr/bin/python3\nprint(1)\n");
-        assert_eq!(relocate(dir.path(), Path::new("/build/here/app")).unwrap(), 2);
+        assert_eq!(
+            relocate(dir.path(), Path::new("/build/here/app")).unwrap(),
+            2
+        );
         for name in ["python3", "short", "long"] {
             wait_until_executable(&bin.join(name));
         }
         for name in ["short", "long"] {
             let moved = dir.path().join("moved");
             fs::rename(dir.path().join("venv"), &moved).unwrap();
-            let output = Command::new(moved.join("bin").join(name)).arg("x").output().unwrap();
-            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{}/bin/{name} x\n", moved.display()));
-            assert!(fs::read_to_string(moved.join("bin").join(name)).unwrap().ends_with("' '''\nprint(1)\n"));
+            let output = Command::new(moved.join("bin").join(name))
+                .arg("x")
+                .output()
+                .unwrap();
+            assert_eq!(
+                String::from_utf8(output.stdout).unwrap(),
+                format!("{}/bin/{name} x\n", moved.display())
+            );
+            assert!(
+                fs::read_to_string(moved.join("bin").join(name))
+                    .unwrap()
+                    .ends_with("' '''\nprint(1)\n")
+            );
             fs::rename(&moved, dir.path().join("venv")).unwrap();
         }
-        assert_eq!(fs::read_to_string(bin.join("other")).unwrap(), "#!/usr/bin/python3\nprint(1)\n");
+        assert_eq!(
+            fs::read_to_string(bin.join("other")).unwrap(),
+            "#!/usr/bin/python3\nprint(1)\n"
+        );
     }
 }

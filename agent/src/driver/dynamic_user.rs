@@ -44,15 +44,29 @@ impl From<&str> for WorkloadUser {
 ///
 /// A volume is visible to every workload of the environment that names it, so all of the environment's workloads with
 /// volumes share one user.
-pub fn for_alloc(dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec, home: &Path) -> io::Result<User> {
+pub fn for_alloc(
+    dir: &Path,
+    alloc: &DesiredAlloc,
+    spec: &WorkloadSpec,
+    home: &Path,
+) -> io::Result<User> {
     let key = &alloc.key;
     let (owner_key, name) = if spec.placement.volumes.is_empty() {
         (key.to_string(), format!("optimus-{}", key.workload))
     } else {
-        (format!("{}/{}", key.project, key.environment), format!("optimus-{}-{}", key.project, key.environment))
+        (
+            format!("{}/{}", key.project, key.environment),
+            format!("optimus-{}-{}", key.project, key.environment),
+        )
     };
     let number = claim(dir, &owner_key)?;
-    Ok(User { name, uid: number, gid: number, home: home.display().to_string(), groups: vec![number] })
+    Ok(User {
+        name,
+        uid: number,
+        gid: number,
+        home: home.display().to_string(),
+        groups: vec![number],
+    })
 }
 
 /// Whether `uid` is in the range of dynamic users.
@@ -65,7 +79,10 @@ pub fn is_dynamic(uid: u32) -> bool {
 pub fn unavailable_reason(available: bool) -> Option<Reason> {
     let why = "too few user IDs are available to the agent on this node; set `user`, or start the agent with `--workload-user NAME` \
      to run all workloads as one user";
-    (!available).then(|| Reason::LimitNotEnforceable { what: "a dedicated user".to_owned(), why: why.to_owned() })
+    (!available).then(|| Reason::LimitNotEnforceable {
+        what: "a dedicated user".to_owned(),
+        why: why.to_owned(),
+    })
 }
 
 /// Whether the whole uid range is mapped. An agent inside a container may have only a few uids.
@@ -85,7 +102,11 @@ fn range_available_in(uid_map: io::Result<String>) -> bool {
 fn is_mapped(uid_map: &str) -> bool {
     uid_map.lines().any(|line| {
         let mut numbers = line.split_ascii_whitespace().map(str::parse::<u64>);
-        let (Some(Ok(first)), _, Some(Ok(count))) = (numbers.next(), numbers.next(), numbers.next()) else { return false };
+        let (Some(Ok(first)), _, Some(Ok(count))) =
+            (numbers.next(), numbers.next(), numbers.next())
+        else {
+            return false;
+        };
         first <= u64::from(FIRST_UID) && u64::from(FIRST_UID + 2 * UID_COUNT) <= first + count
     })
 }
@@ -110,15 +131,27 @@ fn claim(dir: &Path, owner_key: &str) -> io::Result<u32> {
             Err(error) => return Err(error),
         }
     }
-    Err(io::Error::other(format!("no free user ID found after {MAX_ATTEMPTS} attempts in {}", dir.display())))
+    Err(io::Error::other(format!(
+        "no free user ID found after {MAX_ATTEMPTS} attempts in {}",
+        dir.display()
+    )))
 }
 
 /// Writes copies of the host's `passwd` and `group` files that include `user`, because many programs look up their own
 /// user and some fail without it. Returns (source, target) pairs to bind-mount.
 pub fn write_user_databases(dir: &Path, user: &User) -> io::Result<Vec<(PathBuf, PathBuf)>> {
-    let User { name, uid, gid, home, groups: _ } = user;
+    let User {
+        name,
+        uid,
+        gid,
+        home,
+        groups: _,
+    } = user;
     let mut binds = Vec::new();
-    for (list, line) in [("passwd", format!("{name}:x:{uid}:{gid}::{home}:/bin/sh\n")), ("group", format!("{name}:x:{gid}:\n"))] {
+    for (list, line) in [
+        ("passwd", format!("{name}:x:{uid}:{gid}::{home}:/bin/sh\n")),
+        ("group", format!("{name}:x:{gid}:\n")),
+    ] {
         let host = Path::new("/etc").join(list);
         let mut text = match fs::read(&host) {
             Ok(text) => text,
@@ -157,11 +190,21 @@ mod tests {
             for_alloc(dir.path(), alloc, spec, Path::new("/h")).unwrap()
         };
         let web = user_for(&node_a, &one, &plain);
-        assert_eq!((web.name.as_str(), web.home.as_str(), web.uid), ("optimus-web", "/h", web.gid));
+        assert_eq!(
+            (web.name.as_str(), web.home.as_str(), web.uid),
+            ("optimus-web", "/h", web.gid)
+        );
         assert_eq!(web, user_for(&node_b, &one, &plain));
-        assert_eq!(web, user_for(&node_a, &desired(9, &plain), &plain), "replicas of one workload must share a user");
+        assert_eq!(
+            web,
+            user_for(&node_a, &desired(9, &plain), &plain),
+            "replicas of one workload must share a user"
+        );
         assert_ne!(web.uid, user_for(&node_a, &other, &plain).uid);
-        assert_eq!(user_for(&node_a, &one, &with_volume), user_for(&node_a, &other, &with_volume));
+        assert_eq!(
+            user_for(&node_a, &one, &with_volume),
+            user_for(&node_a, &other, &with_volume)
+        );
         assert_ne!(user_for(&node_a, &one, &with_volume).uid, web.uid);
         // An assigned uid stays with its holder.
         fs::write(node_b.path().join(web.uid.to_string()), "somebody/else").unwrap();
@@ -172,24 +215,43 @@ mod tests {
     fn small_uid_map_is_detected() {
         assert!(is_mapped("         0          0 4294967295\n"));
         assert!(!is_mapped("0 100000 65536\n") && !is_mapped("") && !is_mapped("x y z"));
-        assert!(range_available_in(Err(io::ErrorKind::NotFound.into())), "a kernel without user namespaces has the whole range");
-        assert!(!range_available_in(Err(io::ErrorKind::PermissionDenied.into())));
+        assert!(
+            range_available_in(Err(io::ErrorKind::NotFound.into())),
+            "a kernel without user namespaces has the whole range"
+        );
+        assert!(!range_available_in(Err(
+            io::ErrorKind::PermissionDenied.into()
+        )));
     }
 
     #[test]
     fn start_is_rejected_when_uid_range_is_unavailable() {
         assert_eq!(unavailable_reason(true), None);
         let told = unavailable_reason(false).unwrap().to_string();
-        assert!(told.starts_with("cannot enforce a dedicated user: ") && told.contains("--workload-user"), "{told}");
+        assert!(
+            told.starts_with("cannot enforce a dedicated user: ")
+                && told.contains("--workload-user"),
+            "{told}"
+        );
     }
 
     #[test]
     fn passwd_and_group_include_the_dynamic_user() {
         let dir = tempfile::tempdir().unwrap();
-        let user = User { name: "optimus-web".into(), uid: FIRST_UID, gid: FIRST_UID, home: "/h".into(), groups: vec![] };
+        let user = User {
+            name: "optimus-web".into(),
+            uid: FIRST_UID,
+            gid: FIRST_UID,
+            home: "/h".into(),
+            groups: vec![],
+        };
         let binds = write_user_databases(&dir.path().join("etc"), &user).unwrap();
         assert_eq!(binds.len(), 2);
         let text = fs::read_to_string(&binds[0].0).unwrap();
-        assert!(text.starts_with("root:") && text.ends_with("\noptimus-web:x:1879048192:1879048192::/h:/bin/sh\n"), "{text}");
+        assert!(
+            text.starts_with("root:")
+                && text.ends_with("\noptimus-web:x:1879048192:1879048192::/h:/bin/sh\n"),
+            "{text}"
+        );
     }
 }

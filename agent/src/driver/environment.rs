@@ -18,9 +18,14 @@ use crate::toolchains::DEFAULT_PATH;
 /// Returns [`DEFAULT_PATH`] followed by this executable's directory, so that `optimus serve` is found even if Optimus
 /// is not installed.
 pub fn default_path() -> &'static str {
-    static PATH: LazyLock<String> = LazyLock::new(|| match uninstalled_executable().and_then(Path::parent).and_then(Path::to_str) {
-        Some(dir) => format!("{DEFAULT_PATH}:{dir}"),
-        None => DEFAULT_PATH.to_owned(),
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        match uninstalled_executable()
+            .and_then(Path::parent)
+            .and_then(Path::to_str)
+        {
+            Some(dir) => format!("{DEFAULT_PATH}:{dir}"),
+            None => DEFAULT_PATH.to_owned(),
+        }
     });
     &PATH
 }
@@ -29,14 +34,19 @@ pub fn default_path() -> &'static str {
 pub fn uninstalled_executable() -> Option<&'static Path> {
     static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
         let executable = std::env::current_exe().ok().and_then(optimus_executable);
-        executable.filter(|executable| !DEFAULT_PATH.split(':').any(|known| executable.parent() == Some(Path::new(known))))
+        executable.filter(|executable| {
+            !DEFAULT_PATH
+                .split(':')
+                .any(|known| executable.parent() == Some(Path::new(known)))
+        })
     });
     OWN.as_deref()
 }
 
 /// Returns the path if it names `optimus`. The kernel appends ` (deleted)` once an upgrade has replaced the file.
 fn optimus_executable(path: PathBuf) -> Option<PathBuf> {
-    (path.ends_with("optimus") || path.ends_with("optimus (deleted)")).then(|| path.with_file_name("optimus"))
+    (path.ends_with("optimus") || path.ends_with("optimus (deleted)"))
+        .then(|| path.with_file_name("optimus"))
 }
 
 /// Memory that one web server worker is assumed to need.
@@ -65,7 +75,12 @@ pub fn build(
     set("HOME", user.home.clone());
     set("USER", user.name.clone());
     set("LOGNAME", user.name.clone());
-    set("LANG", host.get("LANG").cloned().unwrap_or_else(|| "C.UTF-8".to_owned()));
+    set(
+        "LANG",
+        host.get("LANG")
+            .cloned()
+            .unwrap_or_else(|| "C.UTF-8".to_owned()),
+    );
     if let Some(zone) = host.get("TZ") {
         set("TZ", zone.clone());
     }
@@ -74,13 +89,22 @@ pub fn build(
     if !ports.is_empty() {
         // Multi-worker servers (gunicorn, Node.js clusters) use these to fit their worker count to the memory limit.
         set("WEB_MEMORY", (WEB_MEMORY.0 >> 20).to_string());
-        set("WEB_CONCURRENCY", (spec.resources.memory_limit.0 / WEB_MEMORY.0).max(1).to_string());
+        set(
+            "WEB_CONCURRENCY",
+            (spec.resources.memory_limit.0 / WEB_MEMORY.0)
+                .max(1)
+                .to_string(),
+        );
     }
     for (key, value) in &spec.env {
         set(key, value.clone());
     }
     // The remaining secrets are only used in config files.
-    for (key, value) in spec.secret_values.iter().filter(|(key, _)| spec.secrets.contains(*key)) {
+    for (key, value) in spec
+        .secret_values
+        .iter()
+        .filter(|(key, _)| spec.secrets.contains(*key))
+    {
         set(key, value.reveal().to_owned());
     }
     for (key, value) in ports.iter().chain(extra) {
@@ -102,14 +126,30 @@ pub fn build(
 /// Returns `PORT` and one `PORT_NAME` for each port that the program must listen on.
 pub fn port_variables(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> BTreeMap<String, String> {
     let ports = run_ports(alloc, spec);
-    let named = ports.iter().map(|port| (format!("PORT_{}", port.name.as_str().to_ascii_uppercase().replace('-', "_")), port.inner));
-    named.chain(ports.first().map(|port| ("PORT".to_owned(), port.inner))).map(|(name, port)| (name, port.to_string())).collect()
+    let named = ports.iter().map(|port| {
+        (
+            format!(
+                "PORT_{}",
+                port.name.as_str().to_ascii_uppercase().replace('-', "_")
+            ),
+            port.inner,
+        )
+    });
+    named
+        .chain(ports.first().map(|port| ("PORT".to_owned(), port.inner)))
+        .map(|(name, port)| (name, port.to_string()))
+        .collect()
 }
 
 /// Returns the variables that describe a job run. `payload` is the payload's path as the workload sees it.
 pub fn job_run_variables(spec: &WorkloadSpec, payload: &Path) -> BTreeMap<String, String> {
-    let Some(input) = spec.runs.as_ref().and_then(|runs| runs.input.as_ref()) else { return BTreeMap::new() };
-    let params = input.params.iter().map(|(name, value)| (format!("OPTIMUS_PARAM_{name}"), value.clone()));
+    let Some(input) = spec.runs.as_ref().and_then(|runs| runs.input.as_ref()) else {
+        return BTreeMap::new();
+    };
+    let params = input
+        .params
+        .iter()
+        .map(|(name, value)| (format!("OPTIMUS_PARAM_{name}"), value.clone()));
     let mut env: BTreeMap<String, String> = params.collect();
     let mut set = |key: &str, value: String| env.insert(key.to_owned(), value);
     set("OPTIMUS_RUN", input.run.clone());
@@ -131,8 +171,13 @@ pub fn payload(spec: &WorkloadSpec) -> Option<&[u8]> {
 /// Returns an error for the first secret that the workload needs and the agent did not receive. The workload must not
 /// start without it.
 pub fn missing_secret(spec: &WorkloadSpec) -> Option<StartError> {
-    let name = spec.all_secrets().into_iter().find(|name| !spec.secret_values.contains_key(*name))?;
-    Some(StartError::retryable(Reason::Missing { what: format!("the control plane sent no value for secret {name}") }))
+    let name = spec
+        .all_secrets()
+        .into_iter()
+        .find(|name| !spec.secret_values.contains_key(*name))?;
+    Some(StartError::retryable(Reason::Missing {
+        what: format!("the control plane sent no value for secret {name}"),
+    }))
 }
 
 #[cfg(test)]
@@ -146,26 +191,56 @@ mod tests {
         let mut spec = spec(&["true"]);
         assert!(missing_secret(&spec).is_none());
         spec.secrets = vec!["A".into(), "B".into()];
-        spec.secret_values = BTreeMap::from([("A".into(), optimus_common::secret::SecretValue::new("x".to_owned()).unwrap())]);
+        spec.secret_values = BTreeMap::from([(
+            "A".into(),
+            optimus_common::secret::SecretValue::new("x".to_owned()).unwrap(),
+        )]);
         let missing = missing_secret(&spec).unwrap();
-        assert!(missing.reason.to_string().contains("secret B"), "{}", missing.reason);
+        assert!(
+            missing.reason.to_string().contains("secret B"),
+            "{}",
+            missing.reason
+        );
     }
 
     #[test]
     fn environment_has_ports_and_identity_but_no_agent_variables() {
         let mut spec = spec(&["true"]);
         let secret = || optimus_common::secret::SecretValue::new("t0p".to_owned()).unwrap();
-        spec.secret_values = BTreeMap::from([("TOKEN".into(), secret()), ("IN_A_FILE".into(), secret())]);
+        spec.secret_values =
+            BTreeMap::from([("TOKEN".into(), secret()), ("IN_A_FILE".into(), secret())]);
         spec.secrets = vec!["TOKEN".into()];
-        spec.env = BTreeMap::from([("HOME".into(), "/srv".into()), ("PORT".into(), "1".into()), ("MINE".into(), "x".into())]);
+        spec.env = BTreeMap::from([
+            ("HOME".into(), "/srv".into()),
+            ("PORT".into(), "1".into()),
+            ("MINE".into(), "x".into()),
+        ]);
         spec.resources.memory_limit = Bytes::mib(1600);
         let mut alloc = desired(7, &spec);
         alloc.ports = vec![("http".into(), 20_001), ("admin-ui".into(), 20_002)];
-        let user = User { name: "app".into(), uid: 1, gid: 1, home: "/home/app".into(), groups: vec![] };
-        let host = BTreeMap::from([("TZ".to_owned(), "Europe/Rome".to_owned()), ("SECRET".to_owned(), "agent's".to_owned())]);
+        let user = User {
+            name: "app".into(),
+            uid: 1,
+            gid: 1,
+            home: "/home/app".into(),
+            groups: vec![],
+        };
+        let host = BTreeMap::from([
+            ("TZ".to_owned(), "Europe/Rome".to_owned()),
+            ("SECRET".to_owned(), "agent's".to_owned()),
+        ]);
         let devices = BTreeMap::from([("OPTIMUS_DEVICE_GPU".to_owned(), "/dev/g0".to_owned())]);
-        spec.env.insert("OPTIMUS_DEVICE_GPU".into(), "/dev/other".into());
-        let env = build(&alloc, &spec, &user, Path::new("/run/tmp"), "node-1", &host, &devices);
+        spec.env
+            .insert("OPTIMUS_DEVICE_GPU".into(), "/dev/other".into());
+        let env = build(
+            &alloc,
+            &spec,
+            &user,
+            Path::new("/run/tmp"),
+            "node-1",
+            &host,
+            &devices,
+        );
         for (key, value) in [
             ("PORT", "20001"),
             ("TOKEN", "t0p"),
@@ -193,12 +268,18 @@ mod tests {
     #[test]
     fn exposed_port_is_the_default_only_without_host_ports() {
         let mut spec = spec(&["true"]);
-        spec.network.expose = vec![optimus_common::spec::network::ExposedPort { name: "sql".parse().unwrap(), port: 5432 }];
+        spec.network.expose = vec![optimus_common::spec::network::ExposedPort {
+            name: "sql".parse().unwrap(),
+            port: 5432,
+        }];
         let mut alloc = desired(7, &spec);
         assert_eq!(port_variables(&alloc, &spec)["PORT"], "5432");
         alloc.ports = vec![("http".into(), 20_001)];
         let env = port_variables(&alloc, &spec);
-        assert_eq!((env["PORT"].as_str(), env["PORT_SQL"].as_str()), ("20001", "5432"));
+        assert_eq!(
+            (env["PORT"].as_str(), env["PORT_SQL"].as_str()),
+            ("20001", "5432")
+        );
     }
 
     #[test]
@@ -207,11 +288,38 @@ mod tests {
         use optimus_common::spec::{Kind, RunInput, RunPolicy};
         let params = BTreeMap::from([("CUSTOMER".into(), "7".into())]);
         let payload = Some(vec![1]);
-        let input = RunInput { run: "r".into(), number: 3, scheduled_for: Some(Timestamp(0)), params, payload };
-        let runs = Some(RunPolicy { input: Some(Box::new(input)), ..RunPolicy::default_for(None) });
-        let spec = WorkloadSpec { kind: Kind::Job, runs, ..spec(&["true"]) };
-        let user = User { name: "app".into(), uid: 1, gid: 1, home: "/".into(), groups: vec![] };
-        let env = build(&desired(7, &spec), &spec, &user, Path::new("/run/tmp"), "node-1", &BTreeMap::new(), &BTreeMap::new());
+        let input = RunInput {
+            run: "r".into(),
+            number: 3,
+            scheduled_for: Some(Timestamp(0)),
+            params,
+            payload,
+        };
+        let runs = Some(RunPolicy {
+            input: Some(Box::new(input)),
+            ..RunPolicy::default_for(None)
+        });
+        let spec = WorkloadSpec {
+            kind: Kind::Job,
+            runs,
+            ..spec(&["true"])
+        };
+        let user = User {
+            name: "app".into(),
+            uid: 1,
+            gid: 1,
+            home: "/".into(),
+            groups: vec![],
+        };
+        let env = build(
+            &desired(7, &spec),
+            &spec,
+            &user,
+            Path::new("/run/tmp"),
+            "node-1",
+            &BTreeMap::new(),
+            &BTreeMap::new(),
+        );
         for (key, value) in [
             ("OPTIMUS_RUN", "r"),
             ("OPTIMUS_RUN_NUMBER", "3"),
@@ -225,8 +333,14 @@ mod tests {
 
     #[test]
     fn executable_is_found_after_an_upgrade_replaced_it() {
-        assert_eq!(optimus_executable("/opt/bin/optimus (deleted)".into()), Some("/opt/bin/optimus".into()));
-        assert_eq!(optimus_executable("/opt/bin/optimus".into()), Some("/opt/bin/optimus".into()));
+        assert_eq!(
+            optimus_executable("/opt/bin/optimus (deleted)".into()),
+            Some("/opt/bin/optimus".into())
+        );
+        assert_eq!(
+            optimus_executable("/opt/bin/optimus".into()),
+            Some("/opt/bin/optimus".into())
+        );
         assert_eq!(optimus_executable("/opt/bin/other".into()), None);
     }
 }

@@ -48,7 +48,10 @@ pub struct MockDriver {
 
 impl MockDriver {
     pub fn new(env: Env) -> Self {
-        MockDriver { env, state: Arc::default() }
+        MockDriver {
+            env,
+            state: Arc::default(),
+        }
     }
     fn lock(&self) -> MutexGuard<'_, MockState> {
         self.state.lock()
@@ -74,7 +77,10 @@ impl MockDriver {
     }
     /// Ends the run of an allocation with an exit code. Returns false if it has no live run.
     pub fn exit(&self, alloc: AllocId, code: i32) -> bool {
-        self.lock().runs.get(&alloc).is_some_and(|run| run.end(Some(code), None))
+        self.lock()
+            .runs
+            .get(&alloc)
+            .is_some_and(|run| run.end(Some(code), None))
     }
     /// Makes the run of an allocation drop log lines, as on a full disk.
     pub fn drop_log_lines(&self, alloc: AllocId, lines: u64) {
@@ -84,7 +90,11 @@ impl MockDriver {
     }
     /// Returns the number of live runs.
     pub fn alive(&self) -> usize {
-        self.lock().runs.values().filter(|r| r.ended.borrow().is_none()).count()
+        self.lock()
+            .runs
+            .values()
+            .filter(|r| r.ended.borrow().is_none())
+            .count()
     }
 }
 
@@ -118,8 +128,21 @@ impl MockRun {
     }
 
     fn end(&self, code: Option<i32>, signal: Option<i32>) -> bool {
-        let exit = Exit { code, signal, oom: None, at: self.env.clock.now(), ran_for: self.uptime().into() };
-        self.ended.send_if_modified(|ended| ended.is_none() && ended.replace(RunEnd { reason: Reason::Exited { exit } }).is_none())
+        let exit = Exit {
+            code,
+            signal,
+            oom: None,
+            at: self.env.clock.now(),
+            ran_for: self.uptime().into(),
+        };
+        self.ended.send_if_modified(|ended| {
+            ended.is_none()
+                && ended
+                    .replace(RunEnd {
+                        reason: Reason::Exited { exit },
+                    })
+                    .is_none()
+        })
     }
 }
 
@@ -128,22 +151,33 @@ impl Driver for MockDriver {
         "mock"
     }
     fn fingerprint(&self) -> DriverFingerprint {
-        DriverFingerprint { name: "mock", usable: true, unenforced: vec![] }
+        DriverFingerprint {
+            name: "mock",
+            usable: true,
+            unenforced: vec![],
+        }
     }
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         let this = self.clone();
         Box::pin(async move {
-            let script = script::Script::from_spec(&request.spec).map_err(|e| StartError::step("read the script", e))?;
+            let script = script::Script::from_spec(&request.spec)
+                .map_err(|e| StartError::step("read the script", e))?;
             if !script.start.is_zero() {
                 this.env.clock.sleep(script.start).await;
             }
             if script.fail {
-                return Err(StartError { elsewhere: true, ..StartError::step("play the script", "it says so") });
+                return Err(StartError {
+                    elsewhere: true,
+                    ..StartError::step("play the script", "it says so")
+                });
             }
             let lifetime = script.crash_after(request.attempt.saturating_sub(1));
             let mut state = this.lock();
             state.starts += 1;
-            assert!(!std::mem::take(&mut state.panic_next), "a test wants a panic");
+            assert!(
+                !std::mem::take(&mut state.panic_next),
+                "a test wants a panic"
+            );
             if !state.failures.is_empty() {
                 return Err(state.failures.remove(0));
             }
@@ -161,7 +195,11 @@ impl Driver for MockDriver {
                 env: this.env.clone(),
             });
             let before = state.runs.insert(request.alloc.id, Arc::clone(&run));
-            assert!(before.is_none_or(|b| b.ended.borrow().is_some()), "two live runs of {}", request.alloc.id);
+            assert!(
+                before.is_none_or(|b| b.ended.borrow().is_some()),
+                "two live runs of {}",
+                request.alloc.id
+            );
             drop(state);
             if let Some(lifetime) = lifetime {
                 run.end_after(lifetime, Some(script.code), None);
@@ -170,14 +208,27 @@ impl Driver for MockDriver {
         })
     }
     fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>> {
-        let found = self.lock().runs.get(&alloc).map(|run| match run.ended.borrow().clone() {
-            Some(ended) => RecoveredRun::Ended { attempt: run.attempt, newest: run.attempt, ended },
-            None => RecoveredRun::Alive(Arc::clone(run) as Arc<dyn Run>),
-        });
+        let found = self
+            .lock()
+            .runs
+            .get(&alloc)
+            .map(|run| match run.ended.borrow().clone() {
+                Some(ended) => RecoveredRun::Ended {
+                    attempt: run.attempt,
+                    newest: run.attempt,
+                    ended,
+                },
+                None => RecoveredRun::Alive(Arc::clone(run) as Arc<dyn Run>),
+            });
         Box::pin(async { found })
     }
     fn reap(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
-        if let Some(run) = self.lock().runs.get(&alloc).filter(|r| r.attempt == attempt) {
+        if let Some(run) = self
+            .lock()
+            .runs
+            .get(&alloc)
+            .filter(|r| r.attempt == attempt)
+        {
             run.end(None, Some(libc::SIGKILL));
         }
         Box::pin(async {})
@@ -185,7 +236,12 @@ impl Driver for MockDriver {
     fn sweep(&self, _keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
-    fn resize(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
+    fn resize(
+        &self,
+        _alloc: AllocId,
+        _attempt: u32,
+        _resources: Resources,
+    ) -> BoxFuture<'static, Result<(), Reason>> {
         Box::pin(async { Ok(()) })
     }
     fn clean_up(&self, _alloc: AllocId, _attempt: u32) -> BoxFuture<'static, ()> {
@@ -214,7 +270,9 @@ impl Run for MockRun {
         Box::pin(async move {
             match ended.wait_for(Option::is_some).await.map(|e| e.clone()) {
                 Ok(Some(ended)) => ended,
-                _ => unreachable!("the sender is in the run that is borrowed, and the value was waited for"),
+                _ => unreachable!(
+                    "the sender is in the run that is borrowed, and the value was waited for"
+                ),
             }
         })
     }
@@ -240,7 +298,10 @@ impl Run for MockRun {
         vec![self.pid]
     }
     fn stats(&self) -> Result<Stats, RunError> {
-        Ok(Stats { processes: 1, ..Stats::default() })
+        Ok(Stats {
+            processes: 1,
+            ..Stats::default()
+        })
     }
     fn group_files(&self) -> Option<CgroupStatFiles> {
         None
@@ -259,8 +320,12 @@ impl Run for MockRun {
     }
     fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {
         Box::pin(async move {
-            let Some(commands) = &self.exec_log else { return Err("it is played, and has no inside".to_owned()) };
-            let Command { argv, mut input, .. } = command;
+            let Some(commands) = &self.exec_log else {
+                return Err("it is played, and has no inside".to_owned());
+            };
+            let Command {
+                argv, mut input, ..
+            } = command;
             let mut stdin = Vec::new();
             while let Some(Input::Bytes(bytes)) = input.recv().await {
                 stdin.extend(bytes);
@@ -299,18 +364,43 @@ mod tests {
     #[tokio::test]
     async fn run_follows_its_script() {
         let mock = MockDriver::new(testing::test_env());
-        let run = mock.start(request("crash=20ms code=3 crashes=1", 1)).await.unwrap();
+        let run = mock
+            .start(request("crash=20ms code=3 crashes=1", 1))
+            .await
+            .unwrap();
         assert_eq!(run.wait().await.exit().unwrap().code, Some(3));
-        let run = mock.start(request("crash=20ms code=3 crashes=1 stop=20ms", 2)).await.unwrap();
+        let run = mock
+            .start(request("crash=20ms code=3 crashes=1 stop=20ms", 2))
+            .await
+            .unwrap();
         run.stop(libc::SIGTERM, Span::secs(10)).await.unwrap();
-        assert_eq!(run.wait().await.exit().unwrap().signal, Some(libc::SIGTERM), "the second attempt must not crash");
+        assert_eq!(
+            run.wait().await.exit().unwrap().signal,
+            Some(libc::SIGTERM),
+            "the second attempt must not crash"
+        );
         let run = mock.start(request("stop=never", 3)).await.unwrap();
         run.stop(libc::SIGTERM, Span(20)).await.unwrap();
-        assert_eq!(run.wait().await.exit().unwrap().signal, Some(libc::SIGKILL), "the run must be killed after its grace period");
-        let Err(refused) = mock.start(request("fail", 4)).await else { panic!("the start must fail") };
+        assert_eq!(
+            run.wait().await.exit().unwrap().signal,
+            Some(libc::SIGKILL),
+            "the run must be killed after its grace period"
+        );
+        let Err(refused) = mock.start(request("fail", 4)).await else {
+            panic!("the start must fail")
+        };
         assert!(refused.elsewhere);
-        let Err(refused) = mock.start(request("dance", 4)).await else { panic!("the start must fail") };
-        assert!(refused.reason.to_string().contains("invalid mock script directive `dance`"), "{}", refused.reason);
+        let Err(refused) = mock.start(request("dance", 4)).await else {
+            panic!("the start must fail")
+        };
+        assert!(
+            refused
+                .reason
+                .to_string()
+                .contains("invalid mock script directive `dance`"),
+            "{}",
+            refused.reason
+        );
         assert_eq!(mock.alive(), 0);
     }
 }

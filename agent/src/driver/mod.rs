@@ -77,11 +77,17 @@ pub struct StartError {
 impl StartError {
     /// Creates an error that allows a retry on this node.
     pub fn retryable(reason: Reason) -> Self {
-        StartError { reason, elsewhere: false }
+        StartError {
+            reason,
+            elsewhere: false,
+        }
     }
     /// Creates a retryable error for a start step that failed with a system error.
     pub fn step(step: &str, error: impl std::fmt::Display) -> Self {
-        StartError::retryable(Reason::StartFailed { step: step.to_owned(), error: error.to_string() })
+        StartError::retryable(Reason::StartFailed {
+            step: step.to_owned(),
+            error: error.to_string(),
+        })
     }
 }
 
@@ -104,7 +110,9 @@ impl RunEnd {
 
     pub fn exit(&self) -> Option<&optimus_common::reason::Exit> {
         match &self.reason {
-            Reason::Exited { exit } | Reason::OutOfMemory { exit, .. } | Reason::LeaseEnded { exit } => Some(exit),
+            Reason::Exited { exit }
+            | Reason::OutOfMemory { exit, .. }
+            | Reason::LeaseEnded { exit } => Some(exit),
             _ => None,
         }
     }
@@ -117,7 +125,11 @@ pub enum RecoveredRun {
     /// The run ended while no agent was running, or its supervisor was lost and the remaining processes were killed.
     /// `newest` is the highest attempt number: a later attempt may have been interrupted before it ran, and its number
     /// is not reused.
-    Ended { attempt: u32, newest: u32, ended: RunEnd },
+    Ended {
+        attempt: u32,
+        newest: u32,
+        ended: RunEnd,
+    },
 }
 
 /// Current resource usage of a run.
@@ -171,10 +183,20 @@ pub trait Driver: Send + Sync + 'static {
     fn sweep(&self, keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()>;
     /// Changes the limits of a running attempt. On error, the previous limits stay in force and the reason names the
     /// obstacle.
-    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>>;
+    fn resize(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        resources: Resources,
+    ) -> BoxFuture<'static, Result<(), Reason>>;
     /// Whether the limits of a run were changed externally. Returns false if finding out would need a call to the
     /// container engine.
-    fn has_drifted(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> BoxFuture<'static, bool> {
+    fn has_drifted(
+        &self,
+        _alloc: AllocId,
+        _attempt: u32,
+        _resources: Resources,
+    ) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(false))
     }
     /// Removes the state of an ended attempt (limits, private files), except its logs.
@@ -229,11 +251,20 @@ const OUTPUT_MAX: usize = 4 << 10;
 
 /// Executes a command inside a run with a timeout, and captures the start of its output. The error is a user-facing
 /// message.
-pub async fn exec_captured(run: &dyn Run, argv: Vec<String>, time_limit: Duration) -> Result<ExecOutput, String> {
+pub async fn exec_captured(
+    run: &dyn Run,
+    argv: Vec<String>,
+    time_limit: Duration,
+) -> Result<ExecOutput, String> {
     let (input_tx, input) = mpsc::channel(1);
     let _ = input_tx.try_send(Input::End); // the channel has capacity for one message
     let (output_tx, mut output_rx) = mpsc::channel::<Output>(1);
-    let command = run.exec(Command { argv, terminal: None, input, output: output_tx });
+    let command = run.exec(Command {
+        argv,
+        terminal: None,
+        input,
+        output: output_tx,
+    });
     let collect = async {
         let mut output = Vec::new();
         while let Some(Output { bytes, .. }) = output_rx.recv().await {

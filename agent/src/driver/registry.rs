@@ -26,6 +26,11 @@ impl RunRegistry {
     }
     /// Returns the live runs of a workload.
     pub fn for_workload(&self, key: &WorkloadKey) -> Vec<Arc<dyn Run>> {
-        self.0.lock().values().filter(|(workload, _)| workload == key).map(|(_, run)| Arc::clone(run)).collect()
+        self.0
+            .lock()
+            .values()
+            .filter(|(workload, _)| workload == key)
+            .map(|(_, run)| Arc::clone(run))
+            .collect()
     }
 }

@@ -61,15 +61,30 @@ impl Script {
     pub fn parse(text: &str) -> Result<Self, ScriptError> {
         let mut script = Script::default();
         for word in text.split_whitespace() {
-            let invalid = || ScriptError { word: word.to_owned() };
-            let span = |value: &str| value.parse::<Span>().map(Span::as_duration).map_err(|_| invalid());
-            let or_never = |value: &str| if value == "never" { Ok(None) } else { span(value).map(Some) };
+            let invalid = || ScriptError {
+                word: word.to_owned(),
+            };
+            let span = |value: &str| {
+                value
+                    .parse::<Span>()
+                    .map(Span::as_duration)
+                    .map_err(|_| invalid())
+            };
+            let or_never = |value: &str| {
+                if value == "never" {
+                    Ok(None)
+                } else {
+                    span(value).map(Some)
+                }
+            };
             match word.split_once('=') {
                 Some(("start", value)) => script.start = span(value)?,
                 Some(("ready", value)) => script.ready = or_never(value)?,
                 Some(("crash", value)) => script.crash = Some(span(value)?),
                 Some(("code", value)) => script.code = value.parse().map_err(|_| invalid())?,
-                Some(("crashes", value)) => script.crashes = Some(value.parse().map_err(|_| invalid())?),
+                Some(("crashes", value)) => {
+                    script.crashes = Some(value.parse().map_err(|_| invalid())?)
+                }
                 Some(("stop", value)) => script.stop = or_never(value)?,
                 None if word == "fail" => script.fail = true,
                 _ => return Err(invalid()),
@@ -80,12 +95,15 @@ impl Script {
 
     /// Parses the script of a spec. Defaults to a well-behaved allocation.
     pub fn from_spec(spec: &WorkloadSpec) -> Result<Self, ScriptError> {
-        spec.env.get(VARIABLE).map_or_else(|| Ok(Script::default()), |text| Script::parse(text))
+        spec.env
+            .get(VARIABLE)
+            .map_or_else(|| Ok(Script::default()), |text| Script::parse(text))
     }
 
     /// Returns how long an attempt (numbered from 0) runs before it crashes, or `None` if it runs until stopped.
     pub fn crash_after(&self, attempt: u32) -> Option<Duration> {
-        self.crash.filter(|_| self.crashes.is_none_or(|times| attempt < times))
+        self.crash
+            .filter(|_| self.crashes.is_none_or(|times| attempt < times))
     }
 }
 
@@ -96,7 +114,9 @@ mod tests {
 
     #[test]
     fn parses_all_directives_and_rejects_others() {
-        let script = Script::parse("start=200ms ready=never crash=5s code=3 crashes=2 fail stop=never").unwrap();
+        let script =
+            Script::parse("start=200ms ready=never crash=5s code=3 crashes=2 fail stop=never")
+                .unwrap();
         let expected = Script {
             start: Duration::from_millis(200),
             ready: None,
@@ -107,7 +127,10 @@ mod tests {
             stop: None,
         };
         assert_eq!(script, expected);
-        assert_eq!([script.crash_after(1), script.crash_after(2)], [Some(Duration::from_secs(5)), None]);
+        assert_eq!(
+            [script.crash_after(1), script.crash_after(2)],
+            [Some(Duration::from_secs(5)), None]
+        );
         assert_eq!(Script::parse("  ").unwrap(), Script::default());
         for bad in ["start", "start=soon", "fail=1", "code=x", "crash=never"] {
             assert_eq!(Script::parse(bad).unwrap_err().word, bad);

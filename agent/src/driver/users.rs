@@ -22,7 +22,9 @@ const GROUPS_MAX: usize = 4096;
 
 /// Looks a user up by name. Blocking: a directory service may be asked.
 pub fn by_name(name: &str) -> io::Result<Option<User>> {
-    let Ok(text) = CString::new(name) else { return Ok(None) };
+    let Ok(text) = CString::new(name) else {
+        return Ok(None);
+    };
     lookup(|record, buffer, length, found| {
         // SAFETY: every pointer is valid for the call and `buffer` has `length` bytes.
         unsafe { libc::getpwnam_r(text.as_ptr(), record, buffer, length, found) }
@@ -41,10 +43,18 @@ pub fn by_uid(uid: u32) -> io::Result<Option<User>> {
 pub fn current() -> User {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
-    by_uid(uid).ok().flatten().unwrap_or_else(|| User { name: uid.to_string(), uid, gid, home: "/".into(), groups: vec![gid] })
+    by_uid(uid).ok().flatten().unwrap_or_else(|| User {
+        name: uid.to_string(),
+        uid,
+        gid,
+        home: "/".into(),
+        groups: vec![gid],
+    })
 }
 
-fn lookup(call: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut libc::passwd) -> libc::c_int) -> io::Result<Option<User>> {
+fn lookup(
+    call: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut libc::passwd) -> libc::c_int,
+) -> io::Result<Option<User>> {
     let mut buffer = vec![0 as libc::c_char; 4096];
     loop {
         // SAFETY: an all-zero passwd is a valid value of it (numbers and null pointers).
@@ -54,10 +64,25 @@ fn lookup(call: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut l
             0 if found.is_null() => return Ok(None),
             0 => {
                 // SAFETY: on success its strings point into `buffer`, which lives until after the copies.
-                let (name, home) = unsafe { (c_str_to_string(record.pw_name), c_str_to_string(record.pw_dir)) };
+                let (name, home) = unsafe {
+                    (
+                        c_str_to_string(record.pw_name),
+                        c_str_to_string(record.pw_dir),
+                    )
+                };
                 let groups = groups(&name, record.pw_gid);
-                let home = if home.is_empty() { "/".to_owned() } else { home };
-                return Ok(Some(User { name, uid: record.pw_uid, gid: record.pw_gid, home, groups }));
+                let home = if home.is_empty() {
+                    "/".to_owned()
+                } else {
+                    home
+                };
+                return Ok(Some(User {
+                    name,
+                    uid: record.pw_uid,
+                    gid: record.pw_gid,
+                    home,
+                    groups,
+                }));
             }
             libc::ERANGE if buffer.len() < RECORD_MAX => buffer.resize(buffer.len() * 4, 0),
             // The manual lists these as possible results for "no such user".
@@ -74,16 +99,21 @@ unsafe fn c_str_to_string(pointer: *const libc::c_char) -> String {
         return String::new();
     }
     // SAFETY: by this function's contract.
-    unsafe { CStr::from_ptr(pointer) }.to_string_lossy().into_owned()
+    unsafe { CStr::from_ptr(pointer) }
+        .to_string_lossy()
+        .into_owned()
 }
 
 fn groups(name: &str, primary: u32) -> Vec<u32> {
-    let Ok(name) = CString::new(name) else { return vec![primary] };
+    let Ok(name) = CString::new(name) else {
+        return vec![primary];
+    };
     let mut groups = vec![0; 64];
     loop {
         let mut count = groups.len() as libc::c_int;
         // SAFETY: `groups` has room for `count` numbers.
-        let got = unsafe { libc::getgrouplist(name.as_ptr(), primary, groups.as_mut_ptr(), &mut count) };
+        let got =
+            unsafe { libc::getgrouplist(name.as_ptr(), primary, groups.as_mut_ptr(), &mut count) };
         if got >= 0 {
             groups.truncate(count.max(0) as usize);
             return groups;

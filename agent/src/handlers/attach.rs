@@ -21,18 +21,34 @@ pub struct AttachRequests {
 
 impl AttachRequests {
     pub fn new(ctx: Arc<AllocContext>) -> Self {
-        AttachRequests { ctx, permits: Semaphore::new(ATTACHED_MAX) }
+        AttachRequests {
+            ctx,
+            permits: Semaphore::new(ATTACHED_MAX),
+        }
     }
 }
 
 impl AttachHandler for AttachRequests {
-    fn attach(&self, alloc: AllocId, request: AttachRequest, channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
+    fn attach(
+        &self,
+        alloc: AllocId,
+        request: AttachRequest,
+        channels: AttachChannels,
+    ) -> BoxFuture<'_, AttachExit> {
         Box::pin(async move {
             if request == AttachRequest::Checks {
-                let results = CheckResults { items: self.ctx.checks.for_alloc(alloc) };
+                let results = CheckResults {
+                    items: self.ctx.checks.for_alloc(alloc),
+                };
                 let bytes = serde_json::to_vec(&results).unwrap_or_default();
                 for chunk in bytes.chunks(STREAM_CHUNK_MAX) {
-                    let _ = channels.to_client.send(StreamChunk { channel: channel::OUTPUT, bytes: chunk.to_vec() }).await; // the requester may be gone
+                    let _ = channels
+                        .to_client
+                        .send(StreamChunk {
+                            channel: channel::OUTPUT,
+                            bytes: chunk.to_vec(),
+                        })
+                        .await; // the requester may be gone
                 }
                 return AttachExit::Code(0);
             }

@@ -27,7 +27,12 @@ impl BackupHandler for BackupRequests {
     fn backup(&self, request: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
         Box::pin(self.serve(request, out))
     }
-    fn serve_repository(&self, request: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> BoxFuture<'_, ()> {
+    fn serve_repository(
+        &self,
+        request: RepositoryServe,
+        reader: FrameReader,
+        writer: FrameWriter,
+    ) -> BoxFuture<'_, ()> {
         Box::pin(self.ctx.backups.serve_repository(request, reader, writer))
     }
 }
@@ -38,8 +43,14 @@ impl BackupRequests {
         if let BackupOperation::Fetch { snapshot, path } = &request.task {
             return backups.fetch(&request, snapshot, path, out).await;
         }
-        if let BackupOperation::ShipWal { volumes, destinations } = &request.task {
-            return backups.maintain_wal(&request, volumes, destinations, &self.ctx.runtime, out).await;
+        if let BackupOperation::ShipWal {
+            volumes,
+            destinations,
+        } = &request.task
+        {
+            return backups
+                .maintain_wal(&request, volumes, destinations, &self.ctx.runtime, out)
+                .await;
         }
         let workload_allocs = self.manager.allocs_of(&request.workload);
         // An allocation that is still being recovered or started would not be frozen and would write during the backup.
@@ -48,13 +59,21 @@ impl BackupRequests {
             let status = self.ctx.reports.status(alloc.id);
             alloc.run && status.is_none_or(|status| status.phase == Phase::Starting)
         };
-        if matches!(request.task, BackupOperation::Backup { .. }) && workload_allocs.iter().any(is_starting) {
+        if matches!(request.task, BackupOperation::Backup { .. })
+            && workload_allocs.iter().any(is_starting)
+        {
             return;
         }
-        let runs = workload_allocs.iter().filter_map(|alloc| self.ctx.run_registry.get(alloc.id)).collect();
+        let runs = workload_allocs
+            .iter()
+            .filter_map(|alloc| self.ctx.run_registry.get(alloc.id))
+            .collect();
         let drill_target = workload_allocs.last().and_then(|alloc| {
             let driver = self.manager.driver_for(&alloc.spec().ok()?)?;
-            Some(DrillTarget { alloc: Arc::clone(alloc), driver: Arc::clone(driver) })
+            Some(DrillTarget {
+                alloc: Arc::clone(alloc),
+                driver: Arc::clone(driver),
+            })
         });
         let mut latest = backups.begin(request, runs, drill_target, &self.ctx.for_backups());
         loop {

@@ -20,14 +20,20 @@ impl BuildHandler for BuildRequests {
     fn build(&self, request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
         Box::pin(self.serve(request, out))
     }
-    fn build_log(&self, request: BuildLogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
+    fn build_log(
+        &self,
+        request: BuildLogRequest,
+        out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(self.builds.logs(request, &self.runtime, out))
     }
 }
 
 impl BuildRequests {
     async fn serve(&self, request: BuildRequest, out: mpsc::Sender<BuildUpdate>) {
-        let Some(mut latest) = self.builds.handle_request(request, &self.runtime) else { return };
+        let Some(mut latest) = self.builds.handle_request(request, &self.runtime) else {
+            return;
+        };
         loop {
             let update = latest.borrow_and_update().clone();
             let is_final = !matches!(update, BuildUpdate::Step(_));

@@ -21,7 +21,11 @@ pub struct NodeFacts {
 impl NodeFacts {
     pub fn new(facts: NodeFingerprint, files: Arc<ConfigFileRenderer>) -> Self {
         files.set_node(&facts);
-        NodeFacts { facts: watch::Sender::new(facts), reported_facts: Mutex::default(), files }
+        NodeFacts {
+            facts: watch::Sender::new(facts),
+            reported_facts: Mutex::default(),
+            files,
+        }
     }
 
     /// Updates the node's facts.
@@ -46,7 +50,9 @@ impl FactsHandler for NodeFacts {
         let latest = || self.reported_facts.lock().clone();
         Box::pin(async move {
             // Cannot fail: `self` owns the sender.
-            let _ = facts.wait_for(|current| latest().is_none_or(|latest| latest != *current)).await;
+            let _ = facts
+                .wait_for(|current| latest().is_none_or(|latest| latest != *current))
+                .await;
         })
     }
 }

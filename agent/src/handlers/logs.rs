@@ -19,18 +19,40 @@ pub struct LogRequests {
 }
 
 impl LogHandler for LogRequests {
-    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
+    fn logs(
+        &self,
+        request: LogRequest,
+        out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(self.read_logs(request, out))
     }
 }
 
 impl LogRequests {
-    async fn read_logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
-        let LogRequest { alloc, since, tail, follow, grep } = request;
-        let grep = grep.map(|text| pattern(&text).map_err(|why| LogError::Pattern { text, why })).transpose()?;
+    async fn read_logs(
+        &self,
+        request: LogRequest,
+        out: mpsc::Sender<LogChunk>,
+    ) -> Result<(), LogError> {
+        let LogRequest {
+            alloc,
+            since,
+            tail,
+            follow,
+            grep,
+        } = request;
+        let grep = grep
+            .map(|text| pattern(&text).map_err(|why| LogError::Pattern { text, why }))
+            .transpose()?;
         let mut dir = alloc_dir(&self.ctx.allocs_dir, alloc);
         if !self.manager.holds(alloc) && !dir.is_dir() {
-            dir = self.ctx.networks.0.as_ref().and_then(|proxy| proxy.access_log_dir(alloc)).ok_or(LogError::NoSuchAlloc(alloc))?;
+            dir = self
+                .ctx
+                .networks
+                .0
+                .as_ref()
+                .and_then(|proxy| proxy.access_log_dir(alloc))
+                .ok_or(LogError::NoSuchAlloc(alloc))?;
         }
         let clock = Arc::clone(&self.ctx.runtime.env.clock);
         tokio::select! {

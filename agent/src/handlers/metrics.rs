@@ -18,10 +18,21 @@ pub struct MetricsRequests {
 
 impl MetricsHandler for MetricsRequests {
     fn readings(&self) -> Vec<(Subject, Reading)> {
-        self.ctx.metrics.as_ref().map(Collector::latest).unwrap_or_default()
+        self.ctx
+            .metrics
+            .as_ref()
+            .map(Collector::latest)
+            .unwrap_or_default()
     }
     fn history(&self, query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>> {
-        Box::pin(async move { self.ctx.metrics.as_ref().ok_or(Unavailable)?.query(query).await })
+        Box::pin(async move {
+            self.ctx
+                .metrics
+                .as_ref()
+                .ok_or(Unavailable)?
+                .query(query)
+                .await
+        })
     }
     fn scrape(&self, alloc: AllocId) -> Option<Arc<Scrape>> {
         self.ctx.scrapes.latest_of(alloc)

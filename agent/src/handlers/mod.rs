@@ -50,16 +50,34 @@ pub fn create(
         allocs: manager.clone(),
         facts,
         lease: ctx.leases.clone(),
-        services: Arc::new(ServiceUpdates { files: ctx.files.clone(), runtime: ctx.runtime.clone() }),
-        routing: Arc::new(RoutingUpdates { proxy: ctx.networks.0.clone() }),
+        services: Arc::new(ServiceUpdates {
+            files: ctx.files.clone(),
+            runtime: ctx.runtime.clone(),
+        }),
+        routing: Arc::new(RoutingUpdates {
+            proxy: ctx.networks.0.clone(),
+        }),
         metrics: Arc::new(MetricsRequests { ctx: ctx.clone() }),
-        logs: Arc::new(LogRequests { manager: manager.clone(), ctx: ctx.clone() }),
+        logs: Arc::new(LogRequests {
+            manager: manager.clone(),
+            ctx: ctx.clone(),
+        }),
         otlp,
         attach: Arc::new(AttachRequests::new(ctx.clone())),
-        prefetch: Arc::new(PrefetchRequests { manager: manager.clone() }),
-        volumes: Arc::new(VolumeRequests { volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES) }),
-        backups: Arc::new(BackupRequests { manager: manager.clone(), ctx: ctx.clone() }),
-        builds: Arc::new(BuildRequests { builds, runtime: ctx.runtime.clone() }),
+        prefetch: Arc::new(PrefetchRequests {
+            manager: manager.clone(),
+        }),
+        volumes: Arc::new(VolumeRequests {
+            volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES),
+        }),
+        backups: Arc::new(BackupRequests {
+            manager: manager.clone(),
+            ctx: ctx.clone(),
+        }),
+        builds: Arc::new(BuildRequests {
+            builds,
+            runtime: ctx.runtime.clone(),
+        }),
         connection_listeners,
     }
 }

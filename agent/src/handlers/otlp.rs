@@ -24,7 +24,11 @@ impl Source for NodeSource {
         self.manager.held_allocs()
     }
     fn readings(&self) -> Vec<(Subject, Reading)> {
-        self.ctx.metrics.as_ref().map(Collector::latest).unwrap_or_default()
+        self.ctx
+            .metrics
+            .as_ref()
+            .map(Collector::latest)
+            .unwrap_or_default()
     }
     fn scrapes(&self) -> Vec<(Arc<Target>, Arc<Scrape>)> {
         self.ctx.scrapes.latest()
@@ -35,7 +39,9 @@ impl OtlpHandler for Exporter {
     fn update_otlp(&self, frame: OtlpSettingsFrame) {
         match frame.settings.as_ref().map(Blob::decode).transpose() {
             Ok(settings) => self.configure(frame.index, settings),
-            Err(error) => tracing::error!(%error, "failed to decode the OTLP settings; keeping the current ones"),
+            Err(error) => {
+                tracing::error!(%error, "failed to decode the OTLP settings; keeping the current ones")
+            }
         }
     }
     fn observe_allocs(&self, allocs: &[DesiredAlloc]) {

@@ -17,8 +17,13 @@ pub struct PrefetchRequests {
 impl PrefetchHandler for PrefetchRequests {
     fn prefetch(&self, spec: WorkloadSpec) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let Some(driver) = self.manager.driver_for(&spec) else { return Ok(()) };
-            driver.fetch(Arc::new(spec)).await.map_err(|error| error.reason.to_string())
+            let Some(driver) = self.manager.driver_for(&spec) else {
+                return Ok(());
+            };
+            driver
+                .fetch(Arc::new(spec))
+                .await
+                .map_err(|error| error.reason.to_string())
         })
     }
 }

@@ -16,8 +16,11 @@ impl VolumeHandler for VolumeRequests {
     fn erase_volume(&self, volume: VolumeDeleteRequest) -> BoxFuture<'_, Result<(), String>> {
         let volumes_dir = self.volumes_dir.clone();
         Box::pin(async move {
-            let erased = tokio::task::spawn_blocking(move || volumes::erase(&volumes_dir, &volume)).await;
-            erased.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+            let erased =
+                tokio::task::spawn_blocking(move || volumes::erase(&volumes_dir, &volume)).await;
+            erased
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())
         })
     }
 }

@@ -28,7 +28,13 @@ const ARRIVAL_DELAY: Duration = Duration::from_millis(5);
 
 /// Describes a check for users: `GET http://127.0.0.1:20001/healthz`.
 pub fn describe(probe: &Probe, port: u16) -> String {
-    let host = || probe.host.as_ref().map(|host| format!(" for {host}")).unwrap_or_default();
+    let host = || {
+        probe
+            .host
+            .as_ref()
+            .map(|host| format!(" for {host}"))
+            .unwrap_or_default()
+    };
     match &probe.check {
         Check::Http { path } => format!("GET http://127.0.0.1:{port}{path}{}", host()),
         Check::Https { path } => format!("GET https://127.0.0.1:{port}{path}{}", host()),
@@ -40,23 +46,49 @@ pub fn describe(probe: &Probe, port: u16) -> String {
 }
 
 /// Performs a command check inside the run.
-pub async fn run_command_check(run: &dyn Run, argv: &[String], timeout: Duration) -> Result<String, String> {
+pub async fn run_command_check(
+    run: &dyn Run,
+    argv: &[String],
+    timeout: Duration,
+) -> Result<String, String> {
     let ExecOutput { code, output } = exec_captured(run, argv.to_vec(), timeout).await?;
     let excerpt = excerpt(&output);
-    let text = if excerpt.is_empty() { format!("exit status {code}") } else { format!("exit status {code}: {excerpt}") };
+    let text = if excerpt.is_empty() {
+        format!("exit status {code}")
+    } else {
+        format!("exit status {code}: {excerpt}")
+    };
     if code == 0 { Ok(text) } else { Err(text) }
 }
 
 /// Performs an HTTP, HTTPS, TCP or gRPC check. `private_pid` is a process in the run's private network, if it has one.
-pub async fn run_network_check(probe: &Probe, port: u16, private_pid: Option<u32>) -> Result<String, String> {
-    let connect = |port| async move { connect(port, private_pid).await.map_err(|e| describe_io_error(&e)) };
+pub async fn run_network_check(
+    probe: &Probe,
+    port: u16,
+    private_pid: Option<u32>,
+) -> Result<String, String> {
+    let connect = |port| async move {
+        connect(port, private_pid)
+            .await
+            .map_err(|e| describe_io_error(&e))
+    };
     let host = probe.host.as_deref();
     let attempt = async {
         match &probe.check {
             Check::Http { path } => http_get(connect(port).await?, port, path, host).await,
-            Check::Https { path } => http_get(tls::handshake(connect(port).await?, host).await?, port, path, host).await,
+            Check::Https { path } => {
+                http_get(
+                    tls::handshake(connect(port).await?, host).await?,
+                    port,
+                    path,
+                    host,
+                )
+                .await
+            }
             Check::Tcp => connect(port).await.map(|_| "connected".to_owned()),
-            Check::Grpc { service } => grpc::check_health(connect(port).await?, port, service).await,
+            Check::Grpc { service } => {
+                grpc::check_health(connect(port).await?, port, service).await
+            }
             Check::Command { .. } => Err("a command check must run inside the replica".to_owned()),
         }
     };
@@ -68,22 +100,39 @@ pub async fn run_network_check(probe: &Probe, port: u16, private_pid: Option<u32
 
 /// Performs a TCP check of a container's published port. The engine accepts every connection, so the check passes only
 /// when a connection arrives at `container_port`, or if that cannot be determined.
-pub async fn run_mapped_port_check(probe: &Probe, port: u16, pid: u32, container_port: u16) -> Result<String, String> {
+pub async fn run_mapped_port_check(
+    probe: &Probe,
+    port: u16,
+    pid: u32,
+    container_port: u16,
+) -> Result<String, String> {
     let attempt = async {
-        let _connection = connect(port, None).await.map_err(|e| describe_io_error(&e))?;
+        let _connection = connect(port, None)
+            .await
+            .map_err(|e| describe_io_error(&e))?;
         let mut delay = ARRIVAL_DELAY;
         loop {
-            match tokio::task::spawn_blocking(move || ports::port_state(pid, container_port)).await {
-                Ok(Some(PortState::Closed)) => return Err(format!("nothing is listening on port {container_port} in the container")),
+            match tokio::task::spawn_blocking(move || ports::port_state(pid, container_port)).await
+            {
+                Ok(Some(PortState::Closed)) => {
+                    return Err(format!(
+                        "nothing is listening on port {container_port} in the container"
+                    ));
+                }
                 Ok(Some(PortState::Listening)) => tokio::time::sleep(delay).await,
                 _ => return Ok("connected".to_owned()),
             }
             delay *= 2;
         }
     };
-    let unreached =
-        |_| Err(format!("the connection did not reach port {container_port} in the container; the program must listen on 0.0.0.0"));
-    tokio::time::timeout(probe.timeout.as_duration(), attempt).await.unwrap_or_else(unreached)
+    let unreached = |_| {
+        Err(format!(
+            "the connection did not reach port {container_port} in the container; the program must listen on 0.0.0.0"
+        ))
+    };
+    tokio::time::timeout(probe.timeout.as_duration(), attempt)
+        .await
+        .unwrap_or_else(unreached)
 }
 
 pub(crate) async fn connect(port: u16, private_pid: Option<u32>) -> std::io::Result<TcpStream> {
@@ -91,14 +140,29 @@ pub(crate) async fn connect(port: u16, private_pid: Option<u32>) -> std::io::Res
         Some(pid) => NetworkNamespace::of_process(pid)?.run(TcpSocket::new_v4)?,
         None => TcpSocket::new_v4()?,
     };
-    socket.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
+    socket
+        .connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+        .await
 }
 
-async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: &str, host: Option<&str>) -> Result<String, String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
+async fn http_get(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    port: u16,
+    path: &str,
+    host: Option<&str>,
+) -> Result<String, String> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|e| e.to_string())?;
     let request = http::Request::get(path)
-        .header(http::header::HOST, host.map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned))
-        .header(http::header::USER_AGENT, concat!("optimus-health/", env!("CARGO_PKG_VERSION")))
+        .header(
+            http::header::HOST,
+            host.map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned),
+        )
+        .header(
+            http::header::USER_AGENT,
+            concat!("optimus-health/", env!("CARGO_PKG_VERSION")),
+        )
         .header(http::header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|e| format!("invalid request path {path:?}: {e}"))?;
@@ -124,7 +188,11 @@ async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: 
             }
         }
         let excerpt = excerpt(&body);
-        Err(if excerpt.is_empty() { format!("HTTP {}", status.as_u16()) } else { format!("HTTP {}: {excerpt}", status.as_u16()) })
+        Err(if excerpt.is_empty() {
+            format!("HTTP {}", status.as_u16())
+        } else {
+            format!("HTTP {}: {excerpt}", status.as_u16())
+        })
     };
     // Drive the connection alongside the request and drop both together, so that no task outlives the check.
     tokio::pin!(connection);
@@ -163,7 +231,10 @@ pub(crate) fn describe_io_error(error: &std::io::Error) -> String {
 /// Returns the start of a body as one line of printable text.
 fn excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
-    let words: Vec<&str> = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|w| !w.is_empty()).collect();
+    let words: Vec<&str> = text
+        .split(|c: char| c.is_whitespace() || c.is_control())
+        .filter(|w| !w.is_empty())
+        .collect();
     let line = words.join(" ");
     match line.char_indices().nth(EXCERPT_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),
@@ -182,7 +253,10 @@ mod tests {
 
     /// Builds a probe with a five-second timeout.
     fn probe_for(check: Check) -> Probe {
-        Probe { timeout: Span::secs(5), ..crate::testing::probe(check) }
+        Probe {
+            timeout: Span::secs(5),
+            ..crate::testing::probe(check)
+        }
     }
 
     /// Answers every connection with these bytes; keeps it open if `hold`.
@@ -205,13 +279,27 @@ mod tests {
     }
 
     async fn get(port: u16) -> Result<String, String> {
-        run_network_check(&probe_for(Check::Http { path: "/healthz".into() }), port, None).await
+        run_network_check(
+            &probe_for(Check::Http {
+                path: "/healthz".into(),
+            }),
+            port,
+            None,
+        )
+        .await
     }
 
     #[tokio::test]
     async fn statuses_200_to_399_are_good_and_redirects_not_followed() {
-        assert_eq!(get(server(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", false).await).await, Ok("HTTP 200".into()));
-        let moved = server(b"HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/\r\ncontent-length: 0\r\n\r\n", false).await;
+        assert_eq!(
+            get(server(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", false).await).await,
+            Ok("HTTP 200".into())
+        );
+        let moved = server(
+            b"HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/\r\ncontent-length: 0\r\n\r\n",
+            false,
+        )
+        .await;
         assert_eq!(get(moved).await, Ok("HTTP 302".into()));
     }
 
@@ -219,9 +307,15 @@ mod tests {
     async fn https_check_accepts_any_certificate_and_sends_configured_host() {
         let key = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
         let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
-        let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-        let secret = rustls_pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
-        let config = config.with_no_client_auth().with_single_cert(vec![key.cert.der().clone()], secret).unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap();
+        let secret =
+            rustls_pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
+        let config = config
+            .with_no_client_auth()
+            .with_single_cert(vec![key.cert.der().clone()], secret)
+            .unwrap();
         let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -231,34 +325,75 @@ mod tests {
                 let named = stream.get_ref().1.server_name() == Some("shop.example");
                 let mut request = [0; 1024];
                 let length = stream.read(&mut request).await.unwrap();
-                let good = named && String::from_utf8_lossy(&request[..length]).contains("host: shop.example\r\n");
-                let reply = if good { "HTTP/1.1 204 No Content\r\n\r\n" } else { "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n" };
+                let good = named
+                    && String::from_utf8_lossy(&request[..length])
+                        .contains("host: shop.example\r\n");
+                let reply = if good {
+                    "HTTP/1.1 204 No Content\r\n\r\n"
+                } else {
+                    "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n"
+                };
                 stream.write_all(reply.as_bytes()).await.unwrap();
             }
         });
         let mut probe = probe_for(Check::Https { path: "/".into() });
-        assert_eq!(run_network_check(&probe, port, None).await, Err("HTTP 400".into()));
+        assert_eq!(
+            run_network_check(&probe, port, None).await,
+            Err("HTTP 400".into())
+        );
         probe.host = Some("shop.example".into());
-        assert_eq!(run_network_check(&probe, port, None).await, Ok("HTTP 204".into()));
-        assert_eq!(describe(&probe, 1), "GET https://127.0.0.1:1/ for shop.example");
+        assert_eq!(
+            run_network_check(&probe, port, None).await,
+            Ok("HTTP 204".into())
+        );
+        assert_eq!(
+            describe(&probe, 1),
+            "GET https://127.0.0.1:1/ for shop.example"
+        );
         let plain = server(b"HTTP/1.1 400 Bad Request\r\n\r\n", false).await;
-        assert_eq!(run_network_check(&probe, plain, None).await, Err("TLS handshake failed: the response is not TLS".into()));
+        assert_eq!(
+            run_network_check(&probe, plain, None).await,
+            Err("TLS handshake failed: the response is not TLS".into())
+        );
     }
 
     #[tokio::test]
     async fn error_status_includes_body_excerpt() {
         let port = server(b"HTTP/1.1 500 Oops\r\n\r\nno   database\x1b[31m\n", false).await;
         assert_eq!(get(port).await, Err("HTTP 500: no database [31m".into()));
-        assert_eq!(get(server(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", false).await).await, Err("HTTP 404".into()));
+        assert_eq!(
+            get(server(
+                b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n",
+                false
+            )
+            .await)
+            .await,
+            Err("HTTP 404".into())
+        );
     }
 
     #[tokio::test]
     async fn malformed_and_missing_responses_are_described() {
-        assert_eq!(get(server(b"SSH-2.0-OpenSSH\r\n", false).await).await, Err("the response is not valid HTTP".into()));
-        assert_eq!(get(server(b"", false).await).await, Err("connection closed without a response".into()));
-        let free = { std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port() };
+        assert_eq!(
+            get(server(b"SSH-2.0-OpenSSH\r\n", false).await).await,
+            Err("the response is not valid HTTP".into())
+        );
+        assert_eq!(
+            get(server(b"", false).await).await,
+            Err("connection closed without a response".into())
+        );
+        let free = {
+            std::net::TcpListener::bind("127.0.0.1:0")
+                .unwrap()
+                .local_addr()
+                .unwrap()
+                .port()
+        };
         assert_eq!(get(free).await, Err("connection refused".into()));
-        assert_eq!(run_network_check(&probe_for(Check::Tcp), free, None).await, Err("connection refused".into()));
+        assert_eq!(
+            run_network_check(&probe_for(Check::Tcp), free, None).await,
+            Err("connection refused".into())
+        );
     }
 
     #[tokio::test]
@@ -274,8 +409,14 @@ mod tests {
             bytes
         };
         let error = get(server(&ENDLESS, true).await).await.unwrap_err();
-        assert!(error.starts_with("HTTP 503: xxx") && error.chars().count() < 200, "{error}");
-        let short = Probe { timeout: Span::millis(50), ..probe_for(Check::Http { path: "/".into() }) };
+        assert!(
+            error.starts_with("HTTP 503: xxx") && error.chars().count() < 200,
+            "{error}"
+        );
+        let short = Probe {
+            timeout: Span::millis(50),
+            ..probe_for(Check::Http { path: "/".into() })
+        };
         let silent = run_network_check(&short, server(b"", true).await, None).await;
         assert_eq!(silent, Err("timed out after 50ms".into()));
         // A response that trickles in forever also times out.
@@ -283,11 +424,17 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            stream.write_all(b"HTTP/1.1 200 OK\r\nx-slow: ").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\nx-slow: ")
+                .await
+                .unwrap();
             while stream.write_all(b"x").await.is_ok() {
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             }
         });
-        assert_eq!(run_network_check(&short, port, None).await, Err("timed out after 50ms".into()));
+        assert_eq!(
+            run_network_check(&short, port, None).await,
+            Err("timed out after 50ms".into())
+        );
     }
 }

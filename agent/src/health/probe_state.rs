@@ -54,7 +54,11 @@ impl ProbeState {
 
     /// Creates the state for a run that the previous agent last saw healthy.
     pub fn resumed_good(probe: &Probe) -> Self {
-        ProbeState { verdict: Verdict::Good, eager: false, ..ProbeState::new(probe, false) }
+        ProbeState {
+            verdict: Verdict::Good,
+            eager: false,
+            ..ProbeState::new(probe, false)
+        }
     }
 
     pub fn verdict(&self) -> Verdict {
@@ -105,7 +109,16 @@ mod tests {
         let interval = Span::secs(5);
         let timeout = Span::secs(1);
         let grace = Span::secs(10);
-        Probe { check: Check::Tcp, port: None, host: None, interval, timeout, grace, healthy_after: 2, unhealthy_after: 3 }
+        Probe {
+            check: Check::Tcp,
+            port: None,
+            host: None,
+            interval,
+            timeout,
+            grace,
+            healthy_after: 2,
+            unhealthy_after: 3,
+        }
     }
 
     const LATE: Duration = Duration::from_secs(60);

@@ -67,18 +67,42 @@ pub struct ResultSink {
 
 /// Repeats the check and sends changes to `out`, until `out` closes or the task is dropped.
 pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<ProbeOutcome>) {
-    let ProberConfig { probe, port, is_private, inner_port: container_port, run, started, eager, resumed_good, sink: result_sink } = config;
-    let ResultSink { alloc, check: name, history: results } = result_sink;
-    let mut state = if resumed_good { ProbeState::resumed_good(&probe) } else { ProbeState::new(&probe, eager) };
+    let ProberConfig {
+        probe,
+        port,
+        is_private,
+        inner_port: container_port,
+        run,
+        started,
+        eager,
+        resumed_good,
+        sink: result_sink,
+    } = config;
+    let ResultSink {
+        alloc,
+        check: name,
+        history: results,
+    } = result_sink;
+    let mut state = if resumed_good {
+        ProbeState::resumed_good(&probe)
+    } else {
+        ProbeState::new(&probe, eager)
+    };
     let mut last_sent: Option<ProbeOutcome> = resumed_good.then_some(ProbeOutcome::Good);
     loop {
         clock.sleep(state.next_delay()).await;
         let at = clock.now();
         let check_start = clock.monotonic();
         let result = match (&probe.check, container_port) {
-            (Check::Command { argv }, _) => check::run_command_check(&*run, argv, probe.timeout.as_duration()).await,
-            (_, Some(container_port)) => check::run_mapped_port_check(&probe, port, run.pid(), container_port).await,
-            (_, None) => check::run_network_check(&probe, port, is_private.then(|| run.pid())).await,
+            (Check::Command { argv }, _) => {
+                check::run_command_check(&*run, argv, probe.timeout.as_duration()).await
+            }
+            (_, Some(container_port)) => {
+                check::run_mapped_port_check(&probe, port, run.pid(), container_port).await
+            }
+            (_, None) => {
+                check::run_network_check(&probe, port, is_private.then(|| run.pid())).await
+            }
         };
         let up = clock.monotonic().saturating_sub(started);
         results.add(
@@ -102,8 +126,14 @@ pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<
         let verdict = state.record(result.is_ok(), up);
         let outcome = match (verdict, result) {
             (Verdict::Good, _) => ProbeOutcome::Good, // isolated failures of a healthy run are not reported
-            (Verdict::Bad, Err(last)) => ProbeOutcome::Bad { probe: check::describe(&probe, port), last },
-            (Verdict::Unknown, Err(last)) if up >= QUIET_PERIOD => ProbeOutcome::Failing { probe: check::describe(&probe, port), last },
+            (Verdict::Bad, Err(last)) => ProbeOutcome::Bad {
+                probe: check::describe(&probe, port),
+                last,
+            },
+            (Verdict::Unknown, Err(last)) if up >= QUIET_PERIOD => ProbeOutcome::Failing {
+                probe: check::describe(&probe, port),
+                last,
+            },
             (Verdict::Unknown | Verdict::Bad, _) => continue,
         };
         // Send the same outcome only once, unless the verdict changed in between.

@@ -24,7 +24,13 @@ impl CheckHistory {
     }
     /// Returns the results of an allocation, oldest first.
     pub fn for_alloc(&self, alloc: AllocId) -> Vec<CheckResult> {
-        self.0.lock().get(&alloc).into_iter().flatten().cloned().collect()
+        self.0
+            .lock()
+            .get(&alloc)
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
     }
     pub fn forget(&self, alloc: AllocId) {
         self.0.lock().remove(&alloc);

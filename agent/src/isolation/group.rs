@@ -49,14 +49,26 @@ impl ControlGroup {
     pub(super) fn load(hierarchy: &Hierarchy, path: &Path) -> ControlGroup {
         ControlGroup {
             version: hierarchy.version,
-            dirs: hierarchy.mounts.iter().map(|(c, mount)| (c.clone(), mount.join(path))).collect(),
+            dirs: hierarchy
+                .mounts
+                .iter()
+                .map(|(c, mount)| (c.clone(), mount.join(path)))
+                .collect(),
             path: path.to_string_lossy().into_owned(),
         }
     }
 
-    pub(super) fn create(hierarchy: &Hierarchy, path: &Path) -> Result<ControlGroup, SetLimitError> {
+    pub(super) fn create(
+        hierarchy: &Hierarchy,
+        path: &Path,
+    ) -> Result<ControlGroup, SetLimitError> {
         let group = ControlGroup::load(hierarchy, path);
-        let created = hierarchy.mounts.values().collect::<BTreeSet<_>>().into_iter().try_for_each(|mount| group.create_below(mount));
+        let created = hierarchy
+            .mounts
+            .values()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .try_for_each(|mount| group.create_below(mount));
         if created.is_err() {
             let _ = group.delete(); // on v1, some of its directories may exist
         }
@@ -70,12 +82,18 @@ impl ControlGroup {
             if self.version == Version::V2 {
                 // A v2 cgroup only has the controllers that every ancestor enables. Errors are ignored, because the ancestors of a
                 // delegated cgroup are not writable; a controller that is really missing is reported when its limit is set.
-                for controller in ["cpu", "memory", "pids"].into_iter().filter(|controller| self.dirs.contains_key(*controller)) {
+                for controller in ["cpu", "memory", "pids"]
+                    .into_iter()
+                    .filter(|controller| self.dirs.contains_key(*controller))
+                {
                     let _ = fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}"));
                 }
             }
             dir.push(name);
-            fs::create_dir_all(&dir).map_err(|source| SetLimitError::Create { path: mount.join(&self.path), source })?;
+            fs::create_dir_all(&dir).map_err(|source| SetLimitError::Create {
+                path: mount.join(&self.path),
+                source,
+            })?;
         }
         Ok(())
     }
@@ -90,7 +108,10 @@ impl ControlGroup {
     }
 
     fn dir(&self) -> &Path {
-        self.dirs.values().next().map_or(Path::new(""), PathBuf::as_path)
+        self.dirs
+            .values()
+            .next()
+            .map_or(Path::new(""), PathBuf::as_path)
     }
 
     fn file(&self, controller: &str, v1: &str, v2: &str) -> Option<PathBuf> {
@@ -106,8 +127,14 @@ impl ControlGroup {
         self.file(controller, v1, v2).filter(|p| p.exists())
     }
 
-    pub(super) fn required_file(&self, controller: &'static str, v1: &str, v2: &str) -> Result<PathBuf, SetLimitError> {
-        self.existing_file(controller, v1, v2).ok_or(SetLimitError::ControllerMissing { controller })
+    pub(super) fn required_file(
+        &self,
+        controller: &'static str,
+        v1: &str,
+        v2: &str,
+    ) -> Result<PathBuf, SetLimitError> {
+        self.existing_file(controller, v1, v2)
+            .ok_or(SetLimitError::ControllerMissing { controller })
     }
 
     // ---- for the runner ----
@@ -121,11 +148,19 @@ impl ControlGroup {
     }
     /// v2: kills the whole group when `1` is written.
     pub fn kill_file(&self) -> Option<PathBuf> {
-        if self.version == Version::V1 { None } else { Some(self.dir().join("cgroup.kill")).filter(|p| p.exists()) }
+        if self.version == Version::V1 {
+            None
+        } else {
+            Some(self.dir().join("cgroup.kill")).filter(|p| p.exists())
+        }
     }
     /// v1: the freezer's state file.
     pub fn freezer_file(&self) -> Option<PathBuf> {
-        if self.version == Version::V1 { self.existing_file("freezer", "freezer.state", "") } else { None }
+        if self.version == Version::V1 {
+            self.existing_file("freezer", "freezer.state", "")
+        } else {
+            None
+        }
     }
     /// Returns the file that has an `oom_kill N` line.
     pub fn oom_file(&self) -> Option<PathBuf> {
@@ -137,8 +172,20 @@ impl ControlGroup {
 
     /// Returns the files for sampling resource usage.
     pub fn files(&self) -> CgroupStatFiles {
-        let v1_only = |controller, v1| if self.version == Version::V1 { self.existing_file(controller, v1, "") } else { None };
-        let v2_only = |controller, v2| if self.version == Version::V2 { self.existing_file(controller, "", v2) } else { None };
+        let v1_only = |controller, v1| {
+            if self.version == Version::V1 {
+                self.existing_file(controller, v1, "")
+            } else {
+                None
+            }
+        };
+        let v2_only = |controller, v2| {
+            if self.version == Version::V2 {
+                self.existing_file(controller, "", v2)
+            } else {
+                None
+            }
+        };
         CgroupStatFiles {
             cpuacct: v1_only("cpuacct", "cpuacct.usage"),
             cpu_stat: self.existing_file("cpu", "cpu.stat", "cpu.stat"),
@@ -163,10 +210,13 @@ impl ControlGroup {
             return Ok(());
         }
         if self.version == Version::V2 {
-            return devices::attach(self.dir(), nodes).map_err(|error| write_error(self.dir(), "an eBPF device filter", error));
+            return devices::attach(self.dir(), nodes)
+                .map_err(|error| write_error(self.dir(), "an eBPF device filter", error));
         }
         let path = self.required_file(DEVICES, "devices.deny", "")?;
-        nodes.iter().try_for_each(|node| write(&path, &format!("{node} rwm")))
+        nodes
+            .iter()
+            .try_for_each(|node| write(&path, &format!("{node} rwm")))
     }
 
     // ---- limits ----
@@ -202,7 +252,8 @@ impl ControlGroup {
         let wanted = limit & !4095;
         let text = wanted.to_string();
         // The kernel takes a signed value where -1 means no limit, so reject values that would wrap.
-        i64::try_from(wanted).map_err(|_| write_error(&path, &text, io::ErrorKind::InvalidInput.into()))?;
+        i64::try_from(wanted)
+            .map_err(|_| write_error(&path, &text, io::ErrorKind::InvalidInput.into()))?;
         if self.version == Version::V1 {
             // The memory+swap limit can never be below the memory limit, so the write order depends on the direction of
             // the change.
@@ -228,7 +279,9 @@ impl ControlGroup {
             // A partly killed workload is useless, so have the OOM killer take the whole cgroup.
             write(&self.required_file("memory", "", "memory.oom.group")?, "1")?;
         }
-        let Some(wanted) = request.map(|request| request.min(limit) & !4095) else { return Ok(()) };
+        let Some(wanted) = request.map(|request| request.min(limit) & !4095) else {
+            return Ok(());
+        };
         let path = self.required_file("memory", "memory.soft_limit_in_bytes", "memory.low");
         let written = path.and_then(|path| write_verified(&path, &wanted.to_string()));
         // The v1 soft limit is only a hint, and newer kernels accept but ignore it. No hard limit depends on it.
@@ -239,7 +292,8 @@ impl ControlGroup {
     }
 
     fn memory_request(&self) -> Option<u64> {
-        read_number(&self.file("memory", "memory.soft_limit_in_bytes", "memory.low")?).filter(|bytes| *bytes < V1_UNLIMITED)
+        read_number(&self.file("memory", "memory.soft_limit_in_bytes", "memory.low")?)
+            .filter(|bytes| *bytes < V1_UNLIMITED)
     }
 
     /// Reclaims memory down to `wanted` on v2, and fails if usage stays above it. v1 rejects a limit below current
@@ -256,7 +310,11 @@ impl ControlGroup {
         write(&high, "max")?;
         reclaimed?;
         match excess_usage {
-            Some(used) => Err(SetLimitError::InUse { path: max.to_owned(), wanted, used }),
+            Some(used) => Err(SetLimitError::InUse {
+                path: max.to_owned(),
+                wanted,
+                used,
+            }),
             None => Ok(()),
         }
     }
@@ -266,7 +324,10 @@ impl ControlGroup {
         if self.version == Version::V1 {
             let path = self.required_file("cpu", "cpu.cfs_quota_us", "")?;
             write_verified(&path, &quota.to_string())?;
-            write(&self.required_file("cpu", "cpu.cfs_period_us", "")?, &PERIOD_USEC.to_string())?;
+            write(
+                &self.required_file("cpu", "cpu.cfs_period_us", "")?,
+                &PERIOD_USEC.to_string(),
+            )?;
             let shares = self.required_file("cpu", "cpu.shares", "")?;
             let wanted = (u64::from(millicores) * 1024 / 1000).clamp(2, 262_144);
             write_verified(&shares, &wanted.to_string())
@@ -274,7 +335,10 @@ impl ControlGroup {
             let path = self.required_file("cpu", "", "cpu.max")?;
             write_verified(&path, &format!("{quota} {PERIOD_USEC}"))?;
             // One core corresponds to the default weight of 100.
-            write(&self.required_file("cpu", "", "cpu.weight")?, &(u64::from(millicores) / 10).clamp(1, 10_000).to_string())
+            write(
+                &self.required_file("cpu", "", "cpu.weight")?,
+                &(u64::from(millicores) / 10).clamp(1, 10_000).to_string(),
+            )
         }
     }
 
@@ -284,16 +348,20 @@ impl ControlGroup {
         let read = |path: Option<PathBuf>| path.and_then(|p| read_number(&p));
         let cpu = match self.version {
             Version::V1 => read(self.file("cpu", "cpu.cfs_quota_us", "")).map(|q| (q, PERIOD_USEC)),
-            Version::V2 => self.file("cpu", "", "cpu.max").and_then(|p| fs::read_to_string(p).ok()).and_then(|text| {
-                let (quota, period) = text.trim().split_once(' ')?;
-                Some((quota.parse().ok()?, period.parse().ok()?))
-            }),
+            Version::V2 => self
+                .file("cpu", "", "cpu.max")
+                .and_then(|p| fs::read_to_string(p).ok())
+                .and_then(|text| {
+                    let (quota, period) = text.trim().split_once(' ')?;
+                    Some((quota.parse().ok()?, period.parse().ok()?))
+                }),
         };
         Limits {
             cpu_millicores: cpu.map(|(quota, period)| (quota * 1000 / period.max(1)) as u32),
             memory_limit: read(self.file("memory", "memory.limit_in_bytes", "memory.max")),
             memory_request: self.memory_request(),
-            pids: read(self.file("pids", "pids.max", "pids.max")).and_then(|n| u32::try_from(n).ok()),
+            pids: read(self.file("pids", "pids.max", "pids.max"))
+                .and_then(|n| u32::try_from(n).ok()),
         }
     }
 
@@ -301,16 +369,28 @@ impl ControlGroup {
 
     pub fn usage(&self) -> io::Result<Usage> {
         if !self.exists() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, format!("cgroup {} no longer exists", self.dir().display())));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                format!("cgroup {} no longer exists", self.dir().display()),
+            ));
         }
         let read = |path: Option<PathBuf>| path.and_then(|p| read_number(&p)).unwrap_or(0);
-        let stat = self.file("cpu", "cpu.stat", "cpu.stat").and_then(|p| fs::read_to_string(p).ok()).unwrap_or_default();
+        let stat = self
+            .file("cpu", "cpu.stat", "cpu.stat")
+            .and_then(|p| fs::read_to_string(p).ok())
+            .unwrap_or_default();
         let field = |name: &str| field(&stat, name).unwrap_or(0);
         let (cpu_usec, throttled_usec) = match self.version {
-            Version::V1 => (read(self.file("cpuacct", "cpuacct.usage", "")) / 1000, field("throttled_time") / 1000),
+            Version::V1 => (
+                read(self.file("cpuacct", "cpuacct.usage", "")) / 1000,
+                field("throttled_time") / 1000,
+            ),
             Version::V2 => (field("usage_usec"), field("throttled_usec")),
         };
-        let oom = self.oom_file().and_then(|p| fs::read_to_string(p).ok()).unwrap_or_default();
+        let oom = self
+            .oom_file()
+            .and_then(|p| fs::read_to_string(p).ok())
+            .unwrap_or_default();
         Ok(Usage {
             cpu_usec,
             throttled_usec,
@@ -342,7 +422,11 @@ impl ControlGroup {
         let mut next = 0;
         while next < dirs.len() && dirs.len() < TREE_MAX {
             let children = fs::read_dir(&dirs[next]).into_iter().flatten().flatten();
-            dirs.extend(children.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+            dirs.extend(
+                children
+                    .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()))
+                    .map(|e| e.path()),
+            );
             next += 1;
         }
         dirs
@@ -357,7 +441,9 @@ impl ControlGroup {
             }
             // `cgroup.kill` on v2 is safe against forks, but misses a process whose main thread has exited, so also
             // kill by pid.
-            let killed = self.kill_file().is_some_and(|kill| fs::write(kill, "1").is_ok());
+            let killed = self
+                .kill_file()
+                .is_some_and(|kill| fs::write(kill, "1").is_ok());
             // Frozen processes cannot fork during the loop. The signal takes effect when they thaw.
             if !killed {
                 self.freeze(true);
@@ -379,8 +465,14 @@ impl ControlGroup {
     /// Freezes or thaws all processes. Best effort: it may take a moment to complete.
     pub fn freeze(&self, frozen: bool) {
         let (path, value) = match self.version {
-            Version::V1 => (self.freezer_file(), if frozen { "FROZEN" } else { "THAWED" }),
-            Version::V2 => (Some(self.dir().join("cgroup.freeze")), if frozen { "1" } else { "0" }),
+            Version::V1 => (
+                self.freezer_file(),
+                if frozen { "FROZEN" } else { "THAWED" },
+            ),
+            Version::V2 => (
+                Some(self.dir().join("cgroup.freeze")),
+                if frozen { "1" } else { "0" },
+            ),
         };
         if let Some(path) = path {
             let _ = fs::write(path, value);
@@ -394,14 +486,28 @@ impl ControlGroup {
                 let file = self.freezer_file()?;
                 (file.clone(), "FROZEN", "THAWED", file, "FROZEN")
             }
-            Version::V2 => (self.dir().join("cgroup.freeze"), "1", "0", self.dir().join("cgroup.events"), "frozen 1"),
+            Version::V2 => (
+                self.dir().join("cgroup.freeze"),
+                "1",
+                "0",
+                self.dir().join("cgroup.events"),
+                "frozen 1",
+            ),
         };
-        file.exists().then(|| FreezeSwitch { file, frozen: frozen.into(), thawed: thawed.into(), state, reached: reached.into() })
+        file.exists().then(|| FreezeSwitch {
+            file,
+            frozen: frozen.into(),
+            thawed: thawed.into(),
+            state,
+            reached: reached.into(),
+        })
     }
 
     /// Whether all processes are frozen.
     pub fn is_frozen(&self) -> bool {
-        self.freeze_switch().is_some_and(|switch| fs::read_to_string(&switch.state).is_ok_and(|state| state.contains(&switch.reached)))
+        self.freeze_switch().is_some_and(|switch| {
+            fs::read_to_string(&switch.state).is_ok_and(|state| state.contains(&switch.reached))
+        })
     }
 
     /// Returns switches that lift and restore the CPU and I/O limits, for use while other cgroups are frozen and
@@ -409,22 +515,46 @@ impl ControlGroup {
     pub fn limit_lift_switches(&self, disk: Option<&Disk>) -> Vec<FreezeSwitch> {
         let switch = |file: PathBuf, lifted: String, set: String| {
             let is_limited = !set.starts_with(&lifted);
-            is_limited.then(|| FreezeSwitch { state: file.clone(), file, frozen: lifted, thawed: set, reached: String::new() })
+            is_limited.then(|| FreezeSwitch {
+                state: file.clone(),
+                file,
+                frozen: lifted,
+                thawed: set,
+                reached: String::new(),
+            })
         };
-        let none = if self.version == Version::V1 { "-1" } else { "max" };
-        let cpu = self.existing_file("cpu", "cpu.cfs_quota_us", "cpu.max").map(|file| (file.clone(), none.to_owned(), read_value(&file)));
-        let limits = disk.map(|disk| (disk, self.io_limits(disk))).filter(|(_, io)| !io.is_unlimited());
+        let none = if self.version == Version::V1 {
+            "-1"
+        } else {
+            "max"
+        };
+        let cpu = self
+            .existing_file("cpu", "cpu.cfs_quota_us", "cpu.max")
+            .map(|file| (file.clone(), none.to_owned(), read_value(&file)));
+        let limits = disk
+            .map(|disk| (disk, self.io_limits(disk)))
+            .filter(|(_, io)| !io.is_unlimited());
         let io = limits.and_then(|(disk, io)| {
             let lifted = self.io_lines(disk, &Io::default()).ok()?;
             let set = self.io_lines(disk, &io).ok()?;
-            Some(lifted.into_iter().zip(set).map(|((file, lifted), (_, set))| (file, lifted, set)))
+            Some(
+                lifted
+                    .into_iter()
+                    .zip(set)
+                    .map(|((file, lifted), (_, set))| (file, lifted, set)),
+            )
         });
-        cpu.into_iter().chain(io.into_iter().flatten()).filter_map(|(file, lifted, set)| switch(file, lifted, set)).collect()
+        cpu.into_iter()
+            .chain(io.into_iter().flatten())
+            .filter_map(|(file, lifted, set)| switch(file, lifted, set))
+            .collect()
     }
 
     /// Waits briefly for the v1 freezer to stop all processes, since one that still runs may fork.
     fn wait_frozen(&self) {
-        let Some(state) = self.freezer_file() else { return };
+        let Some(state) = self.freezer_file() else {
+            return;
+        };
         for _ in 0..FREEZE_TRIES {
             if fs::read_to_string(&state).is_ok_and(|s| s.trim() == "FROZEN") {
                 return;
@@ -441,7 +571,9 @@ impl ControlGroup {
                 match fs::remove_dir(dir) {
                     Ok(()) => break,
                     Err(e) if e.kind() == io::ErrorKind::NotFound => break,
-                    Err(e) if tries >= MAX_RETRIES || e.raw_os_error() != Some(libc::EBUSY) => return Err(e),
+                    Err(e) if tries >= MAX_RETRIES || e.raw_os_error() != Some(libc::EBUSY) => {
+                        return Err(e);
+                    }
                     Err(_) => {
                         tries += 1;
                         std::thread::sleep(RETRY_DELAY);
@@ -460,7 +592,11 @@ fn write_verified(path: &Path, wanted: &str) -> Result<(), SetLimitError> {
     if actual == wanted {
         return Ok(());
     }
-    Err(SetLimitError::NotTaken { path: path.to_owned(), wanted: wanted.to_owned(), actual })
+    Err(SetLimitError::NotTaken {
+        path: path.to_owned(),
+        wanted: wanted.to_owned(),
+        actual,
+    })
 }
 
 pub(super) fn write(path: &Path, value: &str) -> Result<(), SetLimitError> {
@@ -468,11 +604,19 @@ pub(super) fn write(path: &Path, value: &str) -> Result<(), SetLimitError> {
 }
 
 pub(super) fn write_error(path: &Path, wanted: &str, source: io::Error) -> SetLimitError {
-    SetLimitError::Write { path: path.to_owned(), wanted: wanted.to_owned(), actual: read_value(path), source }
+    SetLimitError::Write {
+        path: path.to_owned(),
+        wanted: wanted.to_owned(),
+        actual: read_value(path),
+        source,
+    }
 }
 
 fn read_value(path: &Path) -> String {
-    fs::read_to_string(path).map_or_else(|e| format!("unreadable ({e})"), |text| text.trim().to_owned())
+    fs::read_to_string(path).map_or_else(
+        |e| format!("unreadable ({e})"),
+        |text| text.trim().to_owned(),
+    )
 }
 
 fn read_number(path: &Path) -> Option<u64> {
@@ -481,5 +625,6 @@ fn read_number(path: &Path) -> Option<u64> {
 
 /// Returns the number for `name` in a file of `name number` lines.
 fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+    text.lines()
+        .find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }

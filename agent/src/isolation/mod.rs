@@ -76,9 +76,17 @@ pub enum SetLimitError {
         source: std::io::Error,
     },
     #[error("{} is {actual} after {wanted} was written", path.display())]
-    NotTaken { path: PathBuf, wanted: String, actual: String },
+    NotTaken {
+        path: PathBuf,
+        wanted: String,
+        actual: String,
+    },
     #[error("cannot set {} to {wanted}: {used} bytes are in use", path.display())]
-    InUse { path: PathBuf, wanted: u64, used: u64 },
+    InUse {
+        path: PathBuf,
+        wanted: u64,
+        used: u64,
+    },
 }
 
 impl SetLimitError {
@@ -87,10 +95,18 @@ impl SetLimitError {
         match self {
             SetLimitError::ControllerMissing { controller } => format!("the {controller} limit"),
             SetLimitError::Create { .. } => "resource limits".into(),
-            SetLimitError::Write { path, .. } | SetLimitError::NotTaken { path, .. } | SetLimitError::InUse { path, .. } => {
-                let file = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
+            SetLimitError::Write { path, .. }
+            | SetLimitError::NotTaken { path, .. }
+            | SetLimitError::InUse { path, .. } => {
+                let file = path
+                    .file_name()
+                    .and_then(|n| n.to_str())
+                    .unwrap_or_default();
                 let controller = file.split('.').next().unwrap_or(file);
-                format!("the {} limit", if controller == IO_V1 { IO } else { controller })
+                format!(
+                    "the {} limit",
+                    if controller == IO_V1 { IO } else { controller }
+                )
             }
         }
     }

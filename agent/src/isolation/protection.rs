@@ -29,14 +29,24 @@ pub async fn protect_reservations(owners: &[String], clock: &dyn Clock) -> Infal
         Detected::Usable(hierarchy) if hierarchy.version == Version::V2 => hierarchy,
         _ => return std::future::pending().await,
     };
-    let unit = hierarchy.delegated.as_deref().filter(|unit| is_workloads_unit(unit));
-    let unit_dir = unit.zip(hierarchy.mounts.get("memory")).map(|(unit, mount)| mount.join(unit));
-    let parents: Vec<PathBuf> = owners.iter().flat_map(|owner| CgroupRoot::existing(owner)).filter_map(|root| root.memory_dir()).collect();
+    let unit = hierarchy
+        .delegated
+        .as_deref()
+        .filter(|unit| is_workloads_unit(unit));
+    let unit_dir = unit
+        .zip(hierarchy.mounts.get("memory"))
+        .map(|(unit, mount)| mount.join(unit));
+    let parents: Vec<PathBuf> = owners
+        .iter()
+        .flat_map(|owner| CgroupRoot::existing(owner))
+        .filter_map(|root| root.memory_dir())
+        .collect();
     let mut has_warned = false;
     loop {
         let dirs = parents.clone();
         let unit = unit_dir.clone();
-        let summed = tokio::task::spawn_blocking(move || update_parents(&dirs, unit.as_deref())).await;
+        let summed =
+            tokio::task::spawn_blocking(move || update_parents(&dirs, unit.as_deref())).await;
         let updated = match (&unit_dir, summed) {
             (Some(unit_dir), Ok(total)) => update_units(unit_dir, total).await,
             _ => Ok(()),
@@ -45,7 +55,13 @@ pub async fn protect_reservations(owners: &[String], clock: &dyn Clock) -> Infal
             tracing::warn!(%error, "memory reservations are not protected; set MemoryLow= on the workloads unit and its slice");
         }
         has_warned = updated.is_err();
-        clock.sleep(if updated.is_ok() { UPDATE_INTERVAL } else { RETRY_INTERVAL }).await;
+        clock
+            .sleep(if updated.is_ok() {
+                UPDATE_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
     }
 }
 
@@ -54,8 +70,14 @@ pub async fn protect_reservations(owners: &[String], clock: &dyn Clock) -> Infal
 fn update_parents(parents: &[PathBuf], unit_dir: Option<&Path>) -> u64 {
     let mut total = 0u64;
     for parent in parents {
-        let children = fs::read_dir(parent).into_iter().flatten().flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()));
-        let sum = children.filter_map(|child| read_low(&child.path())).fold(0, u64::saturating_add);
+        let children = fs::read_dir(parent)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()));
+        let sum = children
+            .filter_map(|child| read_low(&child.path()))
+            .fold(0, u64::saturating_add);
         if read_low(parent).is_some_and(|low| low != sum)
             && let Err(error) = fs::write(parent.join(LOW), sum.to_string())
         {
@@ -74,8 +96,21 @@ async fn update_units(unit_dir: &Path, total: u64) -> io::Result<()> {
     let is_root = rustix::process::geteuid().is_root();
     for dir in unit_dir.ancestors().take(2) {
         let is_outdated = read_low(dir).is_some_and(|low| low < total || (is_root && low > total));
-        if let Some(unit) = dir.file_name().and_then(|name| name.to_str()).filter(|_| is_outdated) {
-            systemctl(&["set-property", "--runtime", unit, &format!("MemoryLow={total}")], CALL_TIMEOUT).await?;
+        if let Some(unit) = dir
+            .file_name()
+            .and_then(|name| name.to_str())
+            .filter(|_| is_outdated)
+        {
+            systemctl(
+                &[
+                    "set-property",
+                    "--runtime",
+                    unit,
+                    &format!("MemoryLow={total}"),
+                ],
+                CALL_TIMEOUT,
+            )
+            .await?;
         }
     }
     Ok(())
@@ -83,7 +118,11 @@ async fn update_units(unit_dir: &Path, total: u64) -> io::Result<()> {
 
 /// Returns `None` if the cgroup is gone or its protection is unlimited.
 fn read_low(cgroup: &Path) -> Option<u64> {
-    fs::read_to_string(cgroup.join(LOW)).ok()?.trim().parse().ok()
+    fs::read_to_string(cgroup.join(LOW))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -94,13 +133,26 @@ mod tests {
     #[test]
     fn parents_hold_the_sum_of_their_reservations() {
         let mount = tempfile::tempdir().unwrap();
-        let lows = [("unit/a", 0), ("unit/a/1", 4096), ("unit/a/2", 8192), ("unit/b", 4096), ("top", 0), ("top/1", 16384)];
+        let lows = [
+            ("unit/a", 0),
+            ("unit/a/1", 4096),
+            ("unit/a/2", 8192),
+            ("unit/b", 4096),
+            ("top", 0),
+            ("top/1", 16384),
+        ];
         for (path, low) in lows {
             fs::create_dir_all(mount.path().join(path)).unwrap();
             fs::write(mount.path().join(path).join(LOW), format!("{low}\n")).unwrap();
         }
         let parents = ["unit/a", "unit/b", "top", "removed"].map(|path| mount.path().join(path));
-        assert_eq!(update_parents(&parents, Some(&mount.path().join("unit"))), 12288);
-        assert_eq!(parents.map(|parent| read_low(&parent)), [Some(12288), Some(0), Some(16384), None]);
+        assert_eq!(
+            update_parents(&parents, Some(&mount.path().join("unit"))),
+            12288
+        );
+        assert_eq!(
+            parents.map(|parent| read_low(&parent)),
+            [Some(12288), Some(0), Some(16384), None]
+        );
     }
 }

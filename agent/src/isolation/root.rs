@@ -54,9 +54,19 @@ impl CgroupRoot {
             .map(|c| format!("{c}: this node has no `{c}` cgroup controller"))
             .collect();
         let path = hierarchy.delegated.clone().unwrap_or_default().join(owner);
-        let previous = Self::find(&hierarchy, owner).into_iter().filter(|root| root.owner != path).collect();
-        let root = CgroupRoot { owner: path, hierarchy, missing, previous };
-        root.prepare().map_err(|error| OpenError { why: format!("failed to prepare {}: {error}", root.owner.display()) })?;
+        let previous = Self::find(&hierarchy, owner)
+            .into_iter()
+            .filter(|root| root.owner != path)
+            .collect();
+        let root = CgroupRoot {
+            owner: path,
+            hierarchy,
+            missing,
+            previous,
+        };
+        root.prepare().map_err(|error| OpenError {
+            why: format!("failed to prepare {}: {error}", root.owner.display()),
+        })?;
         Ok(root)
     }
 
@@ -69,10 +79,20 @@ impl CgroupRoot {
     }
 
     fn find(hierarchy: &Hierarchy, owner: &str) -> Vec<CgroupRoot> {
-        let locations = KNOWN_LOCATIONS.into_iter().map(PathBuf::from).chain(hierarchy.delegated.clone());
+        let locations = KNOWN_LOCATIONS
+            .into_iter()
+            .map(PathBuf::from)
+            .chain(hierarchy.delegated.clone());
         let paths: BTreeSet<PathBuf> = locations.map(|location| location.join(owner)).collect();
-        let roots = paths.into_iter().map(|owner| CgroupRoot { hierarchy: hierarchy.clone(), owner, missing: vec![], previous: vec![] });
-        roots.filter(|root| root.dirs().iter().any(|dir| dir.is_dir())).collect()
+        let roots = paths.into_iter().map(|owner| CgroupRoot {
+            hierarchy: hierarchy.clone(),
+            owner,
+            missing: vec![],
+            previous: vec![],
+        });
+        roots
+            .filter(|root| root.dirs().iter().any(|dir| dir.is_dir()))
+            .collect()
     }
 
     /// Creates the parent cgroup and enables its controllers. v2 enables controllers only for children of cgroups
@@ -84,7 +104,9 @@ impl CgroupRoot {
         if self.hierarchy.version == Version::V2 {
             let mount = self.mount();
             match &self.hierarchy.delegated {
-                Some(unit) if is_workloads_unit(unit) => move_to_supervisors_leaf(&mount.join(unit))?,
+                Some(unit) if is_workloads_unit(unit) => {
+                    move_to_supervisors_leaf(&mount.join(unit))?
+                }
                 Some(unit) => {
                     let leaf = mount.join(unit).join(LEAF);
                     fs::create_dir_all(&leaf)?;
@@ -93,8 +115,11 @@ impl CgroupRoot {
                 None => {}
             }
             let mut cgroup_dir = mount.join(self.hierarchy.delegated.clone().unwrap_or_default());
-            let relative_owner =
-                self.owner.strip_prefix(self.hierarchy.delegated.clone().unwrap_or_default()).unwrap_or(&self.owner).to_owned();
+            let relative_owner = self
+                .owner
+                .strip_prefix(self.hierarchy.delegated.clone().unwrap_or_default())
+                .unwrap_or(&self.owner)
+                .to_owned();
             self.enable_controllers(&cgroup_dir)?;
             for part in &relative_owner {
                 cgroup_dir.push(part);
@@ -107,19 +132,31 @@ impl CgroupRoot {
     fn enable_controllers(&self, cgroup_dir: &Path) -> io::Result<()> {
         for controller in ["cpu", "memory", "pids", IO] {
             if self.hierarchy.mounts.contains_key(controller) {
-                fs::write(cgroup_dir.join("cgroup.subtree_control"), format!("+{controller}"))?;
+                fs::write(
+                    cgroup_dir.join("cgroup.subtree_control"),
+                    format!("+{controller}"),
+                )?;
             }
         }
         Ok(())
     }
 
     fn mount(&self) -> PathBuf {
-        self.hierarchy.mounts.values().next().cloned().unwrap_or_default()
+        self.hierarchy
+            .mounts
+            .values()
+            .next()
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// The owner directory in each tree (one on v2).
     fn dirs(&self) -> BTreeSet<PathBuf> {
-        self.hierarchy.mounts.values().map(|m| m.join(&self.owner)).collect()
+        self.hierarchy
+            .mounts
+            .values()
+            .map(|m| m.join(&self.owner))
+            .collect()
     }
 
     pub(super) fn version(&self) -> Version {
@@ -128,7 +165,12 @@ impl CgroupRoot {
     /// Returns the cpuset directory shared by all runs. On v1 it is in a separate hierarchy.
     pub(super) fn cpuset_dir(&self) -> PathBuf {
         match self.hierarchy.version {
-            Version::V1 => self.mount().parent().map(|trees| trees.join("cpuset")).unwrap_or_default().join(&self.owner),
+            Version::V1 => self
+                .mount()
+                .parent()
+                .map(|trees| trees.join("cpuset"))
+                .unwrap_or_default()
+                .join(&self.owner),
             Version::V2 => self.mount().join(&self.owner),
         }
     }
@@ -176,8 +218,14 @@ impl CgroupRoot {
     pub fn thaw(&self) {
         self.previous.iter().for_each(CgroupRoot::thaw);
         for dir in self.dirs() {
-            for entry in fs::read_dir(&dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
-                ControlGroup::load(&self.hierarchy, &self.owner.join(entry.file_name())).freeze(false);
+            for entry in fs::read_dir(&dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter(|entry| entry.path().is_dir())
+            {
+                ControlGroup::load(&self.hierarchy, &self.owner.join(entry.file_name()))
+                    .freeze(false);
             }
         }
     }
@@ -186,8 +234,15 @@ impl CgroupRoot {
     pub fn sweep(&self, keep: &BTreeSet<String>) -> Vec<String> {
         let mut names = BTreeSet::new();
         for dir in self.dirs() {
-            let Ok(entries) = fs::read_dir(&dir) else { continue };
-            names.extend(entries.flatten().filter(|e| e.path().is_dir()).filter_map(|e| e.file_name().into_string().ok()));
+            let Ok(entries) = fs::read_dir(&dir) else {
+                continue;
+            };
+            names.extend(
+                entries
+                    .flatten()
+                    .filter(|e| e.path().is_dir())
+                    .filter_map(|e| e.file_name().into_string().ok()),
+            );
         }
         names.retain(|name| !keep.contains(name));
         let removed = |name: &String| {
@@ -209,7 +264,10 @@ impl CgroupRoot {
 
     /// Removes the owner directory; fails while groups are left in it.
     pub fn remove(self) -> io::Result<()> {
-        self.previous.iter().cloned().try_for_each(CgroupRoot::remove)?;
+        self.previous
+            .iter()
+            .cloned()
+            .try_for_each(CgroupRoot::remove)?;
         for dir in self.dirs().into_iter().chain([self.cpuset_dir()]) {
             match fs::remove_dir(&dir) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
@@ -242,7 +300,9 @@ fn move_to_supervisors_leaf(unit_dir: &Path) -> io::Result<()> {
 /// Returns the cgroup of a process, wherever it is, or `None` for the root cgroup. Use it to read usage and to kill; of
 /// its limits, the agent may set only the I/O limits.
 pub fn cgroup_of(pid: u32) -> Option<ControlGroup> {
-    let Detected::Usable(hierarchy) = detect() else { return None };
+    let Detected::Usable(hierarchy) = detect() else {
+        return None;
+    };
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     // Each line is `ID:CONTROLLERS:/PATH`. On v1, the memory controller's path stands for all.
     let path = text.lines().find_map(|line| {
@@ -270,16 +330,32 @@ mod tests {
         let mount = tempfile::tempdir().unwrap();
         let unit = PathBuf::from(KNOWN_LOCATIONS[1]);
         let mounts = [("memory".to_owned(), mount.path().to_owned())].into();
-        let hierarchy = Hierarchy { version: Version::V2, hybrid: false, mounts, delegated: Some(unit.clone()) };
+        let hierarchy = Hierarchy {
+            version: Version::V2,
+            hybrid: false,
+            mounts,
+            delegated: Some(unit.clone()),
+        };
         for name in ["kept.1", "leaked.1"] {
             fs::create_dir_all(mount.path().join("owner").join(name)).unwrap();
         }
         let previous = CgroupRoot::find(&hierarchy, "owner");
-        let root = CgroupRoot { hierarchy, owner: unit.join("owner"), missing: vec![], previous };
+        let root = CgroupRoot {
+            hierarchy,
+            owner: unit.join("owner"),
+            missing: vec![],
+            previous,
+        };
 
         assert_eq!(root.open_group("kept.1").unwrap().path(), "owner/kept.1");
-        assert_eq!(Path::new(root.group("new.1").path()), unit.join("owner/new.1"));
-        assert_eq!(root.sweep(&BTreeSet::from(["kept.1".to_owned()])), ["leaked.1"]);
+        assert_eq!(
+            Path::new(root.group("new.1").path()),
+            unit.join("owner/new.1")
+        );
+        assert_eq!(
+            root.sweep(&BTreeSet::from(["kept.1".to_owned()])),
+            ["leaked.1"]
+        );
         assert_eq!(root.sweep(&BTreeSet::new()), ["kept.1"]);
         assert!(!mount.path().join("owner").exists());
     }

@@ -97,13 +97,20 @@ pub enum LedgerError {
 }
 
 pub(crate) fn store_error(step: &'static str) -> impl Fn(redb::Error) -> LedgerError {
-    move |source| LedgerError::Store { step, source: Box::new(source) }
+    move |source| LedgerError::Store {
+        step,
+        source: Box::new(source),
+    }
 }
 
 /// Opens or creates the ledger of a data directory and starts its writer.
 ///
 /// A damaged ledger is moved aside. Fails only if the disk is unusable.
-pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(LedgerWriter, LedgerContents), LedgerError> {
+pub fn open(
+    data_dir: &Path,
+    sealer: &Sealer,
+    env: &Env,
+) -> Result<(LedgerWriter, LedgerContents), LedgerError> {
     let path = data_dir.join("ledger.redb");
     let existed = fs::metadata(&path).is_ok_and(|m| m.len() > 0);
     let (database, mut contents) = match load_catching_panics(&path, sealer) {
@@ -113,16 +120,32 @@ pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(LedgerWriter
             if existed {
                 tracing::error!(path = %path.display(), "the ledger was empty; recovering running replicas from their run directories");
             }
-            (database, LedgerContents { rebuilt: true, ..LedgerContents::default() })
+            (
+                database,
+                LedgerContents {
+                    rebuilt: true,
+                    ..LedgerContents::default()
+                },
+            )
         }
         Ok(opened) => opened,
         Err(error) if path.exists() && !matches!(error, LedgerError::File { .. }) => {
             let aside = data_dir.join(format!("ledger.redb.damaged-{}", env.clock.now().0));
             tracing::error!(error = %error_chain(&error), moved_to = %aside.display(), "the ledger is corrupt; creating a new one and recovering running replicas from their run directories");
-            fs::rename(&path, &aside).map_err(|source| LedgerError::File { step: "move aside", path: path.clone(), source })?;
+            fs::rename(&path, &aside).map_err(|source| LedgerError::File {
+                step: "move aside",
+                path: path.clone(),
+                source,
+            })?;
             drop_old_damaged(data_dir);
             let (database, contents) = load_catching_panics(&path, sealer)?;
-            (database, LedgerContents { rebuilt: true, ..contents })
+            (
+                database,
+                LedgerContents {
+                    rebuilt: true,
+                    ..contents
+                },
+            )
         }
         Err(error) => return Err(error),
     };
@@ -130,16 +153,26 @@ pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(LedgerWriter
     // bound.
     contents.epoch = (contents.epoch + 1).max(env.clock.now().0);
     set_epoch(&database, contents.epoch)?;
-    Ok((LedgerWriter::start(database, path, sealer.clone()), contents))
+    Ok((
+        LedgerWriter::start(database, path, sealer.clone()),
+        contents,
+    ))
 }
 
 /// Loads the ledger and converts panics to errors. redb can panic on unexpected damage, which must not crash the agent.
-fn load_catching_panics(path: &Path, sealer: &Sealer) -> Result<(Database, LedgerContents), LedgerError> {
-    catch_unwind(AssertUnwindSafe(|| load(path, sealer))).unwrap_or_else(|panic| Err(panic_error(&*panic)))
+fn load_catching_panics(
+    path: &Path,
+    sealer: &Sealer,
+) -> Result<(Database, LedgerContents), LedgerError> {
+    catch_unwind(AssertUnwindSafe(|| load(path, sealer)))
+        .unwrap_or_else(|panic| Err(panic_error(&*panic)))
 }
 
 fn panic_error(panic: &(dyn Any + Send)) -> LedgerError {
-    let text = panic.downcast_ref::<&str>().map(|s| (*s).to_owned()).or_else(|| panic.downcast_ref::<String>().cloned());
+    let text = panic
+        .downcast_ref::<&str>()
+        .map(|s| (*s).to_owned())
+        .or_else(|| panic.downcast_ref::<String>().cloned());
     LedgerError::Panicked(text.unwrap_or_default())
 }
 
@@ -147,11 +180,17 @@ fn load(path: &Path, sealer: &Sealer) -> Result<(Database, LedgerContents), Ledg
     let opening = store_error("open");
     let database = Database::create(path).map_err(|e| match e {
         redb::DatabaseError::Storage(redb::StorageError::Io(source)) if is_disk_error(&source) => {
-            LedgerError::File { step: "open", path: path.to_owned(), source }
+            LedgerError::File {
+                step: "open",
+                path: path.to_owned(),
+                source,
+            }
         }
-        redb::DatabaseError::DatabaseAlreadyOpen => {
-            LedgerError::File { step: "open", path: path.to_owned(), source: io::ErrorKind::ResourceBusy.into() }
-        }
+        redb::DatabaseError::DatabaseAlreadyOpen => LedgerError::File {
+            step: "open",
+            path: path.to_owned(),
+            source: io::ErrorKind::ResourceBusy.into(),
+        },
         other => opening(other.into()),
     })?;
     let write = database.begin_write().map_err(|e| opening(e.into()))?;
@@ -164,7 +203,13 @@ fn load(path: &Path, sealer: &Sealer) -> Result<(Database, LedgerContents), Ledg
     let reading = store_error("read");
     let read = database.begin_read().map_err(|e| reading(e.into()))?;
     let meta = read.open_table(META).map_err(|e| reading(e.into()))?;
-    let number = |key| Ok::<u64, LedgerError>(meta.get(key).map_err(|e| reading(e.into()))?.map_or(0, |v| v.value()));
+    let number = |key| {
+        Ok::<u64, LedgerError>(
+            meta.get(key)
+                .map_err(|e| reading(e.into()))?
+                .map_or(0, |v| v.value()),
+        )
+    };
     let contents = LedgerContents {
         generation: number(GENERATION)?,
         epoch: number(EPOCH)?,
@@ -178,8 +223,13 @@ fn load(path: &Path, sealer: &Sealer) -> Result<(Database, LedgerContents), Ledg
 /// Whether an error concerns the disk rather than the file's contents. Moving the file aside would then lose it
 /// needlessly.
 fn is_disk_error(error: &io::Error) -> bool {
-    use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, StorageFull};
-    matches!(error.kind(), NotFound | PermissionDenied | ReadOnlyFilesystem | ResourceBusy | StorageFull)
+    use io::ErrorKind::{
+        NotFound, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, StorageFull,
+    };
+    matches!(
+        error.kind(),
+        NotFound | PermissionDenied | ReadOnlyFilesystem | ResourceBusy | StorageFull
+    )
 }
 
 fn read_rows<T: DeserializeOwned>(
@@ -194,7 +244,12 @@ fn read_rows<T: DeserializeOwned>(
     for row in table.iter().map_err(|e| reading(e.into()))? {
         let (key, value) = row.map_err(|e| reading(e.into()))?;
         let id = AllocId(uuid::Uuid::from_bytes(key.value()));
-        found.insert(id, sealer.open(kind, id, value.value()).map_err(LedgerError::Row)?);
+        found.insert(
+            id,
+            sealer
+                .open(kind, id, value.value())
+                .map_err(LedgerError::Row)?,
+        );
     }
     Ok(found)
 }
@@ -202,14 +257,24 @@ fn read_rows<T: DeserializeOwned>(
 fn set_epoch(database: &Database, epoch: u64) -> Result<(), LedgerError> {
     let writing = store_error("write");
     let write = database.begin_write().map_err(|e| writing(e.into()))?;
-    write.open_table(META).map_err(|e| writing(e.into()))?.insert(EPOCH, epoch).map_err(|e| writing(e.into()))?;
+    write
+        .open_table(META)
+        .map_err(|e| writing(e.into()))?
+        .insert(EPOCH, epoch)
+        .map_err(|e| writing(e.into()))?;
     write.commit().map_err(|e| writing(e.into()))
 }
 
 fn drop_old_damaged(data_dir: &Path) {
-    let Ok(entries) = fs::read_dir(data_dir) else { return };
+    let Ok(entries) = fs::read_dir(data_dir) else {
+        return;
+    };
     let names = entries.filter_map(Result::ok).map(|e| e.path());
-    let damaged = |p: &PathBuf| p.file_name().and_then(|n| n.to_str()).is_some_and(|n| n.starts_with("ledger.redb.damaged-"));
+    let damaged = |p: &PathBuf| {
+        p.file_name()
+            .and_then(|n| n.to_str())
+            .is_some_and(|n| n.starts_with("ledger.redb.damaged-"))
+    };
     let mut damaged: Vec<PathBuf> = names.filter(damaged).collect();
     damaged.sort_unstable();
     for path in damaged.iter().rev().skip(DAMAGED_KEPT_MAX) {

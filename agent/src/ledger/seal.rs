@@ -28,8 +28,14 @@ pub enum SealError {
     #[error("malformed")]
     Decode(#[from] DecodeError),
     #[error("kind {found:#06x} version {version} where kind {wanted:#06x} was expected")]
-    Kind { found: u16, version: u16, wanted: u16 },
-    #[error("decryption failed: the value was modified, or encrypted with another key or for another record")]
+    Kind {
+        found: u16,
+        version: u16,
+        wanted: u16,
+    },
+    #[error(
+        "decryption failed: the value was modified, or encrypted with another key or for another record"
+    )]
     Tag,
 }
 
@@ -47,7 +53,10 @@ impl Sealer {
         match File::open(path) {
             Ok(mut file) => {
                 if file.metadata()?.len() != KEY as u64 {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a ledger key must be {KEY} bytes")));
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        format!("a ledger key must be {KEY} bytes"),
+                    ));
                 }
                 file.read_exact(key.as_mut())?;
             }
@@ -68,21 +77,47 @@ impl Sealer {
         let aad_bytes = associated_data(kind, alloc);
         let sealed = self
             .cipher
-            .encrypt(&XNonce::from(nonce), Payload { msg: plain.as_ref(), aad: &aad_bytes })
+            .encrypt(
+                &XNonce::from(nonce),
+                Payload {
+                    msg: plain.as_ref(),
+                    aad: &aad_bytes,
+                },
+            )
             .expect("a value is far shorter than the cipher's limit of 256 GiB");
         let mut payload = nonce.to_vec();
         payload.extend_from_slice(&sealed);
         codec::envelope_bytes(kind, VERSION, &payload)
     }
 
-    pub fn open<T: DeserializeOwned>(&self, kind: u16, alloc: AllocId, bytes: &[u8]) -> Result<T, SealError> {
+    pub fn open<T: DeserializeOwned>(
+        &self,
+        kind: u16,
+        alloc: AllocId,
+        bytes: &[u8],
+    ) -> Result<T, SealError> {
         let (found, version, payload) = codec::open_envelope(bytes)?;
         if (found, version) != (kind, VERSION) {
-            return Err(SealError::Kind { found, version, wanted: kind });
+            return Err(SealError::Kind {
+                found,
+                version,
+                wanted: kind,
+            });
         }
-        let Some((nonce, sealed)) = payload.split_first_chunk::<NONCE_LEN>() else { return Err(SealError::Tag) };
+        let Some((nonce, sealed)) = payload.split_first_chunk::<NONCE_LEN>() else {
+            return Err(SealError::Tag);
+        };
         let aad_bytes = associated_data(kind, alloc);
-        let plain = self.cipher.decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &aad_bytes }).map_err(|_| SealError::Tag)?;
+        let plain = self
+            .cipher
+            .decrypt(
+                &XNonce::from(*nonce),
+                Payload {
+                    msg: sealed,
+                    aad: &aad_bytes,
+                },
+            )
+            .map_err(|_| SealError::Tag)?;
         Ok(codec::from_msgpack(&Zeroizing::new(plain))?)
     }
 }
@@ -97,7 +132,12 @@ fn associated_data(kind: u16, alloc: AllocId) -> [u8; 18] {
 /// Writes a private file atomically and durably, so that it is complete or absent after a power loss.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temp_path, path)?;

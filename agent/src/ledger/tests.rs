@@ -14,7 +14,11 @@ fn alloc(n: u128, run: bool) -> DesiredAlloc {
     let name = |s: &str| Name::new(s).unwrap();
     DesiredAlloc {
         id: AllocId(uuid::Uuid::from_u128(n)),
-        key: WorkloadKey { project: name("p"), environment: name("dev"), workload: name("web") },
+        key: WorkloadKey {
+            project: name("p"),
+            environment: name("dev"),
+            workload: name("web"),
+        },
         index: 0,
         release: 1,
         run,
@@ -41,7 +45,13 @@ fn record(n: u128) -> AllocRecord {
         volumes: vec![],
         child_oom_kills: None,
     };
-    AllocRecord { attempt: 3, consecutive_restarts: 2, skipped: 0, final_phase: None, status }
+    AllocRecord {
+        attempt: 3,
+        consecutive_restarts: 2,
+        skipped: 0,
+        final_phase: None,
+        status,
+    }
 }
 
 fn sealer(dir: &Path, env: &Env) -> Sealer {
@@ -54,18 +64,39 @@ async fn desired_set_survives_restart_and_is_encrypted() {
     let env = test_env();
     let sealer = sealer(dir.path(), &env);
     let (writer, first) = open(dir.path(), &sealer, &env).unwrap();
-    assert!(writer.write_desired(5, vec![alloc(1, true), alloc(2, true)], vec![]).await);
-    assert!(writer.write_desired(6, vec![alloc(2, false)], vec![alloc(1, true).id]).await);
+    assert!(
+        writer
+            .write_desired(5, vec![alloc(1, true), alloc(2, true)], vec![])
+            .await
+    );
+    assert!(
+        writer
+            .write_desired(6, vec![alloc(2, false)], vec![alloc(1, true).id])
+            .await
+    );
     writer.record(alloc(2, true).id, Some(record(2)));
     drop(writer);
     let (_writer, contents) = open(dir.path(), &sealer, &env).unwrap();
     assert_eq!(contents.generation, 6);
     assert!(contents.epoch > first.epoch && !contents.rebuilt);
-    assert_eq!(contents.desired, BTreeMap::from([(alloc(2, false).id, alloc(2, false))]));
-    assert_eq!(contents.records, BTreeMap::from([(record(2).status.id, record(2))]));
+    assert_eq!(
+        contents.desired,
+        BTreeMap::from([(alloc(2, false).id, alloc(2, false))])
+    );
+    assert_eq!(
+        contents.records,
+        BTreeMap::from([(record(2).status.id, record(2))])
+    );
     let bytes = fs::read(dir.path().join("ledger.redb")).unwrap();
     assert!(!bytes.windows(10).any(|w| w == b"top secret"));
-    assert_eq!(fs::metadata(dir.path().join("ledger.key")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(dir.path().join("ledger.key"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
 }
 
 #[tokio::test]
@@ -74,8 +105,12 @@ async fn a_damaged_ledger_is_moved_aside_and_the_epoch_still_grows() {
     let env = test_env();
     let sealer = sealer(dir.path(), &env);
     let path = dir.path().join("ledger.redb");
-    let damages: [fn(&mut Vec<u8>); 4] =
-        [|b| b.truncate(100), |b| b.fill(0xA5), |b| b[..4096].fill(0), |b| b.iter_mut().step_by(97).for_each(|x| *x ^= 0x11)];
+    let damages: [fn(&mut Vec<u8>); 4] = [
+        |b| b.truncate(100),
+        |b| b.fill(0xA5),
+        |b| b[..4096].fill(0),
+        |b| b.iter_mut().step_by(97).for_each(|x| *x ^= 0x11),
+    ];
     let mut epoch = 0;
     for (n, damage) in damages.into_iter().enumerate() {
         let (writer, contents) = open(dir.path(), &sealer, &env).unwrap();
@@ -87,7 +122,10 @@ async fn a_damaged_ledger_is_moved_aside_and_the_epoch_still_grows() {
         damage(&mut bytes);
         fs::write(&path, bytes).unwrap();
         let (writer, contents) = open(dir.path(), &sealer, &env).unwrap();
-        assert!(contents.rebuilt && contents.desired.is_empty() && contents.generation == 0, "damage {n}: {contents:?}");
+        assert!(
+            contents.rebuilt && contents.desired.is_empty() && contents.generation == 0,
+            "damage {n}: {contents:?}"
+        );
         assert!(contents.epoch >= epoch);
         epoch = contents.epoch;
         drop(writer);
@@ -103,11 +141,20 @@ fn sealed_value_opens_only_with_same_key_kind_and_allocation() {
     let a = alloc(1, true).id;
     let b = alloc(2, true).id;
     let bytes = sealer.seal(KIND_RECORD, a, &"text");
-    assert_eq!(sealer.open::<String>(KIND_RECORD, a, &bytes).unwrap(), "text");
-    assert_eq!(sealer.open::<String>(KIND_RECORD, b, &bytes), Err(SealError::Tag));
+    assert_eq!(
+        sealer.open::<String>(KIND_RECORD, a, &bytes).unwrap(),
+        "text"
+    );
+    assert_eq!(
+        sealer.open::<String>(KIND_RECORD, b, &bytes),
+        Err(SealError::Tag)
+    );
     assert!(sealer.open::<String>(KIND_DESIRED, a, &bytes).is_err());
     let other = Sealer::from_file(&dir.path().join("other.key"), Arc::clone(&env.entropy)).unwrap();
-    assert_eq!(other.open::<String>(KIND_RECORD, a, &bytes), Err(SealError::Tag));
+    assert_eq!(
+        other.open::<String>(KIND_RECORD, a, &bytes),
+        Err(SealError::Tag)
+    );
     fs::write(dir.path().join("short.key"), "short").unwrap();
     assert!(Sealer::from_file(&dir.path().join("short.key"), env.entropy).is_err());
 }

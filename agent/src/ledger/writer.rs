@@ -17,7 +17,8 @@ use redb::Database;
 use tokio::sync::oneshot;
 
 use super::{
-    AllocRecord, DESIRED, GENERATION, KIND_DESIRED, KIND_RECORD, LedgerError, META, RECORD, Sealer, error_chain, panic_error, store_error,
+    AllocRecord, DESIRED, GENERATION, KIND_DESIRED, KIND_RECORD, LedgerError, META, RECORD, Sealer,
+    error_chain, panic_error, store_error,
 };
 
 /// Delay before a failed write is retried, unless new changes arrive first.
@@ -35,7 +36,13 @@ struct Queue {
 
 impl Queue {
     fn is_empty(&self) -> bool {
-        let Queue { generation, desired, records, waiting, stop: _ } = self;
+        let Queue {
+            generation,
+            desired,
+            records,
+            waiting,
+            stop: _,
+        } = self;
         generation.is_none() && desired.is_empty() && records.is_empty() && waiting.is_empty()
     }
 }
@@ -74,21 +81,35 @@ impl LedgerWriter {
     }
 
     fn spawn(write: impl FnMut(&Queue) -> Result<(), LedgerError> + Send + 'static) -> Self {
-        let shared = Arc::new(Shared { queue: Mutex::new(Queue::default()), wake: Condvar::new() });
+        let shared = Arc::new(Shared {
+            queue: Mutex::new(Queue::default()),
+            wake: Condvar::new(),
+        });
         let thread_shared = Arc::clone(&shared);
-        let thread = std::thread::Builder::new().name("ledger".into()).spawn(move || run(&thread_shared, write));
+        let thread = std::thread::Builder::new()
+            .name("ledger".into())
+            .spawn(move || run(&thread_shared, write));
         let thread = thread.map_err(|error| tracing::error!(%error, "failed to start the ledger thread; no state will be persisted")).ok();
         LedgerWriter { shared, thread }
     }
 
     /// Writes a change to the desired set. Returns true once it is durable, or false if the write failed.
-    pub async fn write_desired(&self, generation: u64, put: Vec<DesiredAlloc>, remove: Vec<AllocId>) -> bool {
+    pub async fn write_desired(
+        &self,
+        generation: u64,
+        put: Vec<DesiredAlloc>,
+        remove: Vec<AllocId>,
+    ) -> bool {
         let (done, written) = oneshot::channel();
         {
             let mut queue = self.shared.lock();
             queue.generation = Some(generation);
-            queue.desired.extend(put.into_iter().map(|a| (a.id, Some(a))));
-            queue.desired.extend(remove.into_iter().map(|id| (id, None)));
+            queue
+                .desired
+                .extend(put.into_iter().map(|a| (a.id, Some(a))));
+            queue
+                .desired
+                .extend(remove.into_iter().map(|id| (id, None)));
             queue.waiting.push(done);
         }
         self.shared.wake.notify_one();
@@ -144,10 +165,17 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
                 shared.wake.wait(&mut queue);
             }
             let stop = queue.stop;
-            std::mem::replace(&mut *queue, Queue { stop, ..Queue::default() })
+            std::mem::replace(
+                &mut *queue,
+                Queue {
+                    stop,
+                    ..Queue::default()
+                },
+            )
         };
         // Survive a panic: without this thread, callers would wait forever.
-        let written = catch_unwind(AssertUnwindSafe(|| write(&batch))).unwrap_or_else(|panic| Err(panic_error(&*panic)));
+        let written = catch_unwind(AssertUnwindSafe(|| write(&batch)))
+            .unwrap_or_else(|panic| Err(panic_error(&*panic)));
         match &written {
             Err(error) if !refused => {
                 tracing::error!(error = %error_chain(error), "failed to write the ledger; retrying (a restarted agent may see an outdated desired set)");
@@ -156,7 +184,13 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
             _ => {}
         }
         refused = written.is_err();
-        let Queue { generation, desired, records, waiting, stop } = batch;
+        let Queue {
+            generation,
+            desired,
+            records,
+            waiting,
+            stop,
+        } = batch;
         for done in waiting {
             let _ = done.send(!refused); // the caller may be gone
         }
@@ -183,7 +217,12 @@ fn commit(database: &Database, sealer: &Sealer, batch: &Queue) -> Result<(), Led
         let mut table = write.open_table(DESIRED).map_err(|e| writing(e.into()))?;
         for (id, alloc) in &batch.desired {
             match alloc {
-                Some(alloc) => table.insert(id.0.into_bytes(), sealer.seal(KIND_DESIRED, *id, alloc).as_slice()).map(drop),
+                Some(alloc) => table
+                    .insert(
+                        id.0.into_bytes(),
+                        sealer.seal(KIND_DESIRED, *id, alloc).as_slice(),
+                    )
+                    .map(drop),
                 None => table.remove(id.0.into_bytes()).map(drop),
             }
             .map_err(|e| writing(e.into()))?;
@@ -191,14 +230,20 @@ fn commit(database: &Database, sealer: &Sealer, batch: &Queue) -> Result<(), Led
         let mut table = write.open_table(RECORD).map_err(|e| writing(e.into()))?;
         for (id, record) in &batch.records {
             match record {
-                Some(record) => table.insert(id.0.into_bytes(), sealer.seal(KIND_RECORD, *id, record).as_slice()).map(drop),
+                Some(record) => table
+                    .insert(
+                        id.0.into_bytes(),
+                        sealer.seal(KIND_RECORD, *id, record).as_slice(),
+                    )
+                    .map(drop),
                 None => table.remove(id.0.into_bytes()).map(drop),
             }
             .map_err(|e| writing(e.into()))?;
         }
         if let Some(generation) = batch.generation {
             let mut meta = write.open_table(META).map_err(|e| writing(e.into()))?;
-            meta.insert(GENERATION, generation).map_err(|e| writing(e.into()))?;
+            meta.insert(GENERATION, generation)
+                .map_err(|e| writing(e.into()))?;
         }
     }
     write.commit().map_err(|e| writing(e.into()))
@@ -218,15 +263,26 @@ mod tests {
         let writer = LedgerWriter::spawn(move |batch| {
             let ids: BTreeSet<AllocId> = batch.desired.keys().copied().collect();
             let _ = sender.send((batch.generation, ids)); // read below
-            if std::mem::take(&mut full) { Err(LedgerError::Panicked("it is full".into())) } else { Ok(()) }
+            if std::mem::take(&mut full) {
+                Err(LedgerError::Panicked("it is full".into()))
+            } else {
+                Ok(())
+            }
         });
         let [one, other] = [1, 2].map(|n| AllocId(uuid::Uuid::from_u128(n)));
         assert!(!writer.write_desired(1, vec![], vec![one]).await);
         assert!(writer.write_desired(2, vec![], vec![other]).await);
         drop(writer);
         let writes: Vec<_> = receiver.iter().collect();
-        let retried: BTreeSet<AllocId> = writes.iter().skip(1).flat_map(|(_, ids)| ids.clone()).collect();
-        assert_eq!((retried, writes.last().map(|(generation, _)| *generation)), (BTreeSet::from([one, other]), Some(Some(2))));
+        let retried: BTreeSet<AllocId> = writes
+            .iter()
+            .skip(1)
+            .flat_map(|(_, ids)| ids.clone())
+            .collect();
+        assert_eq!(
+            (retried, writes.last().map(|(generation, _)| *generation)),
+            (BTreeSet::from([one, other]), Some(Some(2)))
+        );
     }
 
     #[test]

@@ -7,8 +7,9 @@ use optimus_common::Metric;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
-    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame, BuildUpdateFrame, Message, OtlpStatusResponse,
-    PeerRejection, PrefetchRequestFrame, PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
+    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame,
+    BuildUpdateFrame, Message, OtlpStatusResponse, PeerRejection, PrefetchRequestFrame,
+    PrefetchResponseFrame, Scrape, ScrapeRequest, StreamChunk, VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -29,37 +30,63 @@ const CHUNK_OVERHEAD: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves one stream opened by the server.
-pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, receive: quinn::RecvStream) {
+pub(super) async fn serve(
+    handlers: Arc<Handlers>,
+    send: quinn::SendStream,
+    receive: quinn::RecvStream,
+) {
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, REQUEST_MAX);
     let result = match tokio::time::timeout(REQUEST_TIMEOUT, reader.next()).await {
-        Ok(Ok(Some(Message::LogRequest(request)))) => logs::stream_response(|out| handlers.logs.logs(request, out), &mut writer).await,
-        Ok(Ok(Some(Message::LogSearch(search)))) => logs::stream_response(|out| handlers.logs.logs(search.into(), out), &mut writer).await,
-        Ok(Ok(Some(Message::HistoryRequest(request)))) => history(&handlers, request, &mut writer).await,
-        Ok(Ok(Some(Message::ScrapeRequest(request)))) => scrapes(&handlers, request, &mut writer).await,
-        Ok(Ok(Some(Message::Attach(request)))) => return attach(&handlers, request, reader, writer).await,
-        Ok(Ok(Some(Message::RepositoryServe(at)))) => return handlers.backups.serve_repository(at, reader, writer).await,
+        Ok(Ok(Some(Message::LogRequest(request)))) => {
+            logs::stream_response(|out| handlers.logs.logs(request, out), &mut writer).await
+        }
+        Ok(Ok(Some(Message::LogSearch(search)))) => {
+            logs::stream_response(|out| handlers.logs.logs(search.into(), out), &mut writer).await
+        }
+        Ok(Ok(Some(Message::HistoryRequest(request)))) => {
+            history(&handlers, request, &mut writer).await
+        }
+        Ok(Ok(Some(Message::ScrapeRequest(request)))) => {
+            scrapes(&handlers, request, &mut writer).await
+        }
+        Ok(Ok(Some(Message::Attach(request)))) => {
+            return attach(&handlers, request, reader, writer).await;
+        }
+        Ok(Ok(Some(Message::RepositoryServe(at)))) => {
+            return handlers.backups.serve_repository(at, reader, writer).await;
+        }
         Ok(Ok(Some(Message::BuildLogRequest(request)))) => {
             logs::stream_response(|out| handlers.builds.build_log(request, out), &mut writer).await
         }
-        Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame { request: build_request })))) => match build_request.decode() {
+        Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame {
+            request: build_request,
+        })))) => match build_request.decode() {
             Ok(build_request) => build(&handlers, build_request, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
-        Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame { request: backup_request })))) => match backup_request.decode() {
+        Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame {
+            request: backup_request,
+        })))) => match backup_request.decode() {
             Ok(backup_request) => backup(&handlers, backup_request, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
-        Ok(Ok(Some(Message::PrefetchRequestFrame(PrefetchRequestFrame { spec })))) => match spec.decode() {
-            Ok(spec) => {
-                let error = handlers.prefetch.prefetch(spec).await.err();
-                let sent = writer.send(PrefetchResponseFrame { error }).await;
-                sent.and_then(|()| writer.finish())
+        Ok(Ok(Some(Message::PrefetchRequestFrame(PrefetchRequestFrame { spec })))) => {
+            match spec.decode() {
+                Ok(spec) => {
+                    let error = handlers.prefetch.prefetch(spec).await.err();
+                    let sent = writer.send(PrefetchResponseFrame { error }).await;
+                    sent.and_then(|()| writer.finish())
+                }
+                Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
             }
-            Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
-        },
+        }
         Ok(Ok(Some(Message::OtlpStatusRequest(_)))) => {
-            let sent = writer.send(OtlpStatusResponse { progress: Blob::encode(&handlers.otlp.otlp_progress()) }).await;
+            let sent = writer
+                .send(OtlpStatusResponse {
+                    progress: Blob::encode(&handlers.otlp.otlp_progress()),
+                })
+                .await;
             sent.and_then(|()| writer.finish())
         }
         Ok(Ok(Some(Message::VolumeDeleteRequest(volume)))) => {
@@ -67,7 +94,14 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
             let sent = writer.send(VolumeDeleteResponse { error }).await;
             sent.and_then(|()| writer.finish())
         }
-        Ok(Ok(Some(_))) => refuse(&mut writer, code::BAD_REQUEST.code, "this agent does not support the request".into()).await,
+        Ok(Ok(Some(_))) => {
+            refuse(
+                &mut writer,
+                code::BAD_REQUEST.code,
+                "this agent does not support the request".into(),
+            )
+            .await
+        }
         Ok(Ok(None)) | Err(_) => Ok(()),
         Ok(Err(error)) if error.is_violation() => {
             let text = ErrorChain(&error).to_string();
@@ -80,14 +114,31 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
     }
 }
 
-pub(super) async fn refuse(writer: &mut FrameWriter, code: &str, message: String) -> Result<(), FrameError> {
-    writer.send(PeerRejection { code: code.into(), message }).await?;
+pub(super) async fn refuse(
+    writer: &mut FrameWriter,
+    code: &str,
+    message: String,
+) -> Result<(), FrameError> {
+    writer
+        .send(PeerRejection {
+            code: code.into(),
+            message,
+        })
+        .await?;
     writer.finish()
 }
 
 /// Serves an attach session: relays input and output, and finally sends the exit status.
-async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, mut writer: FrameWriter) {
-    let Attach { alloc, request: attach_request } = request;
+async fn attach(
+    handlers: &Handlers,
+    request: Attach,
+    mut reader: FrameReader,
+    mut writer: FrameWriter,
+) {
+    let Attach {
+        alloc,
+        request: attach_request,
+    } = request;
     let (input_tx, from_client) = mpsc::channel(CHUNK_QUEUE_MAX);
     let (to_client, mut output_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
     reader.set_limit(STREAM_CHUNK_MAX + CHUNK_OVERHEAD);
@@ -107,14 +158,33 @@ async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, m
     };
     let work = async move {
         match attach_request.decode::<AttachRequest>() {
-            Ok(attach_request) => handlers.attach.attach(alloc, attach_request, AttachChannels { from_client, to_client }).await,
-            Err(_) => AttachExit::Error("this agent does not support the request; it is older than the server".to_owned()),
+            Ok(attach_request) => {
+                handlers
+                    .attach
+                    .attach(
+                        alloc,
+                        attach_request,
+                        AttachChannels {
+                            from_client,
+                            to_client,
+                        },
+                    )
+                    .await
+            }
+            Err(_) => AttachExit::Error(
+                "this agent does not support the request; it is older than the server".to_owned(),
+            ),
         }
     };
     let both = async {
         let (end, writer) = tokio::join!(work, write);
         let mut writer = writer?;
-        writer.send(StreamChunk { channel: channel::END, bytes: serde_json::to_vec(&end).unwrap_or_default() }).await?;
+        writer
+            .send(StreamChunk {
+                channel: channel::END,
+                bytes: serde_json::to_vec(&end).unwrap_or_default(),
+            })
+            .await?;
         writer.finish()?;
         writer.stopped().await;
         Ok::<_, FrameError>(())
@@ -128,12 +198,20 @@ async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, m
     }
 }
 
-async fn backup(handlers: &Handlers, backup_request: BackupRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn backup(
+    handlers: &Handlers,
+    backup_request: BackupRequest,
+    writer: &mut FrameWriter,
+) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
     let producing = handlers.backups.backup(backup_request, updates_tx);
     let sending = async {
         while let Some(event) = updates_rx.recv().await {
-            writer.send(BackupEventFrame { event: Blob::encode(&event) }).await?;
+            writer
+                .send(BackupEventFrame {
+                    event: Blob::encode(&event),
+                })
+                .await?;
         }
         writer.finish()
     };
@@ -142,7 +220,11 @@ async fn backup(handlers: &Handlers, backup_request: BackupRequest, writer: &mut
 }
 
 /// Streams build updates. Returns as soon as the requester disconnects, so that an abandoned build can be detected.
-async fn build(handlers: &Handlers, request: BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn build(
+    handlers: &Handlers,
+    request: BuildRequest,
+    writer: &mut FrameWriter,
+) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
     let producing = handlers.builds.build(request, updates_tx);
     let sending = async {
@@ -152,7 +234,13 @@ async fn build(handlers: &Handlers, request: BuildRequest, writer: &mut FrameWri
                 () = writer.stopped() => return Ok(()),
             };
             match update {
-                Some(update) => writer.send(BuildUpdateFrame { update: Blob::encode(&update) }).await?,
+                Some(update) => {
+                    writer
+                        .send(BuildUpdateFrame {
+                            update: Blob::encode(&update),
+                        })
+                        .await?
+                }
                 None => return writer.finish(),
             }
         }
@@ -163,13 +251,37 @@ async fn build(handlers: &Handlers, request: BuildRequest, writer: &mut FrameWri
     }
 }
 
-async fn history(handlers: &Handlers, request: HistoryRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
-    let HistoryRequest { alloc, metrics, from, to, step } = request;
-    let supported: Vec<Metric> = metrics.iter().filter_map(|id| Metric::from_id(*id)).collect();
+async fn history(
+    handlers: &Handlers,
+    request: HistoryRequest,
+    writer: &mut FrameWriter,
+) -> Result<(), FrameError> {
+    let HistoryRequest {
+        alloc,
+        metrics,
+        from,
+        to,
+        step,
+    } = request;
+    let supported: Vec<Metric> = metrics
+        .iter()
+        .filter_map(|id| Metric::from_id(*id))
+        .collect();
     if supported.len() != metrics.len() {
-        return refuse(writer, code::BAD_REQUEST.code, "this agent does not support all of the requested metrics".into()).await;
+        return refuse(
+            writer,
+            code::BAD_REQUEST.code,
+            "this agent does not support all of the requested metrics".into(),
+        )
+        .await;
     }
-    let query = Query { subject: alloc.map_or(Subject::Host, Subject::Alloc), metrics: supported, from, to, step };
+    let query = Query {
+        subject: alloc.map_or(Subject::Host, Subject::Alloc),
+        metrics: supported,
+        from,
+        to,
+        step,
+    };
     match handlers.metrics.history(query).await {
         Ok(Ok(series)) => {
             writer.send(HistoryResponse { series }).await?;
@@ -181,11 +293,27 @@ async fn history(handlers: &Handlers, request: HistoryRequest, writer: &mut Fram
 }
 
 /// Sends one frame for each replica, so that only one copy of a scrape is in memory at a time.
-async fn scrapes(handlers: &Handlers, request: ScrapeRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn scrapes(
+    handlers: &Handlers,
+    request: ScrapeRequest,
+    writer: &mut FrameWriter,
+) -> Result<(), FrameError> {
     for alloc in request.allocs {
-        let Some(scrape) = handlers.metrics.scrape(alloc) else { continue };
-        let families = if request.with_samples { scrape.families.clone() } else { vec![] };
-        writer.send(Scrape { families, error: scrape.error.clone(), ..*scrape }).await?;
+        let Some(scrape) = handlers.metrics.scrape(alloc) else {
+            continue;
+        };
+        let families = if request.with_samples {
+            scrape.families.clone()
+        } else {
+            vec![]
+        };
+        writer
+            .send(Scrape {
+                families,
+                error: scrape.error.clone(),
+                ..*scrape
+            })
+            .await?;
     }
     writer.finish()
 }

@@ -12,8 +12,9 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, OtlpSettingsFrame,
-    Report, RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, LogChunk,
+    LogRequest, NodeFingerprint, OtlpSettingsFrame, Report, RepositoryServe, Scrape, ServiceList,
+    VolumeDeleteRequest,
 };
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
@@ -111,7 +112,11 @@ pub trait MetricsHandler: Send + Sync {
 /// Serves the logs of allocations.
 pub trait LogHandler: Send + Sync {
     /// Streams an allocation's logs to `out` until their end or, when following, until `out` closes.
-    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>>;
+    fn logs(
+        &self,
+        request: LogRequest,
+        out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>>;
 }
 
 /// Exports logs and metrics over OTLP. No method blocks.
@@ -125,7 +130,12 @@ pub trait OtlpHandler: Send + Sync {
 /// Serves exec, port forwarding and file copy.
 pub trait AttachHandler: Send + Sync {
     /// Serves an attach request for a running allocation.
-    fn attach(&self, alloc: AllocId, request: AttachRequest, channels: AttachChannels) -> BoxFuture<'_, AttachExit>;
+    fn attach(
+        &self,
+        alloc: AllocId,
+        request: AttachRequest,
+        channels: AttachChannels,
+    ) -> BoxFuture<'_, AttachExit>;
 }
 
 /// Downloads images and artifacts ahead of a start.
@@ -146,7 +156,12 @@ pub trait BackupHandler: Send + Sync {
     /// Starts a backup operation, or resumes reporting on it. Sends events to `out` until it finishes or `out` closes.
     fn backup(&self, request: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()>;
     /// Serves a backup repository on this node to another node.
-    fn serve_repository(&self, at: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> BoxFuture<'_, ()>;
+    fn serve_repository(
+        &self,
+        at: RepositoryServe,
+        reader: FrameReader,
+        writer: FrameWriter,
+    ) -> BoxFuture<'_, ()>;
 }
 
 /// Runs builds.
@@ -154,7 +169,11 @@ pub trait BuildHandler: Send + Sync {
     /// Starts a build, or resumes reporting on it. Sends updates to `out` until it finishes or `out` closes.
     fn build(&self, request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()>;
     /// Like [`LogHandler::logs`], for a build. Following ends when the build does.
-    fn build_log(&self, request: BuildLogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>>;
+    fn build_log(
+        &self,
+        request: BuildLogRequest,
+        out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>>;
 }
 
 /// Implemented by features that open their own streams to the server.

@@ -112,15 +112,29 @@ impl AgentIdentity {
     pub fn open(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let dir = data_dir.join(DIR);
         let path = dir.join(FILE);
-        let Some(bytes) = read(&path)? else { return Ok(None) };
-        let stored: StoredIdentity =
-            codec::from_envelope(KIND, VERSION, &bytes).map_err(|source| IdentityError::Damaged { path, source })?;
+        let Some(bytes) = read(&path)? else {
+            return Ok(None);
+        };
+        let stored: StoredIdentity = codec::from_envelope(KIND, VERSION, &bytes)
+            .map_err(|source| IdentityError::Damaged { path, source })?;
         let key = Arc::new(Key::from_pkcs8(&stored.key)?);
         let servers = stored.servers.clone();
         let certificate = stored.certificate.clone();
         let ca = stored.ca.clone();
-        let identity = Self::new_verified(dir, stored.cluster, stored.node, servers, certificate, ca, key)?;
-        let roots = if stored.roots.is_empty() { identity.roots.clone() } else { stored.roots.clone() };
+        let identity = Self::new_verified(
+            dir,
+            stored.cluster,
+            stored.node,
+            servers,
+            certificate,
+            ca,
+            key,
+        )?;
+        let roots = if stored.roots.is_empty() {
+            identity.roots.clone()
+        } else {
+            stored.roots.clone()
+        };
         Ok(Some(AgentIdentity {
             learned: stored.learned.clone(),
             roots,
@@ -131,15 +145,36 @@ impl AgentIdentity {
     }
 
     /// Creates and stores the identity from a join response.
-    pub(super) fn create(data_dir: &Path, token: &JoinToken, response: JoinResponse, key: Key) -> Result<Self, IdentityError> {
-        let JoinResponse { cluster, node, certificate, ca } = response;
+    pub(super) fn create(
+        data_dir: &Path,
+        token: &JoinToken,
+        response: JoinResponse,
+        key: Key,
+    ) -> Result<Self, IdentityError> {
+        let JoinResponse {
+            cluster,
+            node,
+            certificate,
+            ca,
+        } = response;
         let dir = data_dir.join(DIR);
-        let mut identity = Self::new_verified(dir, cluster, node, token.servers.clone(), certificate, ca, Arc::new(key))?;
+        let mut identity = Self::new_verified(
+            dir,
+            cluster,
+            node,
+            token.servers.clone(),
+            certificate,
+            ca,
+            Arc::new(key),
+        )?;
         identity.pins = vec![token.ca_sha256];
         identity.store()?;
         let pending = identity.dir.join(PENDING);
         match fs::remove_file(&pending) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(IdentityError::Io { path: pending, source }),
+            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(IdentityError::Io {
+                path: pending,
+                source,
+            }),
             _ => Ok(identity),
         }
     }
@@ -183,12 +218,16 @@ impl AgentIdentity {
     pub(super) fn renew(&mut self, certificate: Vec<u8>, ca: Vec<u8>) -> Result<(), IdentityError> {
         let peer = verify_certificate(&certificate, self.cluster, self.node, &self.key)?;
         if !tls::issued_by(&certificate, &ca) {
-            return Err(IdentityError::NotOurs("it is not signed by the CA that was sent with it".into()));
+            return Err(IdentityError::NotOurs(
+                "it is not signed by the CA that was sent with it".into(),
+            ));
         }
         if ca != self.ca && !self.superseded() && self.roots.contains(&ca) {
             // The node has already reported holding a certificate of the current CA, so the old CA may be retired at
             // any time.
-            return Err(IdentityError::NotOurs("a lagging server signed it with the previous CA".into()));
+            return Err(IdentityError::NotOurs(
+                "a lagging server signed it with the previous CA".into(),
+            ));
         }
         let mut roots = self.roots.clone();
         if !roots.contains(&ca) && roots.len() < ROOTS_MAX {
@@ -196,29 +235,55 @@ impl AgentIdentity {
         }
         let not_before = peer.not_before;
         let not_after = peer.not_after;
-        let renewed = AgentIdentity { certificate, ca, roots, not_before, not_after, ..self.clone() };
+        let renewed = AgentIdentity {
+            certificate,
+            ca,
+            roots,
+            not_before,
+            not_after,
+            ..self.clone()
+        };
         renewed.store()?;
         *self = renewed;
         Ok(())
     }
 
     /// Durably replaces the trusted CAs. The first is the signing CA. Returns whether anything changed.
-    pub(super) fn set_trust_bundle(&mut self, progress: u64, roots: Vec<Vec<u8>>) -> Result<bool, IdentityError> {
-        if progress < self.rotation_progress || (progress == self.rotation_progress && roots == self.roots) {
+    pub(super) fn set_trust_bundle(
+        &mut self,
+        progress: u64,
+        roots: Vec<Vec<u8>>,
+    ) -> Result<bool, IdentityError> {
+        if progress < self.rotation_progress
+            || (progress == self.rotation_progress && roots == self.roots)
+        {
             return Ok(false);
         }
         if roots.len() > ROOTS_MAX || roots.iter().any(|root| root.len() > DER_MAX) {
-            return Err(IdentityError::NotOurs(format!("the trust bundle has too many CAs ({}), or one is too large", roots.len())));
+            return Err(IdentityError::NotOurs(format!(
+                "the trust bundle has too many CAs ({}), or one is too large",
+                roots.len()
+            )));
         }
         TrustRoots::new(&roots)?; // validate first: unusable CAs must not replace usable ones
         let mut pins = self.pins.clone();
-        for root in self.roots.iter().chain(&roots).map(|root| tls::sha256(root)) {
+        for root in self
+            .roots
+            .iter()
+            .chain(&roots)
+            .map(|root| tls::sha256(root))
+        {
             if !pins.contains(&root) {
                 pins.push(root);
             }
         }
         pins.drain(..pins.len().saturating_sub(PINS_MAX));
-        let updated = AgentIdentity { roots, pins, rotation_progress: progress, ..self.clone() };
+        let updated = AgentIdentity {
+            roots,
+            pins,
+            rotation_progress: progress,
+            ..self.clone()
+        };
         updated.store()?;
         *self = updated;
         Ok(true)
@@ -226,23 +291,39 @@ impl AgentIdentity {
 
     /// Returns the acknowledgement for the control plane: the trusted CAs and the certificate's signer.
     pub(super) fn trust_bundle_ack(&self) -> TrustBundleAck {
-        TrustBundleAck { roots: self.roots.iter().map(|root| tls::sha256(root)).collect(), signer: tls::sha256(&self.ca) }
+        TrustBundleAck {
+            roots: self.roots.iter().map(|root| tls::sha256(root)).collect(),
+            signer: tls::sha256(&self.ca),
+        }
     }
 
     /// Whether the cluster's signing CA differs from the one that signed the certificate.
     pub(super) fn superseded(&self) -> bool {
-        self.roots.first().is_some_and(|signing_ca| *signing_ca != self.ca)
+        self.roots
+            .first()
+            .is_some_and(|signing_ca| *signing_ca != self.ca)
     }
 
     /// Whether a join token that pins this CA belongs to this node's cluster.
     pub(super) fn knows_ca(&self, ca_sha256: &[u8; 32]) -> bool {
-        self.pins.contains(ca_sha256) || self.roots.iter().any(|root| tls::sha256(root) == *ca_sha256)
+        self.pins.contains(ca_sha256)
+            || self
+                .roots
+                .iter()
+                .any(|root| tls::sha256(root) == *ca_sha256)
     }
 
     /// Durably stores the servers' addresses. Returns whether they changed.
-    pub(super) fn set_learned_servers(&mut self, addresses: Vec<String>) -> Result<bool, IdentityError> {
+    pub(super) fn set_learned_servers(
+        &mut self,
+        addresses: Vec<String>,
+    ) -> Result<bool, IdentityError> {
         let mut learned: Vec<String> = Vec::new();
-        for address in addresses.into_iter().filter(|a| is_host_port(a)).take(SERVERS_MAX) {
+        for address in addresses
+            .into_iter()
+            .filter(|a| is_host_port(a))
+            .take(SERVERS_MAX)
+        {
             if !learned.contains(&address) {
                 learned.push(address);
             }
@@ -250,7 +331,10 @@ impl AgentIdentity {
         if learned.is_empty() || learned == self.learned {
             return Ok(false);
         }
-        let updated = AgentIdentity { learned, ..self.clone() };
+        let updated = AgentIdentity {
+            learned,
+            ..self.clone()
+        };
         updated.store()?;
         *self = updated;
         Ok(true)
@@ -258,7 +342,10 @@ impl AgentIdentity {
 
     /// Durably adds addresses at which to look for servers, and returns the ones that were new. Known addresses stay,
     /// because an old token must not undo a later move.
-    pub(super) fn add_servers(&mut self, addresses: &[String]) -> Result<Vec<String>, IdentityError> {
+    pub(super) fn add_servers(
+        &mut self,
+        addresses: &[String],
+    ) -> Result<Vec<String>, IdentityError> {
         let mut added: Vec<String> = Vec::new();
         for address in addresses.iter().filter(|a| is_host_port(a)) {
             if !self.servers.contains(address) && !added.contains(address) {
@@ -266,8 +353,16 @@ impl AgentIdentity {
             }
         }
         if !added.is_empty() {
-            let servers = added.iter().chain(&self.servers).take(GIVEN_SERVERS_MAX).cloned().collect();
-            let updated = AgentIdentity { servers, ..self.clone() };
+            let servers = added
+                .iter()
+                .chain(&self.servers)
+                .take(GIVEN_SERVERS_MAX)
+                .cloned()
+                .collect();
+            let updated = AgentIdentity {
+                servers,
+                ..self.clone()
+            };
             updated.store()?;
             *self = updated;
         }
@@ -280,12 +375,21 @@ impl AgentIdentity {
     /// of a dead server spread over the others. Given addresses that are not current servers come last.
     pub fn server_order(&self) -> Vec<String> {
         let by_hash = |addresses: Vec<&String>| {
-            let mut ranked: Vec<_> = addresses.into_iter().map(|a| (rank(self.node, a), a.clone())).collect();
+            let mut ranked: Vec<_> = addresses
+                .into_iter()
+                .map(|a| (rank(self.node, a), a.clone()))
+                .collect();
             ranked.sort();
             ranked.into_iter().map(|(_, address)| address)
         };
-        let rest = self.servers.iter().filter(|a| !self.learned.contains(a)).collect();
-        by_hash(self.learned.iter().collect()).chain(by_hash(rest)).collect()
+        let rest = self
+            .servers
+            .iter()
+            .filter(|a| !self.learned.contains(a))
+            .collect();
+        by_hash(self.learned.iter().collect())
+            .chain(by_hash(rest))
+            .collect()
     }
 
     fn store(&self) -> Result<(), IdentityError> {
@@ -349,11 +453,14 @@ fn rank(node: NodeId, address: &str) -> [u8; 32] {
 pub(super) fn pending_key(data_dir: &Path) -> Result<Key, IdentityError> {
     let dir = data_dir.join(DIR);
     if let Some(bytes) = read(&dir.join(PENDING))? {
-        let key = codec::from_envelope::<Vec<u8>>(PENDING_KIND, VERSION, &bytes).map(Zeroizing::new);
+        let key =
+            codec::from_envelope::<Vec<u8>>(PENDING_KIND, VERSION, &bytes).map(Zeroizing::new);
         match key.ok().and_then(|key| Key::from_pkcs8(&key).ok()) {
             Some(key) => return Ok(key),
             // Only a failed attempt depended on this key.
-            None => tracing::warn!("the key of an unfinished join is corrupt; generating a new one"),
+            None => {
+                tracing::warn!("the key of an unfinished join is corrupt; generating a new one")
+            }
         }
     }
     let key = Key::generate()?;
@@ -364,7 +471,10 @@ pub(super) fn pending_key(data_dir: &Path) -> Result<Key, IdentityError> {
 }
 
 fn read(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, IdentityError> {
-    let io = |source| IdentityError::Io { path: path.to_owned(), source };
+    let io = |source| IdentityError::Io {
+        path: path.to_owned(),
+        source,
+    };
     match files::read_bounded(path, FILE_MAX) {
         Ok(bytes) => {
             files::check_private(path).map_err(io)?;
@@ -377,17 +487,30 @@ fn read(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, IdentityError> {
 
 fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
     let path = dir.join(name);
-    files::create_private_dir(dir).and_then(|()| files::write_private(&path, bytes)).map_err(|source| IdentityError::Io { path, source })
+    files::create_private_dir(dir)
+        .and_then(|()| files::write_private(&path, bytes))
+        .map_err(|source| IdentityError::Io { path, source })
 }
 
 /// Checks that a certificate is for this cluster, node and key.
-fn verify_certificate(certificate: &[u8], cluster: ClusterId, node: NodeId, key: &Key) -> Result<PeerIdentity, IdentityError> {
+fn verify_certificate(
+    certificate: &[u8],
+    cluster: ClusterId,
+    node: NodeId,
+    key: &Key,
+) -> Result<PeerIdentity, IdentityError> {
     if certificate.len() > DER_MAX {
-        return Err(IdentityError::NotOurs(format!("it is too large ({} bytes)", certificate.len())));
+        return Err(IdentityError::NotOurs(format!(
+            "it is too large ({} bytes)",
+            certificate.len()
+        )));
     }
     let peer = PeerIdentity::from_certificate(certificate)?;
     if peer.cluster != cluster || peer.role != Role::Agent(node) {
-        return Err(IdentityError::NotOurs(format!("it is for {} of cluster {}", peer.role, peer.cluster)));
+        return Err(IdentityError::NotOurs(format!(
+            "it is for {} of cluster {}",
+            peer.role, peer.cluster
+        )));
     }
     if peer.key_fingerprint != key.fingerprint() {
         return Err(IdentityError::NotOurs("it is for another key".into()));
@@ -405,9 +528,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(AgentIdentity::open(dir.path()).unwrap().is_none());
         let first = pending_key(dir.path()).unwrap();
-        assert_eq!(pending_key(dir.path()).unwrap().fingerprint(), first.fingerprint());
+        assert_eq!(
+            pending_key(dir.path()).unwrap().fingerprint(),
+            first.fingerprint()
+        );
         files::write_private(&dir.path().join(DIR).join(PENDING), b"junk").unwrap();
-        assert_ne!(pending_key(dir.path()).unwrap().fingerprint(), first.fingerprint());
+        assert_ne!(
+            pending_key(dir.path()).unwrap().fingerprint(),
+            first.fingerprint()
+        );
     }
 
     #[test]
@@ -423,7 +552,13 @@ mod tests {
             second[order[0] * 3 + order[1]] += 1;
         }
         assert!(first.iter().all(|n| (850..1150).contains(n)), "{first:?}");
-        assert!(second.iter().filter(|n| **n > 0).all(|n| (400..600).contains(n)), "{second:?}");
+        assert!(
+            second
+                .iter()
+                .filter(|n| **n > 0)
+                .all(|n| (400..600).contains(n)),
+            "{second:?}"
+        );
         assert_eq!(second.iter().filter(|n| **n > 0).count(), 6);
     }
 

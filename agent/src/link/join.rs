@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use optimus_common::env::Env;
 use optimus_common::join_token::{JoinToken, JoinTokenError, SERVERS_MAX};
-use optimus_common::protocol::{ALPN_JOIN, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection};
+use optimus_common::protocol::{
+    ALPN_JOIN, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection,
+};
 use optimus_common::reason::code;
 use optimus_host::dial::{DialError, dial};
 use optimus_host::telemetry::ErrorChain;
@@ -61,9 +63,18 @@ pub async fn join_or_update(
     env: &Env,
 ) -> Result<AgentIdentity, JoinError> {
     let token = token.map(JoinToken::decode).transpose()?;
-    let from_token = token.iter().flat_map(|token| &token.servers).filter(|address| !servers.contains(address));
+    let from_token = token
+        .iter()
+        .flat_map(|token| &token.servers)
+        .filter(|address| !servers.contains(address));
     let addresses: Vec<String> = servers.iter().chain(from_token).cloned().collect();
-    let token = token.map(|token| JoinToken { servers: addresses.iter().take(SERVERS_MAX).cloned().collect(), ..token }.encode());
+    let token = token.map(|token| {
+        JoinToken {
+            servers: addresses.iter().take(SERVERS_MAX).cloned().collect(),
+            ..token
+        }
+        .encode()
+    });
     let was_member = AgentIdentity::open(data_dir)?.is_some();
     let mut identity = Box::pin(join_or_open(token.as_deref(), name, data_dir, env)).await?;
     if was_member && token.is_some() {
@@ -82,17 +93,26 @@ pub async fn join_or_update(
 
 /// Returns the stored identity, or joins with the token, retrying for up to 30 seconds. For a node that has joined, this
 /// changes nothing and needs no token, but a token for another cluster is an error.
-pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
+pub async fn join_or_open(
+    token: Option<&str>,
+    name: &str,
+    data_dir: &Path,
+    env: &Env,
+) -> Result<AgentIdentity, JoinError> {
     match (AgentIdentity::open(data_dir)?, token) {
         (Some(identity), Some(text)) if !identity.knows_ca(&JoinToken::decode(text)?.ca_sha256) => {
-            Err(JoinError::OtherCluster { has: identity.cluster })
+            Err(JoinError::OtherCluster {
+                has: identity.cluster,
+            })
         }
         (Some(identity), _) => Ok(identity),
         (None, Some(text)) => {
             let deadline = env.clock.monotonic() + JOIN_TIMEOUT;
             loop {
                 match Box::pin(join(text, name, data_dir, env)).await {
-                    Err(JoinError::Unreachable { .. }) if env.clock.monotonic() < deadline => env.clock.sleep(RETRY_DELAY).await,
+                    Err(JoinError::Unreachable { .. }) if env.clock.monotonic() < deadline => {
+                        env.clock.sleep(RETRY_DELAY).await
+                    }
                     result => return result,
                 }
             }
@@ -103,11 +123,17 @@ pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env:
 
 /// Joins the cluster of `token` with the host name `name`, and stores the identity in `data_dir`. Tries each server
 /// once. The caller may retry, which does not count as another use of the token.
-pub async fn join(token: &str, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
+pub async fn join(
+    token: &str,
+    name: &str,
+    data_dir: &Path,
+    env: &Env,
+) -> Result<AgentIdentity, JoinError> {
     let token = JoinToken::decode(token)?;
     token.check_expiry(env.clock.now())?;
     let key = identity::pending_key(data_dir)?;
-    let config = transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
+    let config =
+        transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
     let endpoint = transport::client_endpoint()?;
     let request = JoinRequest {
         versions: PROTOCOL,
@@ -146,24 +172,43 @@ async fn try_servers(
                 continue;
             }
         };
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, send_join_request(&connection, request)).await;
+        let response =
+            tokio::time::timeout(RESPONSE_TIMEOUT, send_join_request(&connection, request)).await;
         connection.close(close::DONE.into(), b"");
         match response {
             Ok(Ok(Message::JoinResponse(response))) => return Ok((server.clone(), response)),
             // Another server may know a leader.
-            Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) if code == code::NO_LEADER.code => {
+            Ok(Ok(Message::PeerRejection(PeerRejection { code, message })))
+                if code == code::NO_LEADER.code =>
+            {
                 tried.push(format!("{server}: {message}"))
             }
-            Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => return Err(JoinError::Refused { code, message }),
-            Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "unexpected message type".into() }),
+            Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => {
+                return Err(JoinError::Refused { code, message });
+            }
+            Ok(Ok(_)) => {
+                return Err(JoinError::Answer {
+                    server: server.clone(),
+                    what: "unexpected message type".into(),
+                });
+            }
             Ok(Err(error)) if error.is_violation() => {
-                return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
+                return Err(JoinError::Answer {
+                    server: server.clone(),
+                    what: ErrorChain(&error).to_string(),
+                });
             }
             Ok(Err(error)) => {
-                let cause = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
+                let cause = error.connection().map_or_else(
+                    || ErrorChain(&error).to_string(),
+                    transport::describe_connection_error,
+                );
                 tried.push(format!("{server}: {cause}"));
             }
-            Err(_) => tried.push(format!("{server}: timed out after {}s", RESPONSE_TIMEOUT.as_secs())),
+            Err(_) => tried.push(format!(
+                "{server}: timed out after {}s",
+                RESPONSE_TIMEOUT.as_secs()
+            )),
         }
     }
     match wrong_cluster_server {
@@ -173,20 +218,38 @@ async fn try_servers(
     }
 }
 
-async fn send_join_request(connection: &Connection, request: &JoinRequest) -> Result<Message, FrameError> {
-    let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
+async fn send_join_request(
+    connection: &Connection,
+    request: &JoinRequest,
+) -> Result<Message, FrameError> {
+    let (send, receive) = connection
+        .open_bi()
+        .await
+        .map_err(quinn::ReadError::ConnectionLost)?;
     let mut writer = FrameWriter::new(send);
     writer.send(request.clone()).await?;
     writer.finish()?;
-    FrameReader::new(receive, RESPONSE_BYTES_MAX).next().await?.ok_or(FrameError::CutOff)
+    FrameReader::new(receive, RESPONSE_BYTES_MAX)
+        .next()
+        .await?
+        .ok_or(FrameError::CutOff)
 }
 
 /// Validates and stores the join response. The pinned handshake authenticates the server, but a bad response must still
 /// not be stored.
-fn store_identity(data_dir: &Path, token: &JoinToken, server: &str, response: JoinResponse, key: Key) -> Result<AgentIdentity, JoinError> {
+fn store_identity(
+    data_dir: &Path,
+    token: &JoinToken,
+    server: &str,
+    response: JoinResponse,
+    key: Key,
+) -> Result<AgentIdentity, JoinError> {
     // The CA may differ from the pinned one: during a rotation it is the next CA, for which the pinned one vouches.
     if !tls::issued_by(&response.certificate, &response.ca) {
-        return Err(JoinError::Answer { server: server.to_owned(), what: "the certificate is not signed by the server's CA".into() });
+        return Err(JoinError::Answer {
+            server: server.to_owned(),
+            what: "the certificate is not signed by the server's CA".into(),
+        });
     }
     Ok(AgentIdentity::create(data_dir, token, response, key)?)
 }

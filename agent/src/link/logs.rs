@@ -66,7 +66,9 @@ pub(super) async fn stream_response<'w>(
             writer.send(LogChunk { lines: vec![] }).await?;
             writer.finish()
         }
-        Err(error @ (LogError::NoSuchAlloc(_) | LogError::NoSuchBuild(_))) => refuse(writer, code::NOT_FOUND.code, error.to_string()).await,
+        Err(error @ (LogError::NoSuchAlloc(_) | LogError::NoSuchBuild(_))) => {
+            refuse(writer, code::NOT_FOUND.code, error.to_string()).await
+        }
         Err(error) => {
             let text = ErrorChain(&error).to_string();
             tracing::warn!(error = text, "failed to read a log");
@@ -82,8 +84,12 @@ fn split(chunk: LogChunk) -> Vec<LogChunk> {
     let mut size = 0;
     for line in chunk.lines {
         for line in split_line(line) {
-            if !lines.is_empty() && (size + line.text.len() > CHUNK_TEXT_MAX || lines.len() >= CHUNK_LINES_MAX) {
-                parts.push(LogChunk { lines: std::mem::take(&mut lines) });
+            if !lines.is_empty()
+                && (size + line.text.len() > CHUNK_TEXT_MAX || lines.len() >= CHUNK_LINES_MAX)
+            {
+                parts.push(LogChunk {
+                    lines: std::mem::take(&mut lines),
+                });
                 size = 0;
             }
             size += line.text.len();
@@ -104,7 +110,11 @@ fn split_line(line: LogLine) -> Vec<LogLine> {
     let mut rest = line.text.as_str();
     while !rest.is_empty() {
         let (head, tail) = rest.split_at(rest.floor_char_boundary(CHUNK_TEXT_MAX));
-        lines.push(LogLine { at: line.at, stderr: line.stderr, text: head.to_owned() });
+        lines.push(LogLine {
+            at: line.at,
+            stderr: line.stderr,
+            text: head.to_owned(),
+        });
         rest = tail;
     }
     lines
@@ -118,16 +128,38 @@ mod tests {
 
     #[test]
     fn chunks_are_bounded_and_keep_every_byte() {
-        let line = |text: String| LogLine { at: Timestamp(1), stderr: false, text };
-        let texts = [String::new(), "é".repeat(CHUNK_TEXT_MAX), "b".repeat(40_000), "c".repeat(40_000), "d".into()];
+        let line = |text: String| LogLine {
+            at: Timestamp(1),
+            stderr: false,
+            text,
+        };
+        let texts = [
+            String::new(),
+            "é".repeat(CHUNK_TEXT_MAX),
+            "b".repeat(40_000),
+            "c".repeat(40_000),
+            "d".into(),
+        ];
         let whole: String = texts.concat();
-        let parts = split(LogChunk { lines: texts.map(line).to_vec() });
+        let parts = split(LogChunk {
+            lines: texts.map(line).to_vec(),
+        });
         for part in &parts {
             assert!(part.lines.iter().map(|l| l.text.len()).sum::<usize>() <= CHUNK_TEXT_MAX);
         }
-        let joined: String = parts.iter().flat_map(|p| &p.lines).map(|l| l.text.as_str()).collect();
+        let joined: String = parts
+            .iter()
+            .flat_map(|p| &p.lines)
+            .map(|l| l.text.as_str())
+            .collect();
         assert_eq!(joined, whole);
-        assert!(split(LogChunk { lines: vec![line(String::new()); 10_000] }).iter().all(|p| p.lines.len() <= CHUNK_LINES_MAX));
+        assert!(
+            split(LogChunk {
+                lines: vec![line(String::new()); 10_000]
+            })
+            .iter()
+            .all(|p| p.lines.len() <= CHUNK_LINES_MAX)
+        );
         assert!(split(LogChunk { lines: vec![] }).is_empty());
     }
 }

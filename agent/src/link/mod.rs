@@ -84,10 +84,16 @@ pub struct Link {
 }
 
 /// Factory for the UDP endpoint that sessions dial from.
-pub type EndpointFactory = Box<dyn Fn() -> Result<quinn::Endpoint, transport::SetupError> + Send + Sync>;
+pub type EndpointFactory =
+    Box<dyn Fn() -> Result<quinn::Endpoint, transport::SetupError> + Send + Sync>;
 
 /// Maintains the session with the control plane until `shutdown`.
-pub async fn run(identity: AgentIdentity, handlers: Handlers, env: Env, shutdown: CancellationToken) {
+pub async fn run(
+    identity: AgentIdentity,
+    handlers: Handlers,
+    env: Env,
+    shutdown: CancellationToken,
+) {
     Link::new(identity, handlers, env).run(shutdown).await;
 }
 
@@ -122,12 +128,18 @@ impl Link {
 
     /// Runs until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
-        restart_on_panic("link", &*self.env.clock, &shutdown, || self.reconnect_loop(&shutdown)).await;
+        restart_on_panic("link", &*self.env.clock, &shutdown, || {
+            self.reconnect_loop(&shutdown)
+        })
+        .await;
     }
 
     /// Runs sessions one after another, reconnecting when each ends.
     async fn reconnect_loop(&self, shutdown: &CancellationToken) {
-        let mut log = SessionEndLogger { env: self.env.clone(), last: None };
+        let mut log = SessionEndLogger {
+            env: self.env.clone(),
+            last: None,
+        };
         let mut failures = 0u32;
         let mut rotation = ServerRotation::default();
         let mut endpoint = None;
@@ -144,13 +156,17 @@ impl Link {
                     let Some(end) = end else {
                         socket.close(transport::close::DONE.into(), b"the agent is stopping");
                         // Let the close frame go out, so that the server need not wait for a timeout.
-                        let _ = tokio::time::timeout(Duration::from_millis(200), socket.wait_idle()).await;
+                        let _ =
+                            tokio::time::timeout(Duration::from_millis(200), socket.wait_idle())
+                                .await;
                         break;
                     };
                     endpoint = Some(socket);
                     end
                 }
-                Err(error) => SessionEnd::Failed { reason: ErrorChain(&error).to_string() },
+                Err(error) => SessionEnd::Failed {
+                    reason: ErrorChain(&error).to_string(),
+                },
             };
             match &end {
                 SessionEnd::Renewed => {
@@ -159,7 +175,9 @@ impl Link {
                 }
                 // An established session broke. Try its server last, since it may be down while the others are up.
                 SessionEnd::Lost { .. } => failures = 0,
-                SessionEnd::Failed { .. } | SessionEnd::Refused { .. } => failures = failures.saturating_add(1),
+                SessionEnd::Failed { .. } | SessionEnd::Refused { .. } => {
+                    failures = failures.saturating_add(1)
+                }
             }
             if let SessionEnd::Refused { code, .. } = &end {
                 self.renewal.on_refused(code);
@@ -167,15 +185,21 @@ impl Link {
             log.log_end(&address, &end);
             let is_duplicate_node = matches!(&end, SessionEnd::Refused { code, .. } if code == code::DUPLICATE_NODE.code);
             self.status.send_replace(match end {
-                SessionEnd::Refused { code, message } if !is_transient(&code) => LinkStatus::Refused { code, message },
-                SessionEnd::Refused { message: reason, .. } | SessionEnd::Failed { reason } | SessionEnd::Lost { reason } => {
-                    LinkStatus::Disconnected { reason }
+                SessionEnd::Refused { code, message } if !is_transient(&code) => {
+                    LinkStatus::Refused { code, message }
                 }
+                SessionEnd::Refused {
+                    message: reason, ..
+                }
+                | SessionEnd::Failed { reason }
+                | SessionEnd::Lost { reason } => LinkStatus::Disconnected { reason },
                 SessionEnd::Renewed => LinkStatus::Connecting,
             });
             if is_duplicate_node {
                 // Another host owns this node identity. Do not take it over the next time that host is briefly silent.
-                tracing::error!("another agent is using this node's identity; not reconnecting until this agent is restarted");
+                tracing::error!(
+                    "another agent is using this node's identity; not reconnecting until this agent is restarted"
+                );
                 shutdown.cancelled().await;
                 break;
             }
@@ -196,7 +220,13 @@ impl Link {
 /// with each round of failures, to allow for a slow network or servers busy with a thousand agents.
 fn connect_timeout(failures: u32, servers: usize) -> Duration {
     let rounds = failures / u32::try_from(servers.max(1)).unwrap_or(u32::MAX);
-    if servers <= 1 { CONNECT_TIMEOUT_MAX } else { CONNECT_TIMEOUT_INITIAL.saturating_mul(1 << rounds.min(10)).min(CONNECT_TIMEOUT_MAX) }
+    if servers <= 1 {
+        CONNECT_TIMEOUT_MAX
+    } else {
+        CONNECT_TIMEOUT_INITIAL
+            .saturating_mul(1 << rounds.min(10))
+            .min(CONNECT_TIMEOUT_MAX)
+    }
 }
 
 /// Round-robin over the servers in the node's own order. Tolerates changes to the list.
@@ -209,7 +239,10 @@ struct ServerRotation {
 impl ServerRotation {
     /// Returns the next address. `order` must not be empty.
     fn next(&mut self, order: &[String]) -> String {
-        let after = self.last.as_ref().and_then(|last| order.iter().position(|a| a == last));
+        let after = self
+            .last
+            .as_ref()
+            .and_then(|last| order.iter().position(|a| a == last));
         let next = match after {
             Some(at) if std::mem::take(&mut self.repeat_last) => at,
             Some(at) => (at + 1) % order.len(),
@@ -228,13 +261,22 @@ impl ServerRotation {
 
 /// Returns a delay with full jitter: between zero and a limit that doubles with each failure, up to [`BACKOFF_MAX`].
 fn backoff_delay(failures: u32, fraction: f64) -> Duration {
-    let limit = BACKOFF_INITIAL.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX);
+    let limit = BACKOFF_INITIAL
+        .saturating_mul(1 << failures.min(10))
+        .min(BACKOFF_MAX);
     limit.mul_f64(fraction.clamp(0.0, 1.0))
 }
 
 /// Whether a refusal is temporary and needs no operator action.
 fn is_transient(refusal: &str) -> bool {
-    [code::NO_LEADER, code::OVERLOADED, code::TIMED_OUT, code::INTERNAL].iter().any(|c| c.code == refusal)
+    [
+        code::NO_LEADER,
+        code::OVERLOADED,
+        code::TIMED_OUT,
+        code::INTERNAL,
+    ]
+    .iter()
+    .any(|c| c.code == refusal)
 }
 
 /// Logs the ends of sessions. A repeated failure is logged only every [`LOG_REPEAT_INTERVAL`].
@@ -253,13 +295,22 @@ impl SessionEndLogger {
         };
         let key = format!("{server} {kind} {text}");
         let now = self.env.clock.monotonic();
-        if self.last.as_ref().is_some_and(|(last, at)| *last == key && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL) {
+        if self
+            .last
+            .as_ref()
+            .is_some_and(|(last, at)| *last == key && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL)
+        {
             return;
         }
         self.last = Some((key, now));
         match end {
             SessionEnd::Refused { code, .. } if !is_transient(code) => {
-                tracing::error!(server, code, reason = text, "the control plane rejected this node; running workloads are not affected");
+                tracing::error!(
+                    server,
+                    code,
+                    reason = text,
+                    "the control plane rejected this node; running workloads are not affected"
+                );
             }
             SessionEnd::Refused { .. } | SessionEnd::Failed { .. } => {
                 tracing::warn!(
@@ -268,7 +319,11 @@ impl SessionEndLogger {
                     "failed to connect to the control plane; retrying (if the servers have moved, pass --server)"
                 )
             }
-            SessionEnd::Lost { .. } => tracing::warn!(server, reason = text, "lost the connection to the control plane; reconnecting"),
+            SessionEnd::Lost { .. } => tracing::warn!(
+                server,
+                reason = text,
+                "lost the connection to the control plane; reconnecting"
+            ),
             SessionEnd::Renewed => {}
         }
     }
@@ -284,23 +339,48 @@ mod tests {
         let three = list(&["a", "b", "c"]);
         let two = list(&["b", "d"]);
         let mut rotation = ServerRotation::default();
-        assert_eq!([rotation.next(&three), rotation.next(&three), rotation.next(&two)], ["a", "b", "d"]);
-        assert_eq!([rotation.next(&two), rotation.next(&three), rotation.next(&three)], ["b", "c", "a"]);
+        assert_eq!(
+            [
+                rotation.next(&three),
+                rotation.next(&three),
+                rotation.next(&two)
+            ],
+            ["a", "b", "d"]
+        );
+        assert_eq!(
+            [
+                rotation.next(&two),
+                rotation.next(&three),
+                rotation.next(&three)
+            ],
+            ["b", "c", "a"]
+        );
         rotation.repeat("a".into());
         assert_eq!(
             [rotation.next(&three), rotation.next(&three)],
             ["a", "b"],
             "the last server must be repeated once before the rotation continues"
         );
-        assert_eq!([rotation.next(&list(&["d"])), rotation.next(&list(&["d"]))], ["d", "d"]);
+        assert_eq!(
+            [rotation.next(&list(&["d"])), rotation.next(&list(&["d"]))],
+            ["d", "d"]
+        );
     }
 
     #[test]
     fn connect_timeout_starts_short_with_several_servers() {
         assert_eq!(connect_timeout(0, 1), CONNECT_TIMEOUT_MAX);
         assert_eq!(
-            [connect_timeout(0, 3), connect_timeout(2, 3), connect_timeout(3, 3)],
-            [CONNECT_TIMEOUT_INITIAL, CONNECT_TIMEOUT_INITIAL, 2 * CONNECT_TIMEOUT_INITIAL]
+            [
+                connect_timeout(0, 3),
+                connect_timeout(2, 3),
+                connect_timeout(3, 3)
+            ],
+            [
+                CONNECT_TIMEOUT_INITIAL,
+                CONNECT_TIMEOUT_INITIAL,
+                2 * CONNECT_TIMEOUT_INITIAL
+            ]
         );
         assert_eq!(connect_timeout(u32::MAX, 2), CONNECT_TIMEOUT_MAX);
     }

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::Duration;
 
 use optimus_common::Timestamp;
-use optimus_common::protocol::{ClockPong, Message, Pong, RenewRequest, TrustBundle, VERSION_TRUST};
+use optimus_common::protocol::{
+    ClockPong, Message, Pong, RenewRequest, TrustBundle, VERSION_TRUST,
+};
 use optimus_common::reason::code;
 use optimus_host::telemetry::ErrorChain;
 use tokio::sync::{Notify, mpsc};
@@ -60,7 +62,8 @@ impl Renewal {
     }
 
     pub fn on_welcomed(&self, version: u16) {
-        self.expiry_state.store(TRUST_LOCAL_CLOCK, Ordering::Relaxed);
+        self.expiry_state
+            .store(TRUST_LOCAL_CLOCK, Ordering::Relaxed);
         self.version.store(version, Ordering::Relaxed);
     }
 
@@ -70,15 +73,28 @@ impl Renewal {
 
     /// Builds the response to ping `n`. `now` is the local wall clock time.
     pub fn pong(&self, n: u64, now: Timestamp) -> Message {
-        if self.supports_trust() { ClockPong { n, at: now }.into() } else { Pong { n }.into() }
+        if self.supports_trust() {
+            ClockPong { n, at: now }.into()
+        } else {
+            Pong { n }.into()
+        }
     }
 }
 
 /// Stores a new trust bundle and acknowledges it. Returns false if the session is ending.
-pub async fn apply_trust_bundle(link: &Link, trust: TrustBundle, out: &mpsc::Sender<Message>) -> bool {
-    let changed = link.identity().set_trust_bundle(trust.progress, trust.roots);
+pub async fn apply_trust_bundle(
+    link: &Link,
+    trust: TrustBundle,
+    out: &mpsc::Sender<Message>,
+) -> bool {
+    let changed = link
+        .identity()
+        .set_trust_bundle(trust.progress, trust.roots);
     match changed {
-        Ok(true) => tracing::info!(trusted = link.identity().roots.len(), "updated the trusted CAs"),
+        Ok(true) => tracing::info!(
+            trusted = link.identity().roots.len(),
+            "updated the trusted CAs"
+        ),
         Ok(false) => {}
         Err(error) => {
             tracing::error!(error = %ErrorChain(&error), "failed to store the cluster's CAs; the server will resend them in the next session");
@@ -109,7 +125,8 @@ pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
             if current_cert.0 != identity.not_after {
                 current_cert = (identity.not_after, Some(clock.monotonic()));
             }
-            let half_life = Duration::from_millis(identity.not_after.since(identity.not_before).0 / 2);
+            let half_life =
+                Duration::from_millis(identity.not_after.since(identity.not_before).0 / 2);
             let past_half_life = match current_cert.1 {
                 Some(received_at) => clock.monotonic().saturating_sub(received_at) >= half_life,
                 None => clock.now() >= identity.renew_at(),
@@ -123,7 +140,9 @@ pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
                         return SessionEnd::lost("the session is ending");
                     }
                 }
-                Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to create a certificate signing request; retrying"),
+                Err(error) => {
+                    tracing::error!(error = %ErrorChain(&error), "failed to create a certificate signing request; retrying")
+                }
             }
         }
         tokio::select! {

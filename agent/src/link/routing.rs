@@ -22,9 +22,14 @@ impl UpdateParts {
     pub(super) fn add(&mut self, frame: &RoutingFrame) -> Result<Option<TableUpdate>, String> {
         self.bytes += frame.update.0.len();
         if self.bytes > UPDATE_BYTES_MAX {
-            return Err(format!("the server sent a routing table of more than {UPDATE_BYTES_MAX} bytes"));
+            return Err(format!(
+                "the server sent a routing table of more than {UPDATE_BYTES_MAX} bytes"
+            ));
         }
-        let part: TableUpdate = frame.update.decode().map_err(|error| format!("the server sent an invalid routing table: {error}"))?;
+        let part: TableUpdate = frame
+            .update
+            .decode()
+            .map_err(|error| format!("the server sent an invalid routing table: {error}"))?;
         self.merged.generation = part.generation;
         self.merged.replace |= part.replace;
         self.merged.put.extend(part.put);
@@ -34,7 +39,11 @@ impl UpdateParts {
 }
 
 /// Sends the proxy's acknowledgements and request counts, if the server understands them.
-pub(super) async fn send_reports(link: &Link, version: u16, out: &mpsc::Sender<Message>) -> SessionEnd {
+pub(super) async fn send_reports(
+    link: &Link,
+    version: u16,
+    out: &mpsc::Sender<Message>,
+) -> SessionEnd {
     if version < VERSION_ROUTING {
         return std::future::pending().await;
     }
@@ -53,17 +62,43 @@ mod tests {
     use super::*;
 
     fn removal(replace: bool, names: &[&str]) -> TableUpdate {
-        let remove = names.iter().map(|name| EntryKey::Certificate((*name).to_owned())).collect();
-        TableUpdate { generation: 9, replace, put: vec![], remove }
+        let remove = names
+            .iter()
+            .map(|name| EntryKey::Certificate((*name).to_owned()))
+            .collect();
+        TableUpdate {
+            generation: 9,
+            replace,
+            put: vec![],
+            remove,
+        }
     }
 
     #[test]
     fn parts_are_applied_together_and_do_not_leak_into_the_next_update() {
         let mut parts = UpdateParts::default();
-        let mut add = |update: TableUpdate, more| parts.add(&RoutingFrame { update: Blob::encode(&update), more });
+        let mut add = |update: TableUpdate, more| {
+            parts.add(&RoutingFrame {
+                update: Blob::encode(&update),
+                more,
+            })
+        };
         assert_eq!(add(removal(true, &["a"]), true), Ok(None));
-        assert_eq!(add(removal(false, &["b"]), false), Ok(Some(removal(true, &["a", "b"]))));
-        assert_eq!(add(removal(false, &["c"]), false), Ok(Some(removal(false, &["c"]))));
-        assert!(parts.add(&RoutingFrame { update: Blob(vec![0xc1]), more: false }).is_err());
+        assert_eq!(
+            add(removal(false, &["b"]), false),
+            Ok(Some(removal(true, &["a", "b"])))
+        );
+        assert_eq!(
+            add(removal(false, &["c"]), false),
+            Ok(Some(removal(false, &["c"])))
+        );
+        assert!(
+            parts
+                .add(&RoutingFrame {
+                    update: Blob(vec![0xc1]),
+                    more: false
+                })
+                .is_err()
+        );
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use optimus_common::lease;
 use optimus_common::protocol::{
-    ALPN_AGENT, Blob, DesiredSetFrame, FingerprintUpdate, Hello, LeaseGrant, LeaseRequest, Message, PROTOCOL, PeerRejection, Pong,
-    RenewRequest, Report, STATUS_MAX, Welcome,
+    ALPN_AGENT, Blob, DesiredSetFrame, FingerprintUpdate, Hello, LeaseGrant, LeaseRequest, Message,
+    PROTOCOL, PeerRejection, Pong, RenewRequest, Report, STATUS_MAX, Welcome,
 };
 use optimus_common::reason::code;
 use optimus_common::time::Span;
@@ -13,7 +13,9 @@ use optimus_common::usage::{USAGE_INTERVAL, USAGE_INTERVAL_WATCHED};
 use optimus_host::dial::{DialError, dial};
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls;
-use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, close};
+use optimus_host::transport::{
+    self, FrameError, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, close,
+};
 use parking_lot::Mutex;
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
 use tokio::sync::{mpsc, watch};
@@ -56,10 +58,14 @@ pub enum SessionEnd {
 
 impl SessionEnd {
     fn failed(reason: impl Into<String>) -> Self {
-        SessionEnd::Failed { reason: reason.into() }
+        SessionEnd::Failed {
+            reason: reason.into(),
+        }
     }
     pub(super) fn lost(reason: impl Into<String>) -> Self {
-        SessionEnd::Lost { reason: reason.into() }
+        SessionEnd::Lost {
+            reason: reason.into(),
+        }
     }
 
     /// Converts a stream error. `make` is `failed` before the welcome and `lost` after it.
@@ -70,7 +76,10 @@ impl SessionEnd {
         }
     }
 
-    pub(super) fn from_connection_error(error: &ConnectionError, make: fn(String) -> SessionEnd) -> Self {
+    pub(super) fn from_connection_error(
+        error: &ConnectionError,
+        make: fn(String) -> SessionEnd,
+    ) -> Self {
         let text = transport::describe_connection_error(error);
         match error {
             // Closed with `CODE message`.
@@ -78,11 +87,19 @@ impl SessionEnd {
                 if u64::from(*error_code) == u64::from(close::REFUSED) =>
             {
                 let (code, message) = text.split_once(' ').unwrap_or(("", &text));
-                SessionEnd::Refused { code: code.to_owned(), message: message.to_owned() }
+                SessionEnd::Refused {
+                    code: code.to_owned(),
+                    message: message.to_owned(),
+                }
             }
             // The server rejected the node's certificate in the TLS handshake.
-            ConnectionError::ConnectionClosed(frame) if (0x100..0x200).contains(&u64::from(frame.error_code)) => {
-                SessionEnd::Refused { code: code::NODE_REFUSED.code.into(), message: text }
+            ConnectionError::ConnectionClosed(frame)
+                if (0x100..0x200).contains(&u64::from(frame.error_code)) =>
+            {
+                SessionEnd::Refused {
+                    code: code::NODE_REFUSED.code.into(),
+                    message: text,
+                }
             }
             _ => make(text),
         }
@@ -90,12 +107,27 @@ impl SessionEnd {
 }
 
 /// Connects to the server at `address` within `connect_timeout`, and serves until the session ends.
-pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, connect_timeout: Duration) -> SessionEnd {
+pub async fn run(
+    link: &Link,
+    endpoint: &Endpoint,
+    address: &str,
+    connect_timeout: Duration,
+) -> SessionEnd {
     match connect(link, endpoint, address, connect_timeout).await {
-        Ok(EstablishedSession { connection, reader, writer, version }) => {
+        Ok(EstablishedSession {
+            connection,
+            reader,
+            writer,
+            version,
+        }) => {
             tracing::info!(server = address, "connected to the control plane");
-            link.status.send_replace(LinkStatus::Connected { server: address.to_owned() });
-            link.set_connection(Some(ServerLink { connection: connection.clone(), version }));
+            link.status.send_replace(LinkStatus::Connected {
+                server: address.to_owned(),
+            });
+            link.set_connection(Some(ServerLink {
+                connection: connection.clone(),
+                version,
+            }));
             let end = serve(link, &connection, reader, writer, version).await;
             link.set_connection(None);
             connection.close(close::DONE.into(), b""); // no-op if already closed
@@ -115,11 +147,23 @@ struct EstablishedSession {
 }
 
 /// Dials and sends the hello, or a renewal request if the certificate has expired.
-async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeout: Duration) -> Result<EstablishedSession, SessionEnd> {
+async fn connect(
+    link: &Link,
+    endpoint: &Endpoint,
+    address: &str,
+    connect_timeout: Duration,
+) -> Result<EstablishedSession, SessionEnd> {
     let identity = link.identity().clone();
-    let config = tls::member_client(&identity.roots, &identity.certificate, &identity.key, ALPN_AGENT, &link.env.clock)
+    let config = tls::member_client(
+        &identity.roots,
+        &identity.certificate,
+        &identity.key,
+        ALPN_AGENT,
+        &link.env.clock,
+    )
+    .map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+    let config = transport::client_config(config)
         .map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
-    let config = transport::client_config(config).map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
     let connection = dial(endpoint, config, address, connect_timeout).await.map_err(|error| match error {
         DialError::NotTrusted(reason) if reason.contains("expired") || reason.contains("not valid yet") => SessionEnd::Refused {
             code: code::CERTIFICATE_EXPIRED.code.into(),
@@ -138,9 +182,14 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         DialError::Closed(error) => SessionEnd::from_connection_error(&error, SessionEnd::failed),
         DialError::Unreachable(reason) => SessionEnd::failed(reason),
     })?;
-    let expired = link.renewal.must_renew_first(identity.expired(&*link.env.clock));
+    let expired = link
+        .renewal
+        .must_renew_first(identity.expired(&*link.env.clock));
     let first: Message = if expired {
-        let csr = identity.key.signing_request().map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+        let csr = identity
+            .key
+            .signing_request()
+            .map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
         RenewRequest { csr }.into()
     } else {
         Hello {
@@ -152,7 +201,10 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         .into()
     };
     let handshake = async {
-        let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
+        let (send, receive) = connection
+            .open_bi()
+            .await
+            .map_err(quinn::ReadError::ConnectionLost)?;
         let mut reader = FrameReader::new(receive, RESPONSE_BYTES_MAX);
         let mut writer = FrameWriter::new(send);
         writer.send(first).await?;
@@ -162,39 +214,70 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
     // The server commits between hello and welcome, so allow extra time.
     let handshake_result = tokio::time::timeout(2 * HANDSHAKE_TIMEOUT, handshake).await;
     match handshake_result {
-        Ok(Ok((mut reader, writer, Some(Message::Welcome(Welcome { version, cluster, heartbeat: _ }))))) if !expired => {
+        Ok(Ok((
+            mut reader,
+            writer,
+            Some(Message::Welcome(Welcome {
+                version,
+                cluster,
+                heartbeat: _,
+            })),
+        ))) if !expired => {
             if !(PROTOCOL.0..=PROTOCOL.1).contains(&version) || cluster != identity.cluster {
-                connection.close(close::PROTOCOL.into(), b"not the version or cluster greeted");
+                connection.close(
+                    close::PROTOCOL.into(),
+                    b"not the version or cluster greeted",
+                );
                 return Err(SessionEnd::failed(format!(
                     "the server responded with an unexpected protocol version ({version}) or cluster ({cluster})"
                 )));
             }
             reader.set_limit(optimus_common::codec::FRAME_MAX);
             link.renewal.on_welcomed(version);
-            Ok(EstablishedSession { connection, reader, writer, version })
+            Ok(EstablishedSession {
+                connection,
+                reader,
+                writer,
+                version,
+            })
         }
         Ok(Ok((_, _, Some(Message::RenewResponse(response))))) if expired => {
             connection.close(close::DONE.into(), b"");
-            link.identity().renew(response.certificate, response.ca).map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+            link.identity()
+                .renew(response.certificate, response.ca)
+                .map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
             link.renewal.on_renewed();
             tracing::info!(expires_at = %link.identity().not_after, "the expired certificate was renewed");
             Err(SessionEnd::Renewed)
         }
-        Ok(Ok((_, _, Some(Message::PeerRejection(PeerRejection { code, message }))))) => Err(SessionEnd::Refused { code, message }),
+        Ok(Ok((_, _, Some(Message::PeerRejection(PeerRejection { code, message }))))) => {
+            Err(SessionEnd::Refused { code, message })
+        }
         Ok(Ok(_)) => {
             connection.close(close::PROTOCOL.into(), b"a welcome was expected");
-            Err(SessionEnd::failed("unexpected response from the server during the handshake"))
+            Err(SessionEnd::failed(
+                "unexpected response from the server during the handshake",
+            ))
         }
         Ok(Err(error)) => Err(SessionEnd::from_frame_error(&error, SessionEnd::failed)),
         Err(_) => {
             connection.close(close::DONE.into(), b"no welcome in time");
-            Err(SessionEnd::failed(format!("the handshake timed out after {}s", 2 * HANDSHAKE_TIMEOUT.as_secs())))
+            Err(SessionEnd::failed(format!(
+                "the handshake timed out after {}s",
+                2 * HANDSHAKE_TIMEOUT.as_secs()
+            )))
         }
     }
 }
 
 /// Runs all loops of an established session. The first to finish ends the session.
-async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer: FrameWriter, version: u16) -> SessionEnd {
+async fn serve(
+    link: &Link,
+    connection: &Connection,
+    reader: FrameReader,
+    writer: FrameWriter,
+    version: u16,
+) -> SessionEnd {
     let (out, outgoing) = mpsc::channel(OUTGOING_QUEUE_MAX);
     let (desired_tx, desired) = watch::channel(None);
     let (grants_tx, grants) = watch::channel(None);
@@ -244,7 +327,11 @@ async fn read_loop(
         *last_message_at.lock() = link.env.clock.monotonic();
         match message {
             Message::Ping(ping) => {
-                if out.send(link.renewal.pong(ping.n, link.env.clock.now())).await.is_err() {
+                if out
+                    .send(link.renewal.pong(ping.n, link.env.clock.now()))
+                    .await
+                    .is_err()
+                {
                     return SessionEnd::lost("the session is ending");
                 }
             }
@@ -260,14 +347,20 @@ async fn read_loop(
                     true
                 });
                 if !applied {
-                    return SessionEnd::lost("the server sent a delta for a desired set that it had not sent");
+                    return SessionEnd::lost(
+                        "the server sent a delta for a desired set that it had not sent",
+                    );
                 }
             }
             Message::RenewResponse(response) => {
                 let renewed = link.identity().renew(response.certificate, response.ca);
                 match renewed {
-                    Ok(()) => tracing::info!(expires_at = %link.identity().not_after, "certificate renewed"),
-                    Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to apply a renewed certificate; requesting another"),
+                    Ok(()) => {
+                        tracing::info!(expires_at = %link.identity().not_after, "certificate renewed")
+                    }
+                    Err(error) => {
+                        tracing::error!(error = %ErrorChain(&error), "failed to apply a renewed certificate; requesting another")
+                    }
                 }
                 if !renewal::send_trust_ack(link, out).await {
                     return SessionEnd::lost("the session is ending");
@@ -281,7 +374,9 @@ async fn read_loop(
             Message::ServerList(servers) => {
                 let learned = link.identity().set_learned_servers(servers.addresses);
                 match learned {
-                    Ok(true) => tracing::info!(servers = ?link.identity().learned, "updated the server addresses"),
+                    Ok(true) => {
+                        tracing::info!(servers = ?link.identity().learned, "updated the server addresses")
+                    }
                     Ok(false) => {}
                     Err(error) => {
                         tracing::error!(error = %ErrorChain(&error), "failed to store the server addresses; the server will resend them in the next session")
@@ -297,12 +392,18 @@ async fn read_loop(
                 Err(reason) => return SessionEnd::lost(reason),
             },
             Message::UsageInterval(requested) => {
-                usage_interval_tx.send_replace(requested.every.clamp(USAGE_INTERVAL_WATCHED, USAGE_INTERVAL));
+                usage_interval_tx.send_replace(
+                    requested
+                        .every
+                        .clamp(USAGE_INTERVAL_WATCHED, USAGE_INTERVAL),
+                );
             }
             Message::LeaseGrant(grant) => {
                 grants_tx.send_replace(Some(grant));
             }
-            Message::PeerRejection(PeerRejection { code, message }) => return SessionEnd::Refused { code, message },
+            Message::PeerRejection(PeerRejection { code, message }) => {
+                return SessionEnd::Refused { code, message };
+            }
             _ => return SessionEnd::lost("the server sent an unexpected message type"),
         }
     }
@@ -346,24 +447,38 @@ async fn apply_desired_sets(
                 continue;
             }
         }
-        let Some(set) = desired.borrow_and_update().clone() else { continue };
+        let Some(set) = desired.borrow_and_update().clone() else {
+            continue;
+        };
         let generation = set.generation;
         let allocs = set.allocs.len();
         link.handlers.otlp.observe_allocs(&set.allocs);
         match link.handlers.allocs.accept(set).await {
             Ok(()) => {
                 tracing::debug!(generation, allocs, "accepted a desired set");
-                let ack = Report { generation: link.handlers.allocs.generation(), statuses: vec![], gone: vec![] };
+                let ack = Report {
+                    generation: link.handlers.allocs.generation(),
+                    statuses: vec![],
+                    gone: vec![],
+                };
                 if out.send(ack.into()).await.is_err() {
                     return SessionEnd::lost("the session is ending");
                 }
             }
-            Err(older) => tracing::warn!(offered = older.offered, held = older.held, "rejected a desired set older than the current one"),
+            Err(older) => tracing::warn!(
+                offered = older.offered,
+                held = older.held,
+                "rejected a desired set older than the current one"
+            ),
         }
     }
 }
 
-async fn write_loop(link: &Link, mut writer: FrameWriter, mut outgoing: mpsc::Receiver<Message>) -> SessionEnd {
+async fn write_loop(
+    link: &Link,
+    mut writer: FrameWriter,
+    mut outgoing: mpsc::Receiver<Message>,
+) -> SessionEnd {
     let result: Result<(), FrameError> = async {
         send_report(&mut writer, link.handlers.allocs.full_report()).await?;
         loop {
@@ -393,17 +508,32 @@ async fn send_report(writer: &mut FrameWriter, report: Report) -> Result<(), Fra
 
 /// Splits a report into one or more of about [`REPORT_FRAME`] bytes each.
 fn split(report: Report) -> Vec<Report> {
-    let Report { generation, statuses, gone } = report;
-    let mut parts = vec![Report { generation, statuses: vec![], gone: vec![] }];
+    let Report {
+        generation,
+        statuses,
+        gone,
+    } = report;
+    let mut parts = vec![Report {
+        generation,
+        statuses: vec![],
+        gone: vec![],
+    }];
     let mut size = 0;
     for status in statuses {
         if status.0.len() > STATUS_MAX {
             // The server would reject it, and resending it would break every session.
-            tracing::error!(bytes = status.0.len(), "an allocation's status is too large to report");
+            tracing::error!(
+                bytes = status.0.len(),
+                "an allocation's status is too large to report"
+            );
             continue;
         }
         if size > 0 && size + status.0.len() > REPORT_FRAME_BYTES {
-            parts.push(Report { generation, statuses: vec![], gone: vec![] });
+            parts.push(Report {
+                generation,
+                statuses: vec![],
+                gone: vec![],
+            });
             size = 0;
         }
         size += status.0.len();
@@ -457,10 +587,16 @@ async fn detect_silence(
         let packet_silence = packets.observe(connection.stats().udp_rx.datagrams, elapsed);
         let message_silence = message.observe(*last_message_at.lock(), elapsed);
         if packet_silence > SILENCE_MAX {
-            return SessionEnd::lost(format!("no data received from the server for {}ms", SILENCE_MAX.as_millis()));
+            return SessionEnd::lost(format!(
+                "no data received from the server for {}ms",
+                SILENCE_MAX.as_millis()
+            ));
         }
         if message_silence > MESSAGE_SILENCE_MAX {
-            return SessionEnd::lost(format!("no message received from the server for {}s", MESSAGE_SILENCE_MAX.as_secs()));
+            return SessionEnd::lost(format!(
+                "no message received from the server for {}s",
+                MESSAGE_SILENCE_MAX.as_secs()
+            ));
         }
         probed &= !packet_silence.is_zero();
         if !probed && packet_silence > PROBE_AFTER {
@@ -481,7 +617,11 @@ struct IdleTimer<T> {
 impl<T: PartialEq> IdleTimer<T> {
     /// Records the latest value and returns the idle time. `passed` is the time since the previous call.
     fn observe(&mut self, newest: T, passed: Duration) -> Duration {
-        self.idle = if self.newest == newest { self.idle + passed.min(SILENCE_STEP_MAX) } else { Duration::ZERO };
+        self.idle = if self.newest == newest {
+            self.idle + passed.min(SILENCE_STEP_MAX)
+        } else {
+            Duration::ZERO
+        };
         self.newest = newest;
         self.idle
     }
@@ -494,16 +634,29 @@ mod tests {
     #[test]
     fn agent_pause_does_not_count_as_server_silence() {
         let mut packets = IdleTimer::<u64>::default();
-        assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), Duration::ZERO, "a new packet must reset the idle time");
+        assert_eq!(
+            packets.observe(7, SILENCE_CHECK_INTERVAL),
+            Duration::ZERO,
+            "a new packet must reset the idle time"
+        );
         // Until just before the next ping.
         for n in 1..=10 {
-            assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), n * SILENCE_CHECK_INTERVAL);
+            assert_eq!(
+                packets.observe(7, SILENCE_CHECK_INTERVAL),
+                n * SILENCE_CHECK_INTERVAL
+            );
         }
-        assert!(packets.observe(7, Duration::from_secs(60)) < SILENCE_MAX, "a long agent pause must not count as server silence");
+        assert!(
+            packets.observe(7, Duration::from_secs(60)) < SILENCE_MAX,
+            "a long agent pause must not count as server silence"
+        );
         for _ in 0..5 {
             packets.observe(7, SILENCE_CHECK_INTERVAL);
         }
-        assert!(packets.observe(7, SILENCE_CHECK_INTERVAL) > SILENCE_MAX, "continued silence must exceed the limit");
+        assert!(
+            packets.observe(7, SILENCE_CHECK_INTERVAL) > SILENCE_MAX,
+            "continued silence must exceed the limit"
+        );
         assert_eq!(packets.observe(8, SILENCE_CHECK_INTERVAL), Duration::ZERO);
     }
 
@@ -513,15 +666,35 @@ mod tests {
         let gone = vec![optimus_common::AllocId(uuid::Uuid::from_u128(1))];
         let mut with_too_long = statuses.clone();
         with_too_long.insert(3, Blob(vec![0; STATUS_MAX + 1]));
-        let parts = split(Report { generation: 7, statuses: with_too_long, gone: gone.clone() });
+        let parts = split(Report {
+            generation: 7,
+            statuses: with_too_long,
+            gone: gone.clone(),
+        });
         assert!(parts.len() >= 4);
         for part in &parts {
             assert!(part.statuses.iter().map(|s| s.0.len()).sum::<usize>() <= REPORT_FRAME_BYTES);
             assert_eq!(part.generation, 7);
         }
-        assert_eq!(parts.iter().flat_map(|p| p.statuses.clone()).collect::<Vec<_>>(), statuses);
-        let with_gone: Vec<usize> = (0..parts.len()).filter(|&i| !parts[i].gone.is_empty()).collect();
+        assert_eq!(
+            parts
+                .iter()
+                .flat_map(|p| p.statuses.clone())
+                .collect::<Vec<_>>(),
+            statuses
+        );
+        let with_gone: Vec<usize> = (0..parts.len())
+            .filter(|&i| !parts[i].gone.is_empty())
+            .collect();
         assert_eq!(with_gone, vec![parts.len() - 1]);
-        assert_eq!(split(Report { generation: 1, statuses: vec![], gone: vec![] }).len(), 1);
+        assert_eq!(
+            split(Report {
+                generation: 1,
+                statuses: vec![],
+                gone: vec![]
+            })
+            .len(),
+            1
+        );
     }
 }

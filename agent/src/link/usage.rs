@@ -15,7 +15,12 @@ use crate::metrics::history::Subject;
 use crate::metrics::rates::Reading;
 
 /// Sends usage for the duration of the session. Sends nothing to a server that is too old to support it.
-pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut interval: watch::Receiver<Span>) -> SessionEnd {
+pub(super) async fn send(
+    link: &Link,
+    connection: &Connection,
+    version: u16,
+    mut interval: watch::Receiver<Span>,
+) -> SessionEnd {
     if version < VERSION_USAGE {
         return std::future::pending().await;
     }
@@ -52,8 +57,17 @@ struct UsageEncoder {
 impl UsageEncoder {
     /// Returns the delta for the newest readings, or `None` if there are no new readings.
     fn next(&mut self, readings: Vec<(Subject, Reading)>) -> Option<UsageReport> {
-        let at = readings.iter().map(|(_, reading)| reading.at).max().filter(|at| *at != self.at)?;
-        let mut usage = UsageReport { at, host: vec![], allocs: vec![], gone: vec![] };
+        let at = readings
+            .iter()
+            .map(|(_, reading)| reading.at)
+            .max()
+            .filter(|at| *at != self.at)?;
+        let mut usage = UsageReport {
+            at,
+            host: vec![],
+            allocs: vec![],
+            gone: vec![],
+        };
         let mut current = BTreeMap::new();
         for (subject, reading) in readings {
             match subject {
@@ -63,12 +77,17 @@ impl UsageEncoder {
                 }
                 Subject::Alloc(alloc) => {
                     let previous = self.allocs.remove(&alloc).unwrap_or_default();
-                    usage.allocs.push(AllocUsage { alloc, changes: reading.stats.since(&previous) });
+                    usage.allocs.push(AllocUsage {
+                        alloc,
+                        changes: reading.stats.since(&previous),
+                    });
                     current.insert(alloc, reading.stats);
                 }
             }
         }
-        usage.gone = std::mem::replace(&mut self.allocs, current).into_keys().collect();
+        usage.gone = std::mem::replace(&mut self.allocs, current)
+            .into_keys()
+            .collect();
         self.at = at;
         Some(usage)
     }
@@ -83,8 +102,16 @@ mod tests {
     use super::*;
 
     fn reading(second: u64, cpu: u64) -> Reading {
-        let resource_stats = ResourceStats { cpu_usec: Some(cpu), pids: Some(3), ..ResourceStats::default() };
-        Reading { at: Timestamp(second * 1000), stats: resource_stats, ..Reading::default() }
+        let resource_stats = ResourceStats {
+            cpu_usec: Some(cpu),
+            pids: Some(3),
+            ..ResourceStats::default()
+        };
+        Reading {
+            at: Timestamp(second * 1000),
+            stats: resource_stats,
+            ..Reading::default()
+        }
     }
 
     #[test]
@@ -92,14 +119,47 @@ mod tests {
         let a = AllocId(Uuid::from_u128(1));
         let b = AllocId(Uuid::from_u128(2));
         let mut encoder = UsageEncoder::default();
-        assert_eq!(encoder.next(vec![]), None, "no readings must produce no report");
-        let first = vec![(Subject::Host, reading(1, 5)), (Subject::Alloc(a), reading(1, 7)), (Subject::Alloc(b), reading(1, 8))];
+        assert_eq!(
+            encoder.next(vec![]),
+            None,
+            "no readings must produce no report"
+        );
+        let first = vec![
+            (Subject::Host, reading(1, 5)),
+            (Subject::Alloc(a), reading(1, 7)),
+            (Subject::Alloc(b), reading(1, 8)),
+        ];
         let usage = encoder.next(first.clone()).unwrap();
-        assert_eq!((usage.host.len(), usage.allocs.len(), usage.allocs[0].changes.len()), (2, 2, 2));
-        assert_eq!(encoder.next(first), None, "unchanged readings must produce no report");
-        let usage = encoder.next(vec![(Subject::Host, reading(2, 5)), (Subject::Alloc(a), reading(2, 9))]).unwrap();
+        assert_eq!(
+            (
+                usage.host.len(),
+                usage.allocs.len(),
+                usage.allocs[0].changes.len()
+            ),
+            (2, 2, 2)
+        );
+        assert_eq!(
+            encoder.next(first),
+            None,
+            "unchanged readings must produce no report"
+        );
+        let usage = encoder
+            .next(vec![
+                (Subject::Host, reading(2, 5)),
+                (Subject::Alloc(a), reading(2, 9)),
+            ])
+            .unwrap();
         assert_eq!(usage.host, []);
-        assert_eq!(usage.allocs, [AllocUsage { alloc: a, changes: vec![StatChange { metric: 1, value: Some(9) }] }]);
+        assert_eq!(
+            usage.allocs,
+            [AllocUsage {
+                alloc: a,
+                changes: vec![StatChange {
+                    metric: 1,
+                    value: Some(9)
+                }]
+            }]
+        );
         assert_eq!(usage.gone, [b]);
     }
 }

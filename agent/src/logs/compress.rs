@@ -23,7 +23,9 @@ pub fn compact(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Resu
     let cutoff = age.and_then(|age| SystemTime::now().checked_sub(age));
     let mut used = 0;
     for (number, path) in closed.into_iter().rev() {
-        let Some(file_meta) = ignore_not_found(fs::metadata(&path))? else { continue }; // the runner rotated it away
+        let Some(file_meta) = ignore_not_found(fs::metadata(&path))? else {
+            continue;
+        }; // the runner rotated it away
         let too_old = cutoff.is_some_and(|cutoff| file_meta.modified().is_ok_and(|at| at < cutoff));
         if too_old || used > budget.0 {
             ignore_not_found(fs::remove_file(&path))?;
@@ -39,11 +41,18 @@ pub fn compact(run_dir: &Path, budget: Bytes, age: Option<Duration>) -> io::Resu
 /// Compresses a segment and returns its new size. A reader always finds a complete segment under one of the two names,
 /// even after a power loss.
 fn compress_segment(run_dir: &Path, number: u64, plain: &Path) -> io::Result<u64> {
-    let Some(mut source) = ignore_not_found(File::open(plain))? else { return Ok(0) };
+    let Some(mut source) = ignore_not_found(File::open(plain))? else {
+        return Ok(0);
+    };
     let temp_path = run_dir.join(".packing");
     let compressed_path = run_dir.join(segments::compressed_name(number));
     // Same permissions as the uncompressed segments.
-    let mut dest = File::options().write(true).create(true).truncate(true).mode(0o640).open(&temp_path)?;
+    let mut dest = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o640)
+        .open(&temp_path)?;
     zstd::stream::copy_encode(&mut source, &mut dest, LEVEL)?;
     dest.set_modified(source.metadata()?.modified()?)?; // age is measured from the last line written
     dest.sync_all()?;

@@ -26,8 +26,14 @@ struct Budget {
 }
 
 /// The count covers all ended allocations of a job that the servers list.
-const WORKLOAD_BUDGET: Budget = Budget { allocs: KEEP_MAX as usize, size: Bytes::mib(256) };
-const NODE_BUDGET: Budget = Budget { allocs: 2000, size: Bytes::mib(1024) };
+const WORKLOAD_BUDGET: Budget = Budget {
+    allocs: KEEP_MAX as usize,
+    size: Bytes::mib(256),
+};
+const NODE_BUDGET: Budget = Budget {
+    allocs: 2000,
+    size: Bytes::mib(1024),
+};
 
 /// The directories of one workload's ended allocations with their sizes, newest first.
 type EndedLogs = Vec<(PathBuf, u64)>;
@@ -48,7 +54,13 @@ fn list(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<Vec<EndedLogs
     let mut ended: Vec<(SystemTime, PathBuf)> = Vec::new();
     for entry in fs::read_dir(allocs_dir)? {
         let entry = entry?;
-        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocId>().ok()) else { continue };
+        let Some(id) = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse::<AllocId>().ok())
+        else {
+            continue;
+        };
         if !held.contains(&id)
             && let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
         {
@@ -66,20 +78,36 @@ fn list(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<Vec<EndedLogs
 }
 
 /// Returns the directories to delete.
-fn over_budget(mut workloads: Vec<EndedLogs>, per_workload: Budget, per_node: Budget) -> Vec<PathBuf> {
+fn over_budget(
+    mut workloads: Vec<EndedLogs>,
+    per_workload: Budget,
+    per_node: Budget,
+) -> Vec<PathBuf> {
     let size = |logs: &EndedLogs| logs.iter().map(|(_, size)| size).sum::<u64>();
     let mut deleted = Vec::new();
     for logs in &mut workloads {
         // The newest log is kept even if it is too large: it explains the last failure.
-        while logs.len() > per_workload.allocs || (logs.len() > 1 && size(logs) > per_workload.size.0) {
+        while logs.len() > per_workload.allocs
+            || (logs.len() > 1 && size(logs) > per_workload.size.0)
+        {
             deleted.extend(logs.pop());
         }
     }
     while workloads.iter().map(Vec::len).sum::<usize>() > per_node.allocs {
-        deleted.extend(workloads.iter_mut().max_by_key(|logs| logs.len()).and_then(Vec::pop));
+        deleted.extend(
+            workloads
+                .iter_mut()
+                .max_by_key(|logs| logs.len())
+                .and_then(Vec::pop),
+        );
     }
     while workloads.iter().map(size).sum::<u64>() > per_node.size.0 {
-        deleted.extend(workloads.iter_mut().max_by_key(|logs| size(logs)).and_then(Vec::pop));
+        deleted.extend(
+            workloads
+                .iter_mut()
+                .max_by_key(|logs| size(logs))
+                .and_then(Vec::pop),
+        );
     }
     deleted.into_iter().map(|(dir, _)| dir).collect()
 }
@@ -92,16 +120,33 @@ mod tests {
     #[test]
     fn churn_of_one_workload_keeps_the_logs_of_a_job_run() {
         let dir = tempfile::tempdir().unwrap();
-        let ids: Vec<AllocId> = (0..WORKLOAD_BUDGET.allocs as u128 + 4).map(|n| AllocId(uuid::Uuid::from_u128(n))).collect();
+        let ids: Vec<AllocId> = (0..WORKLOAD_BUDGET.allocs as u128 + 4)
+            .map(|n| AllocId(uuid::Uuid::from_u128(n)))
+            .collect();
         for (n, id) in ids.iter().enumerate() {
             let alloc_dir = dir.path().join(id.to_string());
             fs::create_dir(&alloc_dir).unwrap();
-            fs::write(alloc_dir.join(WORKLOAD_FILE), if n == 0 { "shop/prod/report" } else { "shop/prod/worker" }).unwrap();
-            fs::File::open(alloc_dir).unwrap().set_modified(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(n as u64)).unwrap();
+            fs::write(
+                alloc_dir.join(WORKLOAD_FILE),
+                if n == 0 {
+                    "shop/prod/report"
+                } else {
+                    "shop/prod/worker"
+                },
+            )
+            .unwrap();
+            fs::File::open(alloc_dir)
+                .unwrap()
+                .set_modified(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(n as u64))
+                .unwrap();
         }
         fs::create_dir(dir.path().join("not an id")).unwrap();
         sweep(dir.path(), &BTreeSet::from([ids[1]])).unwrap();
-        let deleted: Vec<AllocId> = ids.iter().copied().filter(|id| !dir.path().join(id.to_string()).exists()).collect();
+        let deleted: Vec<AllocId> = ids
+            .iter()
+            .copied()
+            .filter(|id| !dir.path().join(id.to_string()).exists())
+            .collect();
         assert_eq!(deleted, ids[2..4]);
         assert!(dir.path().join("not an id").exists());
     }
@@ -110,15 +155,28 @@ mod tests {
     fn budgets_delete_the_oldest_logs_of_the_largest_workload() {
         let deleted = |workload_size, node_allocs, node_size| {
             let logs = |name: &str, sizes: &[u64]| -> EndedLogs {
-                sizes.iter().enumerate().map(|(age, size)| (PathBuf::from(format!("{name}{age}")), *size)).collect()
+                sizes
+                    .iter()
+                    .enumerate()
+                    .map(|(age, size)| (PathBuf::from(format!("{name}{age}")), *size))
+                    .collect()
             };
             let workloads = vec![logs("a", &[40, 40, 40]), logs("b", &[1])];
             let dirs = over_budget(
                 workloads,
-                Budget { allocs: 9, size: Bytes(workload_size) },
-                Budget { allocs: node_allocs, size: Bytes(node_size) },
+                Budget {
+                    allocs: 9,
+                    size: Bytes(workload_size),
+                },
+                Budget {
+                    allocs: node_allocs,
+                    size: Bytes(node_size),
+                },
             );
-            dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(" ")
+            dirs.iter()
+                .map(|dir| dir.display().to_string())
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         assert_eq!(deleted(120, 4, 121), "");
         assert_eq!(deleted(10, 4, 121), "a2 a1");

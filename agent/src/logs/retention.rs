@@ -22,7 +22,10 @@ pub fn attempt_budget(size: Bytes) -> Bytes {
 pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()> {
     let budget = attempt_budget(size).0;
     let mut used = 0;
-    let earlier: Vec<u32> = segments::attempts(alloc_dir)?.into_iter().filter(|a| *a < next).collect();
+    let earlier: Vec<u32> = segments::attempts(alloc_dir)?
+        .into_iter()
+        .filter(|a| *a < next)
+        .collect();
     for (age, attempt) in earlier.into_iter().rev().enumerate() {
         let dir = alloc_dir.join(attempt.to_string());
         used += dir_size(&dir);
@@ -36,15 +39,25 @@ pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()>
 
 /// Returns the size of the files in a directory and its direct subdirectories. Unreadable files count as zero.
 pub(super) fn dir_size(dir: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(dir) else { return 0 };
-    let sizes = entries.filter_map(Result::ok).map(|entry| match entry.metadata() {
-        Ok(meta) if meta.is_dir() => {
-            let inner = fs::read_dir(entry.path()).into_iter().flatten().filter_map(Result::ok);
-            inner.filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum()
-        }
-        Ok(meta) => meta.len(),
-        Err(_) => 0,
-    });
+    let Ok(entries) = fs::read_dir(dir) else {
+        return 0;
+    };
+    let sizes = entries
+        .filter_map(Result::ok)
+        .map(|entry| match entry.metadata() {
+            Ok(meta) if meta.is_dir() => {
+                let inner = fs::read_dir(entry.path())
+                    .into_iter()
+                    .flatten()
+                    .filter_map(Result::ok);
+                inner
+                    .filter_map(|e| e.metadata().ok())
+                    .map(|m| m.len())
+                    .sum()
+            }
+            Ok(meta) => meta.len(),
+            Err(_) => 0,
+        });
     sizes.sum()
 }
 
@@ -69,6 +82,10 @@ mod tests {
         trim_attempts(dir.path(), 6, Bytes(10)).unwrap();
         assert_eq!(segments::attempts(dir.path()).unwrap(), [5]);
         trim_attempts(dir.path(), 5, Bytes(10)).unwrap();
-        assert_eq!(segments::attempts(dir.path()).unwrap(), [5], "the attempt about to start must not be deleted");
+        assert_eq!(
+            segments::attempts(dir.path()).unwrap(),
+            [5],
+            "the attempt about to start must not be deleted"
+        );
     }
 }

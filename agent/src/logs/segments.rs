@@ -60,9 +60,14 @@ impl Read for SegmentSource {
 /// Opens a segment, whether or not it has been compressed since it was listed. Returns `None` if it was deleted.
 pub fn open(segment: &Segment) -> io::Result<Option<SegmentSource>> {
     let plain = segment.path.with_file_name(plain_name(segment.number));
-    for (path, compressed) in [(&plain, false), (&plain.with_file_name(compressed_name(segment.number)), true)] {
+    for (path, compressed) in [
+        (&plain, false),
+        (&plain.with_file_name(compressed_name(segment.number)), true),
+    ] {
         match File::open(path) {
-            Ok(file) if compressed => return Ok(Some(SegmentSource::Compressed(zstd::Decoder::new(file)?))),
+            Ok(file) if compressed => {
+                return Ok(Some(SegmentSource::Compressed(zstd::Decoder::new(file)?)));
+            }
             Ok(file) => return Ok(Some(SegmentSource::Plain(file))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
@@ -103,14 +108,23 @@ pub fn list(alloc_dir: &Path) -> io::Result<Vec<Segment>> {
 /// The segments of one attempt, oldest first.
 pub fn list_attempt(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<Segment>> {
     let found = list_run_dir(&alloc_dir.join(attempt.to_string()))?;
-    Ok(found.into_iter().map(|(number, path)| Segment { attempt, number, path }).collect())
+    Ok(found
+        .into_iter()
+        .map(|(number, path)| Segment {
+            attempt,
+            number,
+            path,
+        })
+        .collect())
 }
 
 /// Number and path of the segments in the directory of an attempt, oldest first.
 pub fn list_run_dir(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let names = parse_entries(dir, |name| {
         let number = name.strip_prefix("log.")?;
-        let (number, compressed) = number.strip_suffix(".zst").map_or((number, false), |number| (number, true));
+        let (number, compressed) = number
+            .strip_suffix(".zst")
+            .map_or((number, false), |number| (number, true));
         Some((number.parse::<u64>().ok()?, compressed))
     })?;
     let mut found = BTreeMap::new();
@@ -119,8 +133,17 @@ pub fn list_run_dir(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
         let only_compressed = found.entry(number).or_insert(true);
         *only_compressed &= compressed;
     }
-    let path = |number, compressed| dir.join(if compressed { compressed_name(number) } else { plain_name(number) });
-    Ok(found.into_iter().map(|(number, compressed)| (number, path(number, compressed))).collect())
+    let path = |number, compressed| {
+        dir.join(if compressed {
+            compressed_name(number)
+        } else {
+            plain_name(number)
+        })
+    };
+    Ok(found
+        .into_iter()
+        .map(|(number, compressed)| (number, path(number, compressed)))
+        .collect())
 }
 
 fn parse_entries<T>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
@@ -129,5 +152,8 @@ fn parse_entries<T>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(e) => return Err(e),
     };
-    Ok(entries.filter_map(Result::ok).filter_map(|e| parse(e.file_name().to_str()?)).collect())
+    Ok(entries
+        .filter_map(Result::ok)
+        .filter_map(|e| parse(e.file_name().to_str()?))
+        .collect())
 }

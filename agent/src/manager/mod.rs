@@ -86,15 +86,41 @@ impl Manager {
         sealer: Sealer,
         contents: LedgerContents,
     ) -> Arc<Self> {
-        let LedgerContents { generation, epoch: _, desired, records, rebuilt } = contents;
-        let allocs = desired.into_iter().map(|(id, alloc)| (id, Arc::new(alloc))).collect();
-        let inner = Inner { desired: DesiredSet { generation, allocs }, records, ..Inner::default() };
+        let LedgerContents {
+            generation,
+            epoch: _,
+            desired,
+            records,
+            rebuilt,
+        } = contents;
+        let allocs = desired
+            .into_iter()
+            .map(|(id, alloc)| (id, Arc::new(alloc)))
+            .collect();
+        let inner = Inner {
+            desired: DesiredSet { generation, allocs },
+            records,
+            ..Inner::default()
+        };
         ctx.reports.set_generation(generation);
-        let manager = Arc::new(Manager { ctx, drivers, sealer, inner: Mutex::new(inner), accepting: tokio::sync::Mutex::default() });
+        let manager = Arc::new(Manager {
+            ctx,
+            drivers,
+            sealer,
+            inner: Mutex::new(inner),
+            accepting: tokio::sync::Mutex::default(),
+        });
         manager.restore(rebuilt).await;
         let keep = {
             let inner = manager.lock();
-            inner.desired.allocs.keys().chain(inner.held.keys()).chain(inner.orphans.keys()).copied().collect::<BTreeSet<_>>()
+            inner
+                .desired
+                .allocs
+                .keys()
+                .chain(inner.held.keys())
+                .chain(inner.orphans.keys())
+                .copied()
+                .collect::<BTreeSet<_>>()
         };
         // Sweep before starting anything, so that a new run is not mistaken for a leak.
         for driver in manager.drivers.values() {
@@ -108,7 +134,13 @@ impl Manager {
         let looping = Arc::clone(&manager);
         manager.ctx.runtime.spawn("reconcile", async move {
             let ctx = &looping.ctx;
-            restart_on_panic("reconcile", &*ctx.runtime.env.clock, &ctx.runtime.detach, || looping.reconcile_loop()).await;
+            restart_on_panic(
+                "reconcile",
+                &*ctx.runtime.env.clock,
+                &ctx.runtime.detach,
+                || looping.reconcile_loop(),
+            )
+            .await;
         });
         manager
     }
@@ -136,15 +168,29 @@ impl Manager {
             return; // the agent is shutting down; start nothing new
         }
         let mut inner = self.lock();
-        let desired = inner.desired.allocs.iter().map(|(&id, a)| (id, a.run)).collect();
-        let held =
-            inner.held.iter().map(|(&id, h)| (id, HeldState { stopping: h.stop.is_cancelled(), ended: h.ended.load(Ordering::Acquire) }));
+        let desired = inner
+            .desired
+            .allocs
+            .iter()
+            .map(|(&id, a)| (id, a.run))
+            .collect();
+        let held = inner.held.iter().map(|(&id, h)| {
+            (
+                id,
+                HeldState {
+                    stopping: h.stop.is_cancelled(),
+                    ended: h.ended.load(Ordering::Acquire),
+                },
+            )
+        });
         let held = held.collect();
         let mut forgotten = false;
         for step in reconcile::diff(&desired, &held) {
             match step {
                 Step::Adopt { alloc, run } => {
-                    let Some(alloc) = inner.desired.allocs.get(&alloc).cloned() else { continue };
+                    let Some(alloc) = inner.desired.allocs.get(&alloc).cloned() else {
+                        continue;
+                    };
                     self.spawn_worker(&mut inner, alloc, run);
                 }
                 Step::Stop(id) => {
@@ -156,13 +202,16 @@ impl Manager {
                 }
                 Step::Forget(id) => {
                     if let Some(handle) = inner.held.remove(&id) {
-                        let path = alloc_dir(&self.ctx.allocs_dir, id).join(logs::ended::WORKLOAD_FILE);
+                        let path =
+                            alloc_dir(&self.ctx.allocs_dir, id).join(logs::ended::WORKLOAD_FILE);
                         if let Err(error) = fs::write(path, handle.alloc.key.to_string()) {
                             tracing::debug!(alloc = %id, %error, "failed to record the workload of the logs");
                         }
                     }
                     self.ctx.ledger.record(id, None);
-                    if let Err(error) = fs::remove_file(alloc_dir(&self.ctx.allocs_dir, id).join(ALLOC_FILE)) {
+                    if let Err(error) =
+                        fs::remove_file(alloc_dir(&self.ctx.allocs_dir, id).join(ALLOC_FILE))
+                    {
                         tracing::debug!(alloc = %id, %error, "failed to remove the allocation file");
                     }
                     self.ctx.reports.forget(id);
@@ -176,7 +225,8 @@ impl Manager {
         if forgotten {
             let dir = self.ctx.allocs_dir.clone();
             self.ctx.runtime.spawn("retention", async move {
-                let swept = tokio::task::spawn_blocking(move || logs::ended::sweep(&dir, &keep)).await;
+                let swept =
+                    tokio::task::spawn_blocking(move || logs::ended::sweep(&dir, &keep)).await;
                 if let Ok(Err(error)) = swept {
                     tracing::warn!(%error, "failed to delete the logs of ended allocations");
                 }
@@ -192,7 +242,12 @@ impl Manager {
             stop.cancel();
         }
         let (update, updates) = watch::channel(Arc::clone(&alloc));
-        let handle = AllocHandle { alloc: Arc::clone(&alloc), update, stop: stop.clone(), ended: Arc::clone(&ended) };
+        let handle = AllocHandle {
+            alloc: Arc::clone(&alloc),
+            update,
+            stop: stop.clone(),
+            ended: Arc::clone(&ended),
+        };
         inner.held.insert(alloc.id, handle);
         inner.orphans.remove(&alloc.id); // the worker recovers the run itself
         let record = inner.records.remove(&alloc.id);
@@ -209,9 +264,24 @@ impl Manager {
                             let driver = Arc::clone(&driver);
                             let alloc = Arc::clone(&alloc);
                             let checkpoint = Arc::clone(&checkpoint);
-                            Worker::new(ctx, driver, alloc, spec.clone(), stop.clone(), updates.clone(), checkpoint).run()
+                            Worker::new(
+                                ctx,
+                                driver,
+                                alloc,
+                                spec.clone(),
+                                stop.clone(),
+                                updates.clone(),
+                                checkpoint,
+                            )
+                            .run()
                         };
-                        restart_on_panic("alloc", &*ctx.runtime.env.clock, &ctx.runtime.detach, work).await;
+                        restart_on_panic(
+                            "alloc",
+                            &*ctx.runtime.env.clock,
+                            &ctx.runtime.detach,
+                            work,
+                        )
+                        .await;
                         ended.store(!ctx.runtime.detach.is_cancelled(), Ordering::Release);
                         ctx.worker_ended.notify_one();
                     });
@@ -221,7 +291,10 @@ impl Manager {
                     error: format!("this node has no {} driver", driver_name(&spec.driver)),
                 },
             },
-            Err(error) => Reason::StartFailed { step: "read the spec".into(), error: error.to_string() },
+            Err(error) => Reason::StartFailed {
+                step: "read the spec".into(),
+                error: error.to_string(),
+            },
         };
         tracing::error!(alloc = %alloc.id, workload = %alloc.key, reason = %refusal, "cannot run the allocation");
         ended.store(true, Ordering::Release);
@@ -239,7 +312,9 @@ impl Manager {
         if !overwrite && path.exists() {
             return;
         }
-        let bytes = self.sealer.seal(crate::ledger::KIND_DESIRED, alloc.id, alloc);
+        let bytes = self
+            .sealer
+            .seal(crate::ledger::KIND_DESIRED, alloc.id, alloc);
         let written = make_dir(&dir).and_then(|()| fs::write(&path, bytes));
         if let Err(error) = written {
             tracing::warn!(alloc = %alloc.id, path = %path.display(), %error, "failed to write the allocation file");
@@ -265,7 +340,10 @@ impl Manager {
             let inner = self.lock();
             let current = inner.desired.generation;
             if generation < current {
-                return Err(OlderGeneration { offered: generation, held: current });
+                return Err(OlderGeneration {
+                    offered: generation,
+                    held: current,
+                });
             }
             let mut next = BTreeMap::new();
             let mut put = Vec::new();
@@ -279,26 +357,35 @@ impl Manager {
                 }
                 next.insert(alloc.id, Arc::new(alloc));
             }
-            let remove: Vec<AllocId> = inner.desired.allocs.keys().filter(|id| !next.contains_key(id)).copied().collect();
+            let remove: Vec<AllocId> = inner
+                .desired
+                .allocs
+                .keys()
+                .filter(|id| !next.contains_key(id))
+                .copied()
+                .collect();
             (put, remove, next)
         };
         // A write failure has been logged, and the workloads run regardless.
         self.ctx.ledger.write_desired(generation, put, remove).await;
         failpoint::hit("agent.accepted");
-        let orphans = {
-            let mut inner = self.lock();
-            let mut orphans = std::mem::take(&mut inner.orphans);
-            orphans.retain(|id, _| !allocs.contains_key(id));
-            for (id, wanted) in &allocs {
-                if let Some(current) = inner.held.get_mut(id).filter(|h| h.alloc.spec != wanted.spec || h.alloc.release != wanted.release) {
-                    current.alloc = Arc::clone(wanted);
-                    current.update.send_replace(Arc::clone(wanted));
-                    self.write_alloc_file(wanted, true);
+        let orphans =
+            {
+                let mut inner = self.lock();
+                let mut orphans = std::mem::take(&mut inner.orphans);
+                orphans.retain(|id, _| !allocs.contains_key(id));
+                for (id, wanted) in &allocs {
+                    if let Some(current) = inner.held.get_mut(id).filter(|h| {
+                        h.alloc.spec != wanted.spec || h.alloc.release != wanted.release
+                    }) {
+                        current.alloc = Arc::clone(wanted);
+                        current.update.send_replace(Arc::clone(wanted));
+                        self.write_alloc_file(wanted, true);
+                    }
                 }
-            }
-            inner.desired = DesiredSet { generation, allocs };
-            orphans
-        };
+                inner.desired = DesiredSet { generation, allocs };
+                orphans
+            };
         self.ctx.reports.set_generation(generation);
         self.kill_orphans(orphans);
         self.reconcile();
@@ -329,7 +416,10 @@ impl Manager {
     }
 
     fn all_workers_ended(&self) -> bool {
-        self.lock().held.values().all(|handle| handle.ended.load(Ordering::Acquire))
+        self.lock()
+            .held
+            .values()
+            .all(|handle| handle.ended.load(Ordering::Acquire))
     }
 
     /// Returns the driver that runs a spec, if this node has it.
@@ -344,12 +434,21 @@ impl Manager {
 
     /// Returns the allocations of a workload that this node holds, in ID order.
     pub fn allocs_of(&self, workload: &WorkloadKey) -> Vec<Arc<DesiredAlloc>> {
-        self.lock().held.values().filter(|handle| handle.alloc.key == *workload).map(|handle| Arc::clone(&handle.alloc)).collect()
+        self.lock()
+            .held
+            .values()
+            .filter(|handle| handle.alloc.key == *workload)
+            .map(|handle| Arc::clone(&handle.alloc))
+            .collect()
     }
 
     /// Returns the allocations that this node holds, running or not.
     pub fn held_allocs(&self) -> Vec<Arc<DesiredAlloc>> {
-        self.lock().held.values().map(|handle| Arc::clone(&handle.alloc)).collect()
+        self.lock()
+            .held
+            .values()
+            .map(|handle| Arc::clone(&handle.alloc))
+            .collect()
     }
 
     /// Returns the allocation that a process belongs to. Blocks briefly.
@@ -382,10 +481,14 @@ impl AllocHandler for Manager {
 /// Returns a process and its ancestors, nearest first.
 fn ancestors(pid: u32) -> Vec<u32> {
     let parent = |pid: &u32| {
-        let stat = procfs::process::Process::new(i32::try_from(*pid).ok()?).and_then(|process| process.stat()).ok()?;
+        let stat = procfs::process::Process::new(i32::try_from(*pid).ok()?)
+            .and_then(|process| process.stat())
+            .ok()?;
         u32::try_from(stat.ppid).ok().filter(|parent| *parent > 1)
     };
-    std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect()
+    std::iter::successors(Some(pid), parent)
+        .take(ANCESTORS_MAX)
+        .collect()
 }
 
 fn driver_name(driver: &spec::Driver) -> &'static str {

@@ -29,12 +29,23 @@ pub enum Step {
 /// Returns the steps that bring `held` in line with `desired`, which says whether each allocation should run. An ended
 /// allocation stays ended; the control plane creates a new one to run again.
 pub fn diff(desired: &BTreeMap<AllocId, bool>, held: &BTreeMap<AllocId, HeldState>) -> Vec<Step> {
-    let removals = held.iter().filter_map(|(&id, state)| match (desired.get(&id), state) {
-        (None, HeldState { ended: true, .. }) => Some(Step::Forget(id)),
-        (None | Some(false), HeldState { stopping: false, ended: false }) => Some(Step::Stop(id)),
-        _ => None,
-    });
-    let adoptions = desired.iter().filter(|(id, _)| !held.contains_key(id)).map(|(&alloc, &run)| Step::Adopt { alloc, run });
+    let removals = held
+        .iter()
+        .filter_map(|(&id, state)| match (desired.get(&id), state) {
+            (None, HeldState { ended: true, .. }) => Some(Step::Forget(id)),
+            (
+                None | Some(false),
+                HeldState {
+                    stopping: false,
+                    ended: false,
+                },
+            ) => Some(Step::Stop(id)),
+            _ => None,
+        });
+    let adoptions = desired
+        .iter()
+        .filter(|(id, _)| !held.contains_key(id))
+        .map(|(&alloc, &run)| Step::Adopt { alloc, run });
     removals.chain(adoptions).collect() // stops first: they free resources for new allocations
 }
 
@@ -50,17 +61,54 @@ mod tests {
 
     #[test]
     fn stops_come_first_and_ended_ones_are_forgotten_when_dropped() {
-        let live = HeldState { stopping: false, ended: false };
+        let live = HeldState {
+            stopping: false,
+            ended: false,
+        };
         let held = BTreeMap::from([
             (id(1), live),
             (id(2), live),
-            (id(3), HeldState { stopping: true, ended: false }),
-            (id(4), HeldState { stopping: true, ended: true }),
-            (id(5), HeldState { stopping: false, ended: true }),
+            (
+                id(3),
+                HeldState {
+                    stopping: true,
+                    ended: false,
+                },
+            ),
+            (
+                id(4),
+                HeldState {
+                    stopping: true,
+                    ended: true,
+                },
+            ),
+            (
+                id(5),
+                HeldState {
+                    stopping: false,
+                    ended: true,
+                },
+            ),
         ]);
-        let desired = BTreeMap::from([(id(1), true), (id(2), false), (id(5), true), (id(6), true), (id(7), false)]);
-        let want =
-            [Step::Stop(id(2)), Step::Forget(id(4)), Step::Adopt { alloc: id(6), run: true }, Step::Adopt { alloc: id(7), run: false }];
+        let desired = BTreeMap::from([
+            (id(1), true),
+            (id(2), false),
+            (id(5), true),
+            (id(6), true),
+            (id(7), false),
+        ]);
+        let want = [
+            Step::Stop(id(2)),
+            Step::Forget(id(4)),
+            Step::Adopt {
+                alloc: id(6),
+                run: true,
+            },
+            Step::Adopt {
+                alloc: id(7),
+                run: false,
+            },
+        ];
         assert_eq!(diff(&desired, &held), want);
     }
 

@@ -21,7 +21,9 @@ impl Manager {
     /// Recovers live runs that are not in the ledger's desired set.
     pub(super) async fn restore(&self, rebuilt: bool) {
         for id in self.unaccounted() {
-            let Some(run) = self.find_alive(id).await else { continue };
+            let Some(run) = self.find_alive(id).await else {
+                continue;
+            };
             match self.read_alloc_file(id) {
                 Some(alloc) => {
                     tracing::warn!(alloc = %id, workload = %alloc.key, pid = run.pid(), keep = rebuilt, "found a run that is not in the ledger");
@@ -50,8 +52,12 @@ impl Manager {
                 return vec![];
             }
         };
-        let ids = entries.take(DIRS_MAX).filter_map(Result::ok).filter_map(|e| e.file_name().to_str()?.parse().ok());
-        ids.filter(|id| !inner.desired.allocs.contains_key(id)).collect()
+        let ids = entries
+            .take(DIRS_MAX)
+            .filter_map(Result::ok)
+            .filter_map(|e| e.file_name().to_str()?.parse().ok());
+        ids.filter(|id| !inner.desired.allocs.contains_key(id))
+            .collect()
     }
 
     async fn find_alive(&self, id: AllocId) -> Option<Arc<dyn Run>> {
@@ -66,7 +72,11 @@ impl Manager {
     fn read_alloc_file(&self, id: AllocId) -> Option<DesiredAlloc> {
         let path = alloc_dir(&self.ctx.allocs_dir, id).join(ALLOC_FILE);
         let opened = fs::read(&path).map_err(|e| e.to_string());
-        match opened.and_then(|bytes| self.sealer.open(KIND_DESIRED, id, &bytes).map_err(|e| crate::ledger::error_chain(&e))) {
+        match opened.and_then(|bytes| {
+            self.sealer
+                .open(KIND_DESIRED, id, &bytes)
+                .map_err(|e| crate::ledger::error_chain(&e))
+        }) {
             Ok(alloc) => Some(alloc),
             Err(error) => {
                 tracing::warn!(path = %path.display(), error, "failed to read the allocation file");

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use optimus_common::RunId;
-use optimus_common::backup::{BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, DumpCommands, FailureKind};
+use optimus_common::backup::{
+    BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, DumpCommands, FailureKind,
+};
 use optimus_common::env::{Clock, Env};
 use optimus_common::protocol::{LogRequest, NodeFingerprint};
 use optimus_common::secret::SecretValue;
@@ -41,7 +43,12 @@ impl TestNode {
         TestNode::with_env(test_env()).await
     }
     async fn with_env(env: Env) -> Self {
-        let mut node = TestNode { dir: tempfile::tempdir().unwrap(), mock: MockDriver::new(env.clone()), env, manager: None };
+        let mut node = TestNode {
+            dir: tempfile::tempdir().unwrap(),
+            mock: MockDriver::new(env.clone()),
+            env,
+            manager: None,
+        };
         node.start().await;
         node
     }
@@ -51,7 +58,11 @@ impl TestNode {
     async fn start(&mut self) {
         let env = self.env.clone();
         fs::create_dir_all(self.allocs_dir()).unwrap();
-        let sealer = Sealer::from_file(&self.dir.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
+        let sealer = Sealer::from_file(
+            &self.dir.path().join("ledger.key"),
+            Arc::clone(&env.entropy),
+        )
+        .unwrap();
         let (writer, contents) = ledger::open(self.dir.path(), &sealer, &env).unwrap();
         let ctx = AllocContext {
             runtime: Runtime::new(env),
@@ -66,8 +77,16 @@ impl TestNode {
             scrapes: Default::default(),
             artifacts: None,
             // No cgroup can have this name.
-            backups: Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", Default::default()),
-            files: Arc::new(crate::storage::config_files::ConfigFileRenderer::new("optimus-test", None)),
+            backups: Backups::new(
+                self.dir.path(),
+                &self.dir.path().join("volumes"),
+                "\0",
+                Default::default(),
+            ),
+            files: Arc::new(crate::storage::config_files::ConfigFileRenderer::new(
+                "optimus-test",
+                None,
+            )),
             networks: Default::default(),
         };
         let drivers = BTreeMap::from([("process", Arc::new(self.mock.clone()) as Arc<dyn Driver>)]);
@@ -79,8 +98,14 @@ impl TestNode {
         let manager = self.manager.take().unwrap();
         manager.ctx.runtime.detach.cancel();
         manager.ctx.runtime.tasks.close();
-        tokio::time::timeout(DEADLINE, manager.ctx.runtime.tasks.wait()).await.unwrap();
-        assert_eq!(Arc::strong_count(&manager.ctx), 1, "a task still holds a reference to the agent context");
+        tokio::time::timeout(DEADLINE, manager.ctx.runtime.tasks.wait())
+            .await
+            .unwrap();
+        assert_eq!(
+            Arc::strong_count(&manager.ctx),
+            1,
+            "a task still holds a reference to the agent context"
+        );
     }
     async fn restart(&mut self) {
         self.detach().await;
@@ -90,18 +115,32 @@ impl TestNode {
         self.manager.as_ref().unwrap()
     }
     fn log_handler(&self) -> LogRequests {
-        LogRequests { manager: Arc::clone(self.manager()), ctx: Arc::clone(&self.manager().ctx) }
+        LogRequests {
+            manager: Arc::clone(self.manager()),
+            ctx: Arc::clone(&self.manager().ctx),
+        }
     }
     fn backup_handler(&self) -> BackupRequests {
-        BackupRequests { manager: Arc::clone(self.manager()), ctx: Arc::clone(&self.manager().ctx) }
+        BackupRequests {
+            manager: Arc::clone(self.manager()),
+            ctx: Arc::clone(&self.manager().ctx),
+        }
     }
     async fn accept(&self, generation: u64, allocs: Vec<DesiredAlloc>) {
-        self.manager().accept(DesiredSetFrame { generation, allocs }).await.unwrap();
+        self.manager()
+            .accept(DesiredSetFrame { generation, allocs })
+            .await
+            .unwrap();
     }
     fn status(&self, id: AllocId) -> Option<AllocStatus> {
         self.manager().ctx.reports.status(id)
     }
-    async fn until(&self, id: AllocId, description: &str, condition: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
+    async fn until(
+        &self,
+        id: AllocId,
+        description: &str,
+        condition: impl Fn(&AllocStatus) -> bool,
+    ) -> AllocStatus {
         let waited = tokio::time::timeout(DEADLINE, async {
             loop {
                 if let Some(status) = self.status(id).filter(&condition) {
@@ -110,7 +149,9 @@ impl TestNode {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
-        waited.await.unwrap_or_else(|_| panic!("not {description}: {:?}", self.status(id)))
+        waited
+            .await
+            .unwrap_or_else(|_| panic!("not {description}: {:?}", self.status(id)))
     }
     async fn until_mock(&self, description: &str, condition: impl Fn(&MockDriver) -> bool) {
         let wait = async {
@@ -118,10 +159,13 @@ impl TestNode {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("never: {description}"));
+        tokio::time::timeout(DEADLINE, wait)
+            .await
+            .unwrap_or_else(|_| panic!("never: {description}"));
     }
     async fn running(&self, id: AllocId) -> AllocStatus {
-        self.until(id, "running", |s| s.phase == Phase::Running).await
+        self.until(id, "running", |s| s.phase == Phase::Running)
+            .await
     }
 }
 
@@ -131,21 +175,57 @@ async fn desired_set_starts_stops_and_forgets_allocations() {
     let a = desired(1, &spec(&["a"]));
     let b = desired(2, &spec(&["b"]));
     node.accept(1, vec![a.clone(), b.clone()]).await;
-    assert!(node.running(a.id).await.ready, "a running allocation without a readiness check must be ready");
+    assert!(
+        node.running(a.id).await.ready,
+        "a running allocation without a readiness check must be ready"
+    );
     node.running(b.id).await;
-    node.accept(2, vec![a.clone(), DesiredAlloc { run: false, ..b.clone() }]).await;
-    let stopped = node.until(b.id, "stopped", |s| s.phase == Phase::Stopped).await;
-    assert_eq!((stopped.reason, stopped.ready), (Some(Reason::StopRequested), false));
+    node.accept(
+        2,
+        vec![
+            a.clone(),
+            DesiredAlloc {
+                run: false,
+                ..b.clone()
+            },
+        ],
+    )
+    .await;
+    let stopped = node
+        .until(b.id, "stopped", |s| s.phase == Phase::Stopped)
+        .await;
+    assert_eq!(
+        (stopped.reason, stopped.ready),
+        (Some(Reason::StopRequested), false)
+    );
     node.accept(3, vec![a.clone()]).await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while node.status(b.id).is_some() {
-        assert!(tokio::time::Instant::now() < deadline, "the removed allocation must be forgotten");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the removed allocation must be forgotten"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     let full = node.manager().full_report();
-    assert_eq!((full.generation, full.statuses.len(), full.gone), (3, 1, vec![b.id]));
-    let older = node.manager().accept(DesiredSetFrame { generation: 2, allocs: vec![] }).await;
-    assert_eq!(older, Err(OlderGeneration { offered: 2, held: 3 }));
+    assert_eq!(
+        (full.generation, full.statuses.len(), full.gone),
+        (3, 1, vec![b.id])
+    );
+    let older = node
+        .manager()
+        .accept(DesiredSetFrame {
+            generation: 2,
+            allocs: vec![],
+        })
+        .await;
+    assert_eq!(
+        older,
+        Err(OlderGeneration {
+            offered: 2,
+            held: 3
+        })
+    );
     assert_eq!(node.mock.starts(), 2);
 }
 
@@ -158,14 +238,34 @@ async fn restarted_agent_restarts_nothing_and_reports_missed_exits() {
     let before = node.running(a.id).await;
     node.running(b.id).await;
     node.detach().await;
-    assert_eq!(node.mock.alive(), 2, "a detached agent must leave its runs alive");
+    assert_eq!(
+        node.mock.alive(),
+        2,
+        "a detached agent must leave its runs alive"
+    );
     node.mock.exit(b.id, 42);
     node.start().await;
-    assert_eq!(node.manager().generation(), 7, "the generation must be restored from the ledger");
-    let after = node.until(a.id, "found", |s| s.phase == Phase::Running).await;
-    assert_eq!((after.pid, after.restarts, after.ready), (before.pid, 0, true));
-    assert!(after.seq > before.seq, "the sequence number must increase, or the server ignores the status");
-    let missed = node.until(b.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1).await;
+    assert_eq!(
+        node.manager().generation(),
+        7,
+        "the generation must be restored from the ledger"
+    );
+    let after = node
+        .until(a.id, "found", |s| s.phase == Phase::Running)
+        .await;
+    assert_eq!(
+        (after.pid, after.restarts, after.ready),
+        (before.pid, 0, true)
+    );
+    assert!(
+        after.seq > before.seq,
+        "the sequence number must increase, or the server ignores the status"
+    );
+    let missed = node
+        .until(b.id, "running again", |s| {
+            s.phase == Phase::Running && s.restarts == 1
+        })
+        .await;
     assert_eq!(missed.last_exit.unwrap().code, Some(42));
     assert_eq!(node.mock.starts(), 3);
 }
@@ -178,8 +278,16 @@ async fn panicked_worker_is_replaced() {
     let alloc = desired(1, &spec(&["a"]));
     node.accept(1, vec![alloc.clone()]).await;
     node.running(alloc.id).await;
-    node.accept(2, vec![DesiredAlloc { run: false, ..alloc.clone() }]).await;
-    node.until(alloc.id, "stopped", |s| s.phase == Phase::Stopped).await;
+    node.accept(
+        2,
+        vec![DesiredAlloc {
+            run: false,
+            ..alloc.clone()
+        }],
+    )
+    .await;
+    node.until(alloc.id, "stopped", |s| s.phase == Phase::Stopped)
+        .await;
     assert_eq!((node.mock.starts(), node.mock.alive()), (2, 0));
 }
 
@@ -201,7 +309,11 @@ impl Clock for VirtualClock {
 #[tokio::test(start_paused = true)]
 async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
     let clock = Arc::new(VirtualClock(tokio::time::Instant::now()));
-    let mut node = TestNode::with_env(Env { clock, ..test_env() }).await;
+    let mut node = TestNode::with_env(Env {
+        clock,
+        ..test_env()
+    })
+    .await;
     let stable = desired(1, &spec(&["a"]));
     let crashing = desired(2, &spec(&["b"]));
     node.accept(7, vec![stable.clone(), crashing.clone()]).await;
@@ -210,7 +322,10 @@ async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
     for hour in 1..=24 {
         tokio::time::sleep(Duration::from_secs(3600)).await;
         assert!(node.mock.exit(crashing.id, hour));
-        node.until(crashing.id, "running again", |s| s.phase == Phase::Running && s.restarts == hour as u32).await;
+        node.until(crashing.id, "running again", |s| {
+            s.phase == Phase::Running && s.restarts == hour as u32
+        })
+        .await;
         if hour == 12 {
             node.restart().await; // also without a server
         }
@@ -218,16 +333,36 @@ async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
     // A server returns with the same desired set.
     node.accept(8, vec![stable.clone(), crashing.clone()]).await;
     let report = node.manager().full_report();
-    let reported = |id: AllocId| report.statuses.iter().map(|s| s.decode::<AllocStatus>().unwrap()).find(|s| s.id == id).unwrap();
-    assert_eq!((reported(stable.id).pid, reported(stable.id).restarts), (before.pid, 0));
-    assert_eq!((reported(crashing.id).restarts, reported(crashing.id).last_exit.unwrap().code), (24, Some(24)));
+    let reported = |id: AllocId| {
+        report
+            .statuses
+            .iter()
+            .map(|s| s.decode::<AllocStatus>().unwrap())
+            .find(|s| s.id == id)
+            .unwrap()
+    };
+    assert_eq!(
+        (reported(stable.id).pid, reported(stable.id).restarts),
+        (before.pid, 0)
+    );
+    assert_eq!(
+        (
+            reported(crashing.id).restarts,
+            reported(crashing.id).last_exit.unwrap().code
+        ),
+        (24, Some(24))
+    );
     assert_eq!(node.mock.starts(), 2 + 24);
 }
 
 #[tokio::test]
 async fn dropped_log_lines_are_reported_until_the_loss_stops() {
     let clock = Arc::new(VirtualClock(tokio::time::Instant::now()));
-    let node = TestNode::with_env(Env { clock, ..test_env() }).await;
+    let node = TestNode::with_env(Env {
+        clock,
+        ..test_env()
+    })
+    .await;
     let alloc = desired(1, &spec(&["a"]));
     node.accept(1, vec![alloc.clone()]).await;
     node.running(alloc.id).await;
@@ -269,7 +404,10 @@ async fn lost_ledger(damage_ledger: fn(&std::path::Path) -> std::io::Result<()>)
     node.accept(8, vec![a.clone()]).await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while node.mock.alive() != 1 {
-        assert!(tokio::time::Instant::now() < deadline, "the orphaned run must be killed");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the orphaned run must be killed"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     assert_eq!((node.running(a.id).await.pid, node.mock.starts()), (pid, 2));
@@ -284,14 +422,21 @@ async fn pending_stop_is_completed_after_agent_restart() {
     node.detach().await;
     // The set without the allocation became durable, but the agent died before acting on it.
     let env = test_env();
-    let sealer = Sealer::from_file(&node.dir.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
+    let sealer = Sealer::from_file(
+        &node.dir.path().join("ledger.key"),
+        Arc::clone(&env.entropy),
+    )
+    .unwrap();
     let (writer, _) = ledger::open(node.dir.path(), &sealer, &env).unwrap();
     assert!(writer.write_desired(2, vec![], vec![a.id]).await);
     drop(writer);
     node.start().await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while node.mock.alive() != 0 || !node.manager().full_report().gone.contains(&a.id) {
-        assert!(tokio::time::Instant::now() < deadline, "the allocation must be stopped and reported as gone");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the allocation must be stopped and reported as gone"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -304,17 +449,35 @@ async fn crash_loop_and_failed_start_are_reported() {
     let a = desired(1, &looping);
     node.accept(1, vec![a.clone()]).await;
     for restarts in 0..4 {
-        node.until(a.id, "running", |s| s.phase == Phase::Running && s.restarts == restarts).await;
+        node.until(a.id, "running", |s| {
+            s.phase == Phase::Running && s.restarts == restarts
+        })
+        .await;
         assert!(node.mock.exit(a.id, 3));
     }
-    let status = node.until(a.id, "in a crash loop", |s| matches!(s.reason, Some(Reason::CrashLoop { .. }))).await;
-    assert_eq!((status.phase, status.last_exit.unwrap().code), (Phase::Backoff, Some(3)));
+    let status = node
+        .until(a.id, "in a crash loop", |s| {
+            matches!(s.reason, Some(Reason::CrashLoop { .. }))
+        })
+        .await;
+    assert_eq!(
+        (status.phase, status.last_exit.unwrap().code),
+        (Phase::Backoff, Some(3))
+    );
 
     let b = desired(2, &spec(&["b"]));
-    let port_taken = Reason::PortTaken { port: 20_000, holder: None };
-    node.mock.fail_next(StartError { reason: port_taken.clone(), elsewhere: true });
+    let port_taken = Reason::PortTaken {
+        port: 20_000,
+        holder: None,
+    };
+    node.mock.fail_next(StartError {
+        reason: port_taken.clone(),
+        elsewhere: true,
+    });
     node.accept(2, vec![b.clone()]).await;
-    let failed = node.until(b.id, "failed", |s| s.phase == Phase::Failed).await;
+    let failed = node
+        .until(b.id, "failed", |s| s.phase == Phase::Failed)
+        .await;
     assert_eq!(failed.reason, Some(port_taken));
 }
 
@@ -325,15 +488,24 @@ async fn readiness_marks_ready_and_liveness_failure_restarts() {
     checked.health.readiness = Some(probe(Check::Tcp));
     checked.health.liveness = Some(probe(Check::Tcp));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let a = DesiredAlloc { ports: vec![("http".into(), listener.local_addr().unwrap().port())], ..desired(1, &checked) };
+    let a = DesiredAlloc {
+        ports: vec![("http".into(), listener.local_addr().unwrap().port())],
+        ..desired(1, &checked)
+    };
     node.accept(1, vec![a.clone()]).await;
     let ready = node.until(a.id, "ready", |s| s.ready).await;
     assert!(ready.ready_since.is_some() && ready.reason.is_none());
     drop(listener);
     let restarted = node.until(a.id, "restarted", |s| s.restarts >= 1).await;
     assert_eq!(restarted.last_exit.unwrap().signal, Some(libc::SIGTERM));
-    let unready =
-        node.until(a.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. } | Reason::LivenessFailed { .. }))).await;
+    let unready = node
+        .until(a.id, "not ready", |s| {
+            matches!(
+                s.reason,
+                Some(Reason::NotReady { .. } | Reason::LivenessFailed { .. })
+            )
+        })
+        .await;
     assert!(!unready.ready);
 }
 
@@ -343,7 +515,10 @@ async fn unrunnable_spec_fails_with_a_reason() {
     let mut container = spec(&["a"]);
     container.driver = spec::Driver::Container(Box::new(spec::Container::from_image("x")));
     let a = desired(1, &container);
-    let b = DesiredAlloc { spec: optimus_common::protocol::Blob(vec![0xC1]), ..desired(2, &container) };
+    let b = DesiredAlloc {
+        spec: optimus_common::protocol::Blob(vec![0xC1]),
+        ..desired(2, &container)
+    };
     node.accept(1, vec![a.clone(), b.clone()]).await;
     for id in [a.id, b.id] {
         let failed = node.until(id, "failed", |s| s.phase == Phase::Failed).await;
@@ -355,12 +530,24 @@ async fn unrunnable_spec_fails_with_a_reason() {
 async fn logs_of_unknown_allocation_are_refused() {
     let node = TestNode::new().await;
     let (out, _lines) = mpsc::channel(1);
-    let request = LogRequest { alloc: AllocId(uuid::Uuid::from_u128(9)), since: None, tail: None, follow: false, grep: None };
-    assert!(matches!(node.log_handler().logs(request, out).await, Err(LogError::NoSuchAlloc(_))));
+    let request = LogRequest {
+        alloc: AllocId(uuid::Uuid::from_u128(9)),
+        since: None,
+        tail: None,
+        follow: false,
+        grep: None,
+    };
+    assert!(matches!(
+        node.log_handler().logs(request, out).await,
+        Err(LogError::NoSuchAlloc(_))
+    ));
 }
 
 fn spec_with_after_stop(kind: spec::Kind) -> WorkloadSpec {
-    let mut spec = WorkloadSpec { kind, ..spec(&["a"]) };
+    let mut spec = WorkloadSpec {
+        kind,
+        ..spec(&["a"])
+    };
     spec.runtime.after_stop = Some(spec::CommandLine::Argv(vec!["clean-up".into()]));
     spec
 }
@@ -372,22 +559,50 @@ async fn after_stop_runs_once_before_final_status_is_reported() {
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
     node.mock.exit(a.id, 1);
-    node.until(a.id, "started again, and not cleaned up after", |s| s.phase == Phase::Running && s.restarts == 1).await;
-    node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
-    let runs_after_stop = |s: &AllocStatus| s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRunning { .. }));
+    node.until(a.id, "started again, and not cleaned up after", |s| {
+        s.phase == Phase::Running && s.restarts == 1
+    })
+    .await;
+    node.accept(
+        2,
+        vec![DesiredAlloc {
+            run: false,
+            ..a.clone()
+        }],
+    )
+    .await;
+    let runs_after_stop = |s: &AllocStatus| {
+        s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRunning { .. }))
+    };
     let reported = node.until(a.id, "cleaning up", runs_after_stop).await;
-    assert_eq!((reported.reason.as_ref().map(Reason::root_cause), reported.started_at), (Some(&Reason::StopRequested), None));
+    assert_eq!(
+        (
+            reported.reason.as_ref().map(Reason::root_cause),
+            reported.started_at
+        ),
+        (Some(&Reason::StopRequested), None)
+    );
     let hook_started = |mock: &MockDriver| mock.starts() == 3 && mock.alive() == 1;
     node.until_mock("it has begun", hook_started).await;
     // The next agent recognizes the run as the hook.
     node.restart().await;
     node.until(a.id, "cleaning up", runs_after_stop).await;
     assert!(hook_started(&node.mock) && node.mock.exit(a.id, 9));
-    let stopped = node.until(a.id, "stopped", |s| s.phase == Phase::Stopped).await;
-    assert_eq!((stopped.reason, stopped.restarts), (Some(Reason::StopRequested), 1));
-    assert_eq!(stopped.last_exit.unwrap().signal, Some(libc::SIGTERM), "the last exit must be that of the replica, not the hook");
+    let stopped = node
+        .until(a.id, "stopped", |s| s.phase == Phase::Stopped)
+        .await;
+    assert_eq!(
+        (stopped.reason, stopped.restarts),
+        (Some(Reason::StopRequested), 1)
+    );
+    assert_eq!(
+        stopped.last_exit.unwrap().signal,
+        Some(libc::SIGTERM),
+        "the last exit must be that of the replica, not the hook"
+    );
     node.restart().await;
-    node.until(a.id, "stopped", |s| s.phase == Phase::Stopped).await;
+    node.until(a.id, "stopped", |s| s.phase == Phase::Stopped)
+        .await;
     assert_eq!(node.mock.starts(), 3, "once");
 }
 
@@ -400,19 +615,36 @@ async fn after_stop_runs_for_job_that_ended_while_agent_was_down() {
     node.detach().await;
     node.mock.exit(a.id, 3);
     node.start().await;
-    node.until(a.id, "cleaning up", |s| matches!(s.reason, Some(Reason::AfterStopRunning { .. }))).await;
+    node.until(a.id, "cleaning up", |s| {
+        matches!(s.reason, Some(Reason::AfterStopRunning { .. }))
+    })
+    .await;
     // Neither a stop request nor the hook's success changes the job's result.
-    node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
-    node.until_mock("it has begun", |mock| mock.starts() == 2 && mock.exit(a.id, 0)).await;
+    node.accept(
+        2,
+        vec![DesiredAlloc {
+            run: false,
+            ..a.clone()
+        }],
+    )
+    .await;
+    node.until_mock("it has begun", |mock| {
+        mock.starts() == 2 && mock.exit(a.id, 0)
+    })
+    .await;
     let failed = node.until(a.id, "failed", |s| s.phase.is_terminal()).await;
-    assert!(matches!(&failed.reason, Some(Reason::Exited { exit }) if exit.code == Some(3)), "{failed:?}");
+    assert!(
+        matches!(&failed.reason, Some(Reason::Exited { exit }) if exit.code == Some(3)),
+        "{failed:?}"
+    );
     assert_eq!(failed.phase, Phase::Failed);
 
     // The hook does not run for an allocation that never ran.
     let b = desired(2, &spec_with_after_stop(spec::Kind::Job));
     node.mock.fail_next(StartError::step("start it", "no"));
     node.accept(3, vec![b.clone()]).await;
-    node.until(b.id, "failed", |s| s.phase == Phase::Failed).await;
+    node.until(b.id, "failed", |s| s.phase == Phase::Failed)
+        .await;
     assert_eq!(node.mock.starts(), 3);
 }
 
@@ -422,10 +654,19 @@ async fn ended_allocation_stays_ended_across_agent_restart() {
     let a = desired(1, &spec(&["a"]));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
-    node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
-    node.until(a.id, "stopped", |s| s.phase == Phase::Stopped).await;
+    node.accept(
+        2,
+        vec![DesiredAlloc {
+            run: false,
+            ..a.clone()
+        }],
+    )
+    .await;
+    node.until(a.id, "stopped", |s| s.phase == Phase::Stopped)
+        .await;
     node.restart().await;
-    node.until(a.id, "stopped", |s| s.phase == Phase::Stopped).await;
+    node.until(a.id, "stopped", |s| s.phase == Phase::Stopped)
+        .await;
     assert_eq!(node.mock.starts(), 1);
 }
 
@@ -454,7 +695,13 @@ async fn backup_does_not_start_while_an_allocation_is_starting() {
     let node = TestNode::new().await;
     let env = BTreeMap::from([("MOCK".to_owned(), "start=1h".to_owned())]);
     let running_alloc = desired(1, &spec(&["a"]));
-    let starting_alloc = desired(2, &WorkloadSpec { env, ..spec(&["a"]) });
+    let starting_alloc = desired(
+        2,
+        &WorkloadSpec {
+            env,
+            ..spec(&["a"])
+        },
+    );
     let request_backup = async || {
         let backup = BackupOperation::Backup {
             volumes: vec![],
@@ -469,14 +716,29 @@ async fn backup_does_not_start_while_an_allocation_is_starting() {
         };
         let handler = node.backup_handler();
         let (out, mut events) = mpsc::channel(1);
-        tokio::join!(handler.backup(cancelled_request(backup), out), events.recv()).1
+        tokio::join!(
+            handler.backup(cancelled_request(backup), out),
+            events.recv()
+        )
+        .1
     };
     node.accept(1, vec![running_alloc.clone()]).await;
     node.running(running_alloc.id).await;
-    assert!(matches!(request_backup().await, Some(BackupEvent::Failed(_))), "the cancelled request must be answered with a failure");
-    node.accept(2, vec![running_alloc, starting_alloc.clone()]).await;
-    node.until(starting_alloc.id, "starting", |s| s.phase == Phase::Starting).await;
-    assert_eq!(request_backup().await, None, "the request must be dropped, so that the server retries it");
+    assert!(
+        matches!(request_backup().await, Some(BackupEvent::Failed(_))),
+        "the cancelled request must be answered with a failure"
+    );
+    node.accept(2, vec![running_alloc, starting_alloc.clone()])
+        .await;
+    node.until(starting_alloc.id, "starting", |s| {
+        s.phase == Phase::Starting
+    })
+    .await;
+    assert_eq!(
+        request_backup().await,
+        None,
+        "the request must be dropped, so that the server retries it"
+    );
 }
 
 #[tokio::test]
@@ -497,11 +759,23 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
     fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", request.id))).unwrap();
     let backups = Backups::new(node.dir.path(), &volumes, "\0", Default::default()); // as above
     let mut events = backups.begin(request, vec![], None, &node.manager().ctx.for_backups());
-    let last =
-        tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
-    assert!(matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.location.contains("in place")), "{last:?}");
+    let last = tokio::time::timeout(
+        DEADLINE,
+        events.wait_for(|line| !matches!(line, BackupEvent::Progress(_))),
+    )
+    .await
+    .unwrap()
+    .unwrap()
+    .clone();
+    assert!(
+        matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.location.contains("in place")),
+        "{last:?}"
+    );
     let log = node.dir.path().join("backups/p/dev/wal/web");
-    assert!(log.join("restored-1").exists(), "a restore must start a new WAL timeline, whichever agent completed it");
+    assert!(
+        log.join("restored-1").exists(),
+        "a restore must start a new WAL timeline, whichever agent completed it"
+    );
 }
 
 #[tokio::test]
@@ -519,7 +793,10 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
         in_place: true,
         dry_run: false,
         until: None,
-        load: Some(DumpCommands { dump: vec!["dump".into()], load: vec!["load".into()] }),
+        load: Some(DumpCommands {
+            dump: vec!["dump".into()],
+            load: vec!["load".into()],
+        }),
         into: None,
     });
     let pre_restore_dir = node.dir.path().join("backups/p/dev/before/web");
@@ -534,19 +811,37 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
         (replica_runs(), "cancelled", false),
     ];
     for (runs, expected, mentions_dump_dir) in cases {
-        let next = Backups::new(node.dir.path(), &node.dir.path().join("volumes"), "\0", Default::default()); // as above
+        let next = Backups::new(
+            node.dir.path(),
+            &node.dir.path().join("volumes"),
+            "\0",
+            Default::default(),
+        ); // as above
         let mut events = next.begin(request.clone(), runs, None, ctx);
-        let last = tokio::time::timeout(DEADLINE, events.wait_for(|line| !matches!(line, BackupEvent::Progress(_))))
-            .await
-            .unwrap()
-            .unwrap()
-            .clone();
-        let BackupEvent::Failed(failure) = last else { panic!("{last:?}") };
+        let last = tokio::time::timeout(
+            DEADLINE,
+            events.wait_for(|line| !matches!(line, BackupEvent::Progress(_))),
+        )
+        .await
+        .unwrap()
+        .unwrap()
+        .clone();
+        let BackupEvent::Failed(failure) = last else {
+            panic!("{last:?}")
+        };
         assert!(
-            failure.message.contains(expected) && failure.message.contains(&pre_restore_dir.display().to_string()) == mentions_dump_dir,
+            failure.message.contains(expected)
+                && failure
+                    .message
+                    .contains(&pre_restore_dir.display().to_string())
+                    == mentions_dump_dir,
             "{failure}"
         );
         assert_eq!(failure.kind, FailureKind::Cancelled);
     }
-    assert_eq!(*executed.lock(), [(vec!["load".to_owned()], b"before".to_vec())], "the previous data must be loaded exactly once");
+    assert_eq!(
+        *executed.lock(),
+        [(vec!["load".to_owned()], b"before".to_vec())],
+        "the previous data must be loaded exactly once"
+    );
 }

@@ -36,7 +36,9 @@ impl Code {
 
     pub fn value(self) -> Option<u64> {
         let code = u64::from(self.0).checked_sub(1)?;
-        let Some(above) = code.checked_sub(EXACT_LIMIT) else { return Some(code) };
+        let Some(above) = code.checked_sub(EXACT_LIMIT) else {
+            return Some(code);
+        };
         let exponent = above / CODES_PER_DECADE + 1;
         let mantissa = above % CODES_PER_DECADE + 100;
         Some(mantissa.saturating_mul(10u64.saturating_pow(exponent as u32)))
@@ -133,8 +135,18 @@ pub fn put_signed(out: &mut BitWriter, numbers: &[i32]) {
             out.put(ALL_ZERO, 4);
             continue;
         }
-        let cost =
-            |k: u32| -> u32 { unsigned.iter().map(|n| if n >> k < UNARY_MAX { (n >> k) + 1 + k } else { UNARY_MAX + RAW_BITS }).sum() };
+        let cost = |k: u32| -> u32 {
+            unsigned
+                .iter()
+                .map(|n| {
+                    if n >> k < UNARY_MAX {
+                        (n >> k) + 1 + k
+                    } else {
+                        UNARY_MAX + RAW_BITS
+                    }
+                })
+                .sum()
+        };
         let k = (0..ALL_ZERO).min_by_key(|k| cost(*k)).unwrap_or(0);
         out.put(k, 4);
         for n in unsigned {
@@ -168,7 +180,11 @@ pub fn take_signed(input: &mut BitReader<'_>, count: usize) -> Result<Vec<i32>, 
             while ones < UNARY_MAX && input.take(1)? == 1 {
                 ones += 1;
             }
-            let n = if ones == UNARY_MAX { input.take(RAW_BITS)? } else { (ones << k) | input.take(k)? };
+            let n = if ones == UNARY_MAX {
+                input.take(RAW_BITS)?
+            } else {
+                (ones << k) | input.take(k)?
+            };
             numbers.push(unzigzag(n));
         }
     }
@@ -184,12 +200,23 @@ mod tests {
 
     #[test]
     fn three_digits_are_kept() {
-        for (value, rounded) in [(0, 0), (7, 7), (999, 999), (1000, 1000), (1234, 1230), (1235, 1240), (99_949, 99_900), (99_951, 100_000)]
-        {
+        for (value, rounded) in [
+            (0, 0),
+            (7, 7),
+            (999, 999),
+            (1000, 1000),
+            (1234, 1230),
+            (1235, 1240),
+            (99_949, 99_900),
+            (99_951, 100_000),
+        ] {
             assert_eq!(Code::encode(value).value(), Some(rounded), "{value}");
         }
         assert_eq!(Code::NONE.value(), None);
-        assert_eq!(Code::encode(u64::MAX).value(), Some(18_400_000_000_000_000_000));
+        assert_eq!(
+            Code::encode(u64::MAX).value(),
+            Some(18_400_000_000_000_000_000)
+        );
     }
 
     proptest! {

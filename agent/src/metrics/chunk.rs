@@ -30,7 +30,10 @@ pub struct Row {
 
 impl Row {
     pub fn empty(at: Timestamp) -> Row {
-        Row { at, codes: vec![Code::NONE; Metric::ALL.len()] }
+        Row {
+            at,
+            codes: vec![Code::NONE; Metric::ALL.len()],
+        }
     }
     pub fn set(&mut self, metric: Metric, value: u64) {
         if let Some(column) = column_index(metric) {
@@ -68,7 +71,9 @@ impl From<Malformed> for ChunkError {
 /// Encodes rows, which must be in time order. Rows beyond [`ROWS_MAX`] are ignored.
 pub fn encode(rows: &[Row]) -> Vec<u8> {
     let rows = &rows[..rows.len().min(ROWS_MAX)];
-    let columns: Vec<usize> = (0..Metric::ALL.len()).filter(|c| rows.iter().any(|r| r.codes[*c] != Code::NONE)).collect();
+    let columns: Vec<usize> = (0..Metric::ALL.len())
+        .filter(|c| rows.iter().any(|r| r.codes[*c] != Code::NONE))
+        .collect();
     let first = rows.first().map_or(0, |r| r.at.0);
     let mut out = vec![VERSION];
     out.extend((rows.len() as u16).to_le_bytes());
@@ -76,13 +81,27 @@ pub fn encode(rows: &[Row]) -> Vec<u8> {
     out.extend(first.to_le_bytes());
     out.extend(columns.iter().map(|c| Metric::ALL[*c] as u8));
     let mut bits = BitWriter::default();
-    let ticks: Vec<i64> = rows.iter().map(|r| ((r.at.0.saturating_sub(first) + TICK_MS / 2) / TICK_MS) as i64).collect();
-    let steps: Vec<i64> = std::iter::once(0).chain(ticks.windows(2).map(|w| w[1] - w[0])).collect();
-    put_signed(&mut bits, &steps.windows(2).map(|w| clamp(w[1] - w[0])).collect::<Vec<_>>());
+    let ticks: Vec<i64> = rows
+        .iter()
+        .map(|r| ((r.at.0.saturating_sub(first) + TICK_MS / 2) / TICK_MS) as i64)
+        .collect();
+    let steps: Vec<i64> = std::iter::once(0)
+        .chain(ticks.windows(2).map(|w| w[1] - w[0]))
+        .collect();
+    put_signed(
+        &mut bits,
+        &steps
+            .windows(2)
+            .map(|w| clamp(w[1] - w[0]))
+            .collect::<Vec<_>>(),
+    );
     for column in columns {
         let codes: Vec<i32> = rows.iter().map(|r| i32::from(r.codes[column].0)).collect();
         bits.put(codes.first().map_or(0, |c| *c as u32), 16);
-        put_signed(&mut bits, &codes.windows(2).map(|w| w[1] - w[0]).collect::<Vec<_>>());
+        put_signed(
+            &mut bits,
+            &codes.windows(2).map(|w| w[1] - w[0]).collect::<Vec<_>>(),
+        );
     }
     out.extend(bits.finish());
     let checksum = crc32fast::hash(&out);
@@ -97,7 +116,10 @@ fn clamp(n: i64) -> i32 {
 
 /// Decodes the output of [`encode`]. Metrics that this build does not know are skipped.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
-    let Some((body, checksum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEADER_LEN) else {
+    let Some((body, checksum)) = bytes
+        .split_last_chunk::<4>()
+        .filter(|(body, _)| body.len() >= HEADER_LEN)
+    else {
         return Err(ChunkError::Short(bytes.len()));
     };
     let stored = u32::from_le_bytes(*checksum);
@@ -122,12 +144,18 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     let mut rows = Vec::with_capacity(count);
     let mut at = 0i64;
     let mut step = 0i64;
-    for (n, second_difference) in std::iter::once(0).chain(take_signed(&mut bits, count.saturating_sub(1))?).take(count).enumerate() {
+    for (n, second_difference) in std::iter::once(0)
+        .chain(take_signed(&mut bits, count.saturating_sub(1))?)
+        .take(count)
+        .enumerate()
+    {
         if n > 0 {
             step += i64::from(second_difference);
             at += step;
         }
-        let ms = u64::try_from(at).map_err(|_| ChunkError::Malformed)?.saturating_mul(TICK_MS);
+        let ms = u64::try_from(at)
+            .map_err(|_| ChunkError::Malformed)?
+            .saturating_mul(TICK_MS);
         rows.push(Row::empty(Timestamp(first.saturating_add(ms))));
     }
     for id in ids {
@@ -136,7 +164,10 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
         let steps = take_signed(&mut bits, count.saturating_sub(1))?;
         for (row, step) in rows.iter_mut().zip(std::iter::once(0).chain(steps)) {
             code = code.checked_add(step).ok_or(ChunkError::Malformed)?;
-            let code = u16::try_from(code).ok().filter(|c| *c <= Code::MAX.0).ok_or(ChunkError::Malformed)?;
+            let code = u16::try_from(code)
+                .ok()
+                .filter(|c| *c <= Code::MAX.0)
+                .ok_or(ChunkError::Malformed)?;
             if let Some(column) = column {
                 row.codes[column] = Code(code);
             }
@@ -206,8 +237,16 @@ mod tests {
     fn busy_process_encodes_to_under_0_8_bytes_per_sample() {
         let rows = rows(ROWS_MAX, busy);
         let bytes = encode(&rows);
-        let samples = rows.iter().flat_map(|r| &r.codes).filter(|c| **c != Code::NONE).count();
-        assert!(bytes.len() as f64 <= 0.8 * samples as f64, "{} bytes for {samples} samples", bytes.len());
+        let samples = rows
+            .iter()
+            .flat_map(|r| &r.codes)
+            .filter(|c| **c != Code::NONE)
+            .count();
+        assert!(
+            bytes.len() as f64 <= 0.8 * samples as f64,
+            "{} bytes for {samples} samples",
+            bytes.len()
+        );
         assert_eq!(decode(&bytes).unwrap(), rows);
     }
 
@@ -230,7 +269,10 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(decode(&bad), Err(ChunkError::Checksum { .. })), "bit {bit}");
+            assert!(
+                matches!(decode(&bad), Err(ChunkError::Checksum { .. })),
+                "bit {bit}"
+            );
         }
     }
 

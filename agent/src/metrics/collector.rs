@@ -57,7 +57,11 @@ pub struct Collector {
 
 impl Collector {
     /// Starts sampling. The file system of the history directory's parent is reported as the host's disk.
-    pub fn start(config: HistoryConfig, every: Duration, clock: Arc<dyn Clock>) -> io::Result<Collector> {
+    pub fn start(
+        config: HistoryConfig,
+        every: Duration,
+        clock: Arc<dyn Clock>,
+    ) -> io::Result<Collector> {
         let (command_tx, inbox) = mpsc::sync_channel(COMMAND_QUEUE_MAX);
         let latest = Arc::new(Mutex::new(Latest::new()));
         let host = HostSampler::open(config.dir.parent().unwrap_or(&config.dir));
@@ -73,8 +77,14 @@ impl Collector {
             buffer: Vec::new(),
             samples: 0,
         };
-        let thread = thread::Builder::new().name("metrics".into()).spawn(move || state.run(&inbox))?;
-        Ok(Collector { commands: command_tx, latest, thread: Mutex::new(Some(thread)) })
+        let thread = thread::Builder::new()
+            .name("metrics".into())
+            .spawn(move || state.run(&inbox))?;
+        Ok(Collector {
+            commands: command_tx,
+            latest,
+            thread: Mutex::new(Some(thread)),
+        })
     }
 
     /// Starts sampling an allocation, from the cgroup of its newest run.
@@ -89,7 +99,11 @@ impl Collector {
 
     /// Newest readings of all subjects.
     pub fn latest(&self) -> Vec<(Subject, Reading)> {
-        self.latest.lock().iter().map(|(subject, reading)| (*subject, *reading)).collect()
+        self.latest
+            .lock()
+            .iter()
+            .map(|(subject, reading)| (*subject, *reading))
+            .collect()
     }
 
     pub async fn query(&self, query: Query) -> Result<QueryResult, Unavailable> {
@@ -147,7 +161,13 @@ impl State {
             let now = self.clock.monotonic();
             match inbox.recv_timeout(due.saturating_sub(now)) {
                 Ok(CollectorCommand::Watch(alloc, files)) => {
-                    self.allocs.insert(alloc, SampledAlloc { sampler: CgroupSampler::open(&files), previous: None });
+                    self.allocs.insert(
+                        alloc,
+                        SampledAlloc {
+                            sampler: CgroupSampler::open(&files),
+                            previous: None,
+                        },
+                    );
                 }
                 Ok(CollectorCommand::Forget(alloc)) => self.forget(alloc),
                 Ok(CollectorCommand::Query(query, reply_tx)) => {
@@ -168,8 +188,13 @@ impl State {
         let at = self.clock.now();
         let mono = self.clock.monotonic();
         let count_files = self.samples.is_multiple_of(FDS_EVERY);
-        let reading = Reading { at, mono, stats: self.host.read(&mut self.buffer) };
-        self.history.append(Subject::Host, rates::row(self.previous.as_ref(), &reading));
+        let reading = Reading {
+            at,
+            mono,
+            stats: self.host.read(&mut self.buffer),
+        };
+        self.history
+            .append(Subject::Host, rates::row(self.previous.as_ref(), &reading));
         self.previous = Some(reading);
         let mut newest = vec![(Subject::Host, reading)];
         let mut gone = Vec::new();
@@ -186,8 +211,15 @@ impl State {
             } else {
                 sampled.previous.and_then(|b| b.stats.fds)
             };
-            let reading = Reading { at, mono, stats: ResourceStats { fds, ..read } };
-            self.history.append(Subject::Alloc(*id), rates::row(sampled.previous.as_ref(), &reading));
+            let reading = Reading {
+                at,
+                mono,
+                stats: ResourceStats { fds, ..read },
+            };
+            self.history.append(
+                Subject::Alloc(*id),
+                rates::row(sampled.previous.as_ref(), &reading),
+            );
             sampled.previous = Some(reading);
             newest.push((Subject::Alloc(*id), reading));
         }
@@ -224,7 +256,10 @@ mod tests {
             if let Some(found) = check() {
                 return found;
             }
-            assert!(started.elapsed() < Duration::from_secs(30), "timed out waiting for {what}");
+            assert!(
+                started.elapsed() < Duration::from_secs(30),
+                "timed out waiting for {what}"
+            );
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -234,25 +269,61 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cpu = dir.path().join("cpuacct.usage");
         std::fs::write(&cpu, "1000000\n").unwrap();
-        let config = HistoryConfig { dir: dir.path().join("metrics"), keep: Span::secs(3600), bytes_max: Bytes::mib(16) };
+        let config = HistoryConfig {
+            dir: dir.path().join("metrics"),
+            keep: Span::secs(3600),
+            bytes_max: Bytes::mib(16),
+        };
         let clock = crate::testing::test_env().clock;
         let interval = Duration::from_millis(60);
         let from = clock.now();
         let collector = Collector::start(config, interval, clock).unwrap();
         let alloc = AllocId(uuid::Uuid::from_u128(9));
-        collector.watch(alloc, CgroupStatFiles { cpuacct: Some(cpu.clone()), ..CgroupStatFiles::default() });
-        let has = |subject| move |c: &Collector| c.latest().into_iter().find(|(s, _)| *s == subject).map(|(_, r)| r);
+        collector.watch(
+            alloc,
+            CgroupStatFiles {
+                cpuacct: Some(cpu.clone()),
+                ..CgroupStatFiles::default()
+            },
+        );
+        let has = |subject| {
+            move |c: &Collector| {
+                c.latest()
+                    .into_iter()
+                    .find(|(s, _)| *s == subject)
+                    .map(|(_, r)| r)
+            }
+        };
         let first = wait_for("a reading", || has(Subject::Alloc(alloc))(&collector));
         assert_eq!(first.stats.cpu_usec, Some(1000));
         // Overwrite in place: a briefly empty file would look like a removed cgroup.
-        std::fs::OpenOptions::new().write(true).open(&cpu).unwrap().write_all(b"2000000\n").unwrap();
-        wait_for("the next", || has(Subject::Alloc(alloc))(&collector).filter(|r| r.stats.cpu_usec == Some(2000)));
+        std::fs::OpenOptions::new()
+            .write(true)
+            .open(&cpu)
+            .unwrap()
+            .write_all(b"2000000\n")
+            .unwrap();
+        wait_for("the next", || {
+            has(Subject::Alloc(alloc))(&collector).filter(|r| r.stats.cpu_usec == Some(2000))
+        });
         assert!(has(Subject::Host)(&collector).is_some());
         std::fs::write(&cpu, "no number").unwrap();
-        wait_for("its end", || has(Subject::Alloc(alloc))(&collector).is_none().then_some(()));
-        let query =
-            Query { subject: Subject::Alloc(alloc), metrics: vec![Metric::Cpu], from, to: from + Span::secs(600), step: Span::secs(60) };
+        wait_for("its end", || {
+            has(Subject::Alloc(alloc))(&collector)
+                .is_none()
+                .then_some(())
+        });
+        let query = Query {
+            subject: Subject::Alloc(alloc),
+            metrics: vec![Metric::Cpu],
+            from,
+            to: from + Span::secs(600),
+            step: Span::secs(60),
+        };
         let series = collector.query(query).await.unwrap().unwrap();
-        assert!(series[0].iter().any(Option::is_some), "the history of a removed allocation must remain queryable");
+        assert!(
+            series[0].iter().any(Option::is_some),
+            "the history of a removed allocation must remain queryable"
+        );
     }
 }

@@ -46,19 +46,27 @@ impl StatFile {
 
     pub fn number(&self, buffer: &mut Vec<u8>) -> io::Result<u64> {
         let text = self.read(buffer)?.trim();
-        text.parse().map_err(|_| io::Error::other(format!("`{text}` is not a number")))
+        text.parse()
+            .map_err(|_| io::Error::other(format!("`{text}` is not a number")))
     }
 }
 
 /// Returns the number for `name` in lines of `name number`.
 pub fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+    text.lines().find_map(|line| {
+        line.strip_prefix(name)?
+            .strip_prefix(' ')?
+            .trim()
+            .parse()
+            .ok()
+    })
 }
 
 /// Returns the total time in which some process was stalled, from a `*.pressure` file.
 pub fn some_total(text: &str) -> Option<u64> {
     let some = text.lines().find(|line| line.starts_with("some "))?;
-    some.split(' ').find_map(|word| word.strip_prefix("total=")?.parse().ok())
+    some.split(' ')
+        .find_map(|word| word.strip_prefix("total=")?.parse().ok())
 }
 
 #[cfg(test)]

@@ -53,7 +53,11 @@ impl CgroupSampler {
             pids: open(&files.pids),
             procs: open(&files.procs),
             io: open(&files.io),
-            pressure: [open(&files.pressure_cpu), open(&files.pressure_memory), open(&files.pressure_io)],
+            pressure: [
+                open(&files.pressure_cpu),
+                open(&files.pressure_memory),
+                open(&files.pressure_io),
+            ],
         }
     }
 
@@ -63,7 +67,8 @@ impl CgroupSampler {
         if let Some(file) = &self.cpu_stat {
             let text = file.read(buffer)?;
             stats.cpu_usec = field(text, "usage_usec");
-            stats.throttled_usec = field(text, "throttled_usec").or_else(|| field(text, "throttled_time").map(|ns| ns / 1000));
+            stats.throttled_usec = field(text, "throttled_usec")
+                .or_else(|| field(text, "throttled_time").map(|ns| ns / 1000));
         }
         if let Some(file) = &self.cpuacct {
             stats.cpu_usec = Some(file.number(buffer)? / 1000);
@@ -73,7 +78,8 @@ impl CgroupSampler {
         }
         if let Some(file) = &self.memory_stat {
             let text = file.read(buffer)?;
-            stats.inactive_file = field(text, "total_inactive_file").or_else(|| field(text, "inactive_file"));
+            stats.inactive_file =
+                field(text, "total_inactive_file").or_else(|| field(text, "inactive_file"));
         }
         if let Some(file) = &self.memory_peak {
             stats.memory_peak = Some(file.number(buffer)?);
@@ -89,7 +95,11 @@ impl CgroupSampler {
             stats.io_read = Some(read);
             stats.io_write = Some(write);
         }
-        for (file, value) in self.pressure.iter().zip([&mut stats.pressure_cpu, &mut stats.pressure_memory, &mut stats.pressure_io]) {
+        for (file, value) in self.pressure.iter().zip([
+            &mut stats.pressure_cpu,
+            &mut stats.pressure_memory,
+            &mut stats.pressure_io,
+        ]) {
             // If pressure accounting was disabled at boot, the file exists but cannot be read.
             *value = file.as_ref().and_then(|f| some_total(f.read(buffer).ok()?));
         }
@@ -99,7 +109,12 @@ impl CgroupSampler {
     /// Counts the open files of the cgroup's first [`PROCESSES_COUNTED`] processes. Costs one system call per process.
     pub fn fds(&self, buffer: &mut Vec<u8>) -> Option<u64> {
         let text = self.procs.as_ref()?.read(buffer).ok()?;
-        Some(text.lines().take(PROCESSES_COUNTED).filter_map(|pid| open_files(Path::new("/proc").join(pid).join("fd").as_path())).sum())
+        Some(
+            text.lines()
+                .take(PROCESSES_COUNTED)
+                .filter_map(|pid| open_files(Path::new("/proc").join(pid).join("fd").as_path()))
+                .sum(),
+        )
     }
 }
 
@@ -145,8 +160,18 @@ mod tests {
 
     #[test]
     fn bytes_are_summed_over_devices() {
-        assert_eq!(io_totals("8:0 rbytes=10 wbytes=5 rios=1 wios=1 dbytes=0 dios=0\n8:16 rbytes=1 wbytes=2\n"), (11, 7));
-        assert_eq!(io_totals("8:0 Read 4\n8:0 Write 6\n8:0 Sync 10\n8:0 Async 0\n8:0 Total 10\nTotal 10\n"), (4, 6));
+        assert_eq!(
+            io_totals(
+                "8:0 rbytes=10 wbytes=5 rios=1 wios=1 dbytes=0 dios=0\n8:16 rbytes=1 wbytes=2\n"
+            ),
+            (11, 7)
+        );
+        assert_eq!(
+            io_totals(
+                "8:0 Read 4\n8:0 Write 6\n8:0 Sync 10\n8:0 Async 0\n8:0 Total 10\nTotal 10\n"
+            ),
+            (4, 6)
+        );
         assert_eq!(io_totals(""), (0, 0));
     }
 
@@ -160,33 +185,62 @@ mod tests {
         };
         let mut buffer = Vec::new();
         let v2 = CgroupStatFiles {
-            cpu_stat: file("cpu.stat", "usage_usec 500\nuser_usec 1\nthrottled_usec 20\n"),
+            cpu_stat: file(
+                "cpu.stat",
+                "usage_usec 500\nuser_usec 1\nthrottled_usec 20\n",
+            ),
             memory: file("memory.current", "4096\n"),
             memory_stat: file("memory.stat", "anon 1\ninactive_file 96\n"),
             oom: file("memory.events", "low 0\noom 1\noom_kill 2\n"),
-            pressure_cpu: file("cpu.pressure", "some avg10=0.00 avg60=0.00 avg300=0.00 total=7\n"),
+            pressure_cpu: file(
+                "cpu.pressure",
+                "some avg10=0.00 avg60=0.00 avg300=0.00 total=7\n",
+            ),
             ..CgroupStatFiles::default()
         };
         let reading = CgroupSampler::open(&v2).read(&mut buffer).unwrap();
         assert_eq!(
-            (reading.cpu_usec, reading.throttled_usec, reading.memory, reading.inactive_file),
+            (
+                reading.cpu_usec,
+                reading.throttled_usec,
+                reading.memory,
+                reading.inactive_file
+            ),
             (Some(500), Some(20), Some(4096), Some(96))
         );
-        assert_eq!((reading.oom_kills, reading.pressure_cpu, reading.pids), (Some(2), Some(7), None));
+        assert_eq!(
+            (reading.oom_kills, reading.pressure_cpu, reading.pids),
+            (Some(2), Some(7), None)
+        );
         let v1 = CgroupStatFiles {
             cpuacct: file("cpuacct.usage", "2000000\n"),
-            cpu_stat: file("v1.cpu.stat", "nr_periods 1\nnr_throttled 1\nthrottled_time 3000\n"),
-            memory_stat: file("v1.memory.stat", "inactive_file 1\ntotal_inactive_file 55\n"),
+            cpu_stat: file(
+                "v1.cpu.stat",
+                "nr_periods 1\nnr_throttled 1\nthrottled_time 3000\n",
+            ),
+            memory_stat: file(
+                "v1.memory.stat",
+                "inactive_file 1\ntotal_inactive_file 55\n",
+            ),
             ..CgroupStatFiles::default()
         };
         let reading = CgroupSampler::open(&v1).read(&mut buffer).unwrap();
-        assert_eq!((reading.cpu_usec, reading.throttled_usec, reading.inactive_file), (Some(2000), Some(3), Some(55)));
+        assert_eq!(
+            (
+                reading.cpu_usec,
+                reading.throttled_usec,
+                reading.inactive_file
+            ),
+            (Some(2000), Some(3), Some(55))
+        );
     }
 
     #[test]
     fn open_files_of_current_process_are_counted() {
         let before = open_files(Path::new("/proc/self/fd")).unwrap();
-        let _more: Vec<_> = (0..5).map(|_| std::fs::File::open("/dev/null").unwrap()).collect();
+        let _more: Vec<_> = (0..5)
+            .map(|_| std::fs::File::open("/dev/null").unwrap())
+            .collect();
         assert!(open_files(Path::new("/proc/self/fd")).unwrap() >= before.min(3) + 5);
     }
 }

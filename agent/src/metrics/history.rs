@@ -65,7 +65,9 @@ pub struct Query {
 pub enum QueryError {
     #[error("the step must be greater than zero")]
     NoStep,
-    #[error("{asked} points requested, but the limit is {POINTS_MAX}; use a step of {least} or longer")]
+    #[error(
+        "{asked} points requested, but the limit is {POINTS_MAX}; use a step of {least} or longer"
+    )]
     TooMany { asked: u64, least: Span },
 }
 
@@ -84,10 +86,21 @@ impl History {
     /// Opens the existing databases. A damaged one is moved aside.
     pub fn open(config: HistoryConfig, now: Timestamp) -> io::Result<History> {
         fs::create_dir_all(&config.dir)?;
-        let mut history = History { config, databases: BTreeMap::new(), buffered: BTreeMap::new(), lost: 0, failed_partition: None };
+        let mut history = History {
+            config,
+            databases: BTreeMap::new(),
+            buffered: BTreeMap::new(),
+            lost: 0,
+            failed_partition: None,
+        };
         let mut starts: Vec<u64> = Vec::new();
         for entry in fs::read_dir(&history.config.dir)? {
-            starts.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
+            starts.extend(
+                entry?
+                    .file_name()
+                    .to_str()
+                    .and_then(|name| name.parse::<u64>().ok()),
+            );
         }
         for start in starts {
             let _ = history.database(start); // errors are logged, and the database is skipped
@@ -103,7 +116,12 @@ impl History {
 
     /// Bytes on disk.
     pub fn bytes(&self) -> Bytes {
-        Bytes(self.databases.values().map(|db| sled_open::guarded(|| db.size_on_disk()).unwrap_or(0)).sum())
+        Bytes(
+            self.databases
+                .values()
+                .map(|db| sled_open::guarded(|| db.size_on_disk()).unwrap_or(0))
+                .sum(),
+        )
     }
 
     pub fn append(&mut self, subject: Subject, row: Row) {
@@ -114,7 +132,11 @@ impl History {
         let rows = self.buffered.entry(subject).or_default();
         // Start a new chunk if the clock went backwards, since rows in a chunk must be in order.
         let clock_went_back = rows.last().is_some_and(|last| row.at < last.at);
-        let next = if rows.len() >= ROWS_MAX || clock_went_back { Some(std::mem::take(rows)) } else { None };
+        let next = if rows.len() >= ROWS_MAX || clock_went_back {
+            Some(std::mem::take(rows))
+        } else {
+            None
+        };
         rows.push(row);
         if let Some(full) = next {
             self.write(subject, &full);
@@ -137,7 +159,11 @@ impl History {
         }
         self.buffered = buffered;
         let flush = |db: &sled::Db| sled_open::guarded(|| db.flush()).err();
-        let damaged: Vec<_> = self.databases.iter().filter_map(|(start, db)| Some((*start, flush(db)?))).collect();
+        let damaged: Vec<_> = self
+            .databases
+            .iter()
+            .filter_map(|(start, db)| Some((*start, flush(db)?)))
+            .collect();
         for (start, damage) in damaged {
             self.discard_damaged(start, &damage);
         }
@@ -158,22 +184,34 @@ impl History {
         let length = query.to.since(query.from).0;
         let count = length.div_ceil(query.step.0);
         if count > POINTS_MAX {
-            return Err(QueryError::TooMany { asked: count, least: Span(length.div_ceil(POINTS_MAX)) });
+            return Err(QueryError::TooMany {
+                asked: count,
+                least: Span(length.div_ceil(POINTS_MAX)),
+            });
         }
         let mut sums = vec![vec![(0u128, 0u64, 0u64); count as usize]; query.metrics.len()];
         for row in self.rows(query) {
             let step = (row.at.since(query.from).0 / query.step.0) as usize;
             for (metric, series) in query.metrics.iter().zip(&mut sums) {
-                if let (Some(value), Some((sum, samples, max))) = (row.get(*metric), series.get_mut(step)) {
+                if let (Some(value), Some((sum, samples, max))) =
+                    (row.get(*metric), series.get_mut(step))
+                {
                     *sum += u128::from(value);
                     *samples += 1;
                     *max = value.max(*max);
                 }
             }
         }
-        let point =
-            |(sum, samples, max): &(u128, u64, u64)| (*samples > 0).then(|| Point { mean: (sum / u128::from(*samples)) as u64, max: *max });
-        Ok(sums.iter().map(|series| series.iter().map(point).collect()).collect())
+        let point = |(sum, samples, max): &(u128, u64, u64)| {
+            (*samples > 0).then(|| Point {
+                mean: (sum / u128::from(*samples)) as u64,
+                max: *max,
+            })
+        };
+        Ok(sums
+            .iter()
+            .map(|series| series.iter().map(point).collect())
+            .collect())
     }
 
     /// Returns a subject's rows in the range, from disk and memory, without duplicates.
@@ -186,7 +224,9 @@ impl History {
         let mut damaged = Vec::new();
         // The buffered chunk is also on disk as of the last save, so skip that copy.
         let buffered_rows = self.buffered.get(&query.subject);
-        let buffered_key = buffered_rows.and_then(|rows| rows.first()).map(|r| query.subject.key(r.at));
+        let buffered_key = buffered_rows
+            .and_then(|rows| rows.first())
+            .map(|r| query.subject.key(r.at));
         for (start, db) in &self.databases {
             let read = sled_open::guarded(|| {
                 for item in db.range(first.clone()..last.clone()) {
@@ -196,7 +236,9 @@ impl History {
                     }
                     match chunk::decode(&value) {
                         Ok(chunk) => rows.extend(chunk),
-                        Err(error) => tracing::warn!(%error, "failed to decode a chunk of the metrics history"),
+                        Err(error) => {
+                            tracing::warn!(%error, "failed to decode a chunk of the metrics history")
+                        }
                     }
                 }
                 Ok(())
@@ -208,7 +250,13 @@ impl History {
         for (start, damage) in damaged {
             self.discard_damaged(start, &damage);
         }
-        rows.extend(self.buffered.get(&query.subject).into_iter().flatten().cloned());
+        rows.extend(
+            self.buffered
+                .get(&query.subject)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
         rows.retain(|row| (query.from..query.to).contains(&row.at));
         rows
     }
@@ -272,10 +320,21 @@ impl History {
     /// Drops databases that are past the retention period, and then the oldest ones until the size limit is met.
     fn rotate(&mut self, now: Timestamp) {
         let partition = self.partition_length();
-        let is_expired = |start: u64| Timestamp(start.saturating_add(partition)) + self.config.keep < now;
-        let mut to_remove: Vec<u64> = self.databases.keys().copied().filter(|start| is_expired(*start)).collect();
+        let is_expired =
+            |start: u64| Timestamp(start.saturating_add(partition)) + self.config.keep < now;
+        let mut to_remove: Vec<u64> = self
+            .databases
+            .keys()
+            .copied()
+            .filter(|start| is_expired(*start))
+            .collect();
         // Drop future partitions left by a clock that was ahead. Up to two partitions count as ordinary skew.
-        to_remove.extend(self.databases.keys().copied().filter(|start| *start > now.0.saturating_add(2 * partition)));
+        to_remove.extend(
+            self.databases
+                .keys()
+                .copied()
+                .filter(|start| *start > now.0.saturating_add(2 * partition)),
+        );
         let mut bytes = self.bytes().0;
         for (start, db) in &self.databases {
             if bytes <= self.config.bytes_max.0 || self.databases.len() - to_remove.len() <= 1 {
@@ -294,7 +353,13 @@ impl History {
 }
 
 fn remove(path: &Path) {
-    if let Err(error) = fs::remove_dir_all(path).or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) }) {
+    if let Err(error) = fs::remove_dir_all(path).or_else(|e| {
+        if e.kind() == io::ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(e)
+        }
+    }) {
         tracing::warn!(path = %path.display(), %error, "failed to remove old metrics history");
     }
 }
@@ -314,7 +379,8 @@ fn sync(dir: &Path) -> io::Result<()> {
         }
     }
     fs::File::open(dir)?.sync_all()?;
-    dir.parent().map_or(Ok(()), |parent_dir| fs::File::open(parent_dir)?.sync_all())
+    dir.parent()
+        .map_or(Ok(()), |parent_dir| fs::File::open(parent_dir)?.sync_all())
 }
 
 #[cfg(test)]
@@ -325,7 +391,11 @@ mod tests {
     const START: Timestamp = Timestamp(1_800_000_000_000);
 
     fn config(dir: &Path) -> HistoryConfig {
-        HistoryConfig { dir: dir.join("metrics"), keep: Span::secs(4 * 3600), bytes_max: Bytes::mib(64) }
+        HistoryConfig {
+            dir: dir.join("metrics"),
+            keep: Span::secs(4 * 3600),
+            bytes_max: Bytes::mib(64),
+        }
     }
 
     fn row(second: u64) -> Row {
@@ -336,11 +406,20 @@ mod tests {
 
     fn query(from: u64, to: u64, step: u64) -> Query {
         let at = |s| START + Span::secs(s);
-        Query { subject: Subject::Host, metrics: vec![Metric::Cpu, Metric::Fds], from: at(from), to: at(to), step: Span::secs(step) }
+        Query {
+            subject: Subject::Host,
+            metrics: vec![Metric::Cpu, Metric::Fds],
+            from: at(from),
+            to: at(to),
+            step: Span::secs(step),
+        }
     }
 
     fn cpu(history: &mut History, from: u64, to: u64, step: u64) -> Vec<Option<Point>> {
-        history.query(&query(from, to, step)).unwrap().swap_remove(0)
+        history
+            .query(&query(from, to, step))
+            .unwrap()
+            .swap_remove(0)
     }
 
     #[test]
@@ -353,8 +432,21 @@ mod tests {
         let points = cpu(&mut history, 0, 40, 10);
         assert_eq!(points[1], Some(Point { mean: 14, max: 19 }));
         assert_eq!(points[2], None, "a gap must be None, not zero");
-        assert_eq!(cpu(&mut history, 690, 710, 10), [Some(Point { mean: 194, max: 199 }), None]);
-        assert_eq!(history.query(&query(0, 10, 10)).unwrap()[1], [None], "a metric without samples must be None");
+        assert_eq!(
+            cpu(&mut history, 690, 710, 10),
+            [
+                Some(Point {
+                    mean: 194,
+                    max: 199
+                }),
+                None
+            ]
+        );
+        assert_eq!(
+            history.query(&query(0, 10, 10)).unwrap()[1],
+            [None],
+            "a metric without samples must be None"
+        );
     }
 
     #[test]
@@ -373,12 +465,26 @@ mod tests {
             history.append(Subject::Host, row(second));
         }
         let points = cpu(&mut history, 0, 420, 1);
-        let count_present = |from: usize, to: usize| points[from..to].iter().filter(|p| p.is_some()).count();
-        assert_eq!((count_present(0, 351), count_present(351, 400), count_present(400, 420)), (351, 0, 20));
+        let count_present =
+            |from: usize, to: usize| points[from..to].iter().filter(|p| p.is_some()).count();
+        assert_eq!(
+            (
+                count_present(0, 351),
+                count_present(351, 400),
+                count_present(400, 420)
+            ),
+            (351, 0, 20)
+        );
         // Saving repeatedly does not duplicate rows.
         history.save(START + Span::secs(420));
         history.save(START + Span::secs(421));
-        assert_eq!(cpu(&mut history, 400, 420, 20), [Some(Point { mean: 409, max: 419 })]);
+        assert_eq!(
+            cpu(&mut history, 400, 420, 20),
+            [Some(Point {
+                mean: 409,
+                max: 419
+            })]
+        );
     }
 
     #[test]
@@ -389,7 +495,12 @@ mod tests {
         history.append(alloc, row(5));
         history.close(alloc);
         assert_eq!(cpu(&mut history, 0, 10, 10), [None]);
-        let of_alloc = history.query(&Query { subject: alloc, ..query(0, 10, 10) }).unwrap();
+        let of_alloc = history
+            .query(&Query {
+                subject: alloc,
+                ..query(0, 10, 10)
+            })
+            .unwrap();
         assert_eq!(of_alloc[0][0], Some(Point { mean: 5, max: 5 }));
     }
 
@@ -403,31 +514,57 @@ mod tests {
         }
         let now = START + Span::secs(7 * 3600 + 10);
         history.save(now);
-        let hours = |h: &mut History| (0..8).filter(|n| cpu(h, n * 3600, n * 3600 + 60, 60)[0].is_some()).collect::<Vec<_>>();
+        let hours = |h: &mut History| {
+            (0..8)
+                .filter(|n| cpu(h, n * 3600, n * 3600 + 60, 60)[0].is_some())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(hours(&mut history), [3, 4, 5, 6, 7]);
         drop(history);
-        assert_eq!(hours(&mut History::open(config(dir.path()), now).unwrap()), [3, 4, 5, 6, 7]);
+        assert_eq!(
+            hours(&mut History::open(config(dir.path()), now).unwrap()),
+            [3, 4, 5, 6, 7]
+        );
         assert!(fs::read_dir(dir.path().join("metrics")).unwrap().count() <= 6);
     }
 
     #[test]
     fn size_limit_drops_oldest_partitions_first() {
         let dir = tempfile::tempdir().unwrap();
-        let mut history = History::open(HistoryConfig { bytes_max: Bytes(1), ..config(dir.path()) }, START).unwrap();
+        let mut history = History::open(
+            HistoryConfig {
+                bytes_max: Bytes(1),
+                ..config(dir.path())
+            },
+            START,
+        )
+        .unwrap();
         for hour in 0..3 {
             history.append(Subject::Host, row(hour * 3600));
             history.close(Subject::Host);
         }
         history.save(START + Span::secs(2 * 3600 + 1));
-        let survived: Vec<bool> = (0..3).map(|n| cpu(&mut history, n * 3600, n * 3600 + 60, 60)[0].is_some()).collect();
-        assert_eq!(survived, [false, false, true], "the newest partition must be kept even over the size limit");
+        let survived: Vec<bool> = (0..3)
+            .map(|n| cpu(&mut history, n * 3600, n * 3600 + 60, 60)[0].is_some())
+            .collect();
+        assert_eq!(
+            survived,
+            [false, false, true],
+            "the newest partition must be kept even over the size limit"
+        );
     }
 
     #[test]
     fn too_many_points_error_suggests_a_step() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
-        assert_eq!(history.query(&query(0, 4000, 1)), Err(QueryError::TooMany { asked: 4000, least: Span::secs(2) }));
+        assert_eq!(
+            history.query(&query(0, 4000, 1)),
+            Err(QueryError::TooMany {
+                asked: 4000,
+                least: Span::secs(2)
+            })
+        );
         assert_eq!(history.query(&query(0, 4000, 0)), Err(QueryError::NoStep));
         assert!(history.query(&query(0, 4000, 2)).is_ok());
         assert_eq!(history.query(&query(10, 5, 1)), Ok(vec![vec![], vec![]]));
@@ -447,9 +584,16 @@ mod tests {
         };
         assert_eq!(write_row(&mut history, 1), 1);
         fs::remove_file(&metrics).unwrap();
-        assert_eq!(write_row(&mut history, 2), 2, "the open must not be retried before the next save");
+        assert_eq!(
+            write_row(&mut history, 2),
+            2,
+            "the open must not be retried before the next save"
+        );
         history.save(START + Span::secs(3));
-        assert_eq!((write_row(&mut history, 4), cpu(&mut history, 4, 5, 1)), (2, vec![Some(Point { mean: 4, max: 4 })]));
+        assert_eq!(
+            (write_row(&mut history, 4), cpu(&mut history, 4, 5, 1)),
+            (2, vec![Some(Point { mean: 4, max: 4 })])
+        );
     }
 
     #[test]
@@ -464,7 +608,10 @@ mod tests {
         }
         let mut history = History::open(config(dir.path()), START).unwrap();
         history.append(Subject::Host, row(2));
-        assert_eq!(cpu(&mut history, 2, 3, 1), [Some(Point { mean: 2, max: 2 })]);
+        assert_eq!(
+            cpu(&mut history, 2, 3, 1),
+            [Some(Point { mean: 2, max: 2 })]
+        );
         history.save(START + Span::secs(3));
         assert_eq!(history.lost(), 0);
     }

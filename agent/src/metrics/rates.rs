@@ -58,14 +58,44 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
     const MILLI: u128 = 1000;
     const PER_SECOND: u128 = 1_000_000;
     rate(Metric::Cpu, before.cpu_usec, stats.cpu_usec, MILLI);
-    rate(Metric::CpuThrottled, before.throttled_usec, stats.throttled_usec, MILLI);
-    rate(Metric::PressureCpu, before.pressure_cpu, stats.pressure_cpu, MILLI);
-    rate(Metric::PressureMemory, before.pressure_memory, stats.pressure_memory, MILLI);
-    rate(Metric::PressureIo, before.pressure_io, stats.pressure_io, MILLI);
+    rate(
+        Metric::CpuThrottled,
+        before.throttled_usec,
+        stats.throttled_usec,
+        MILLI,
+    );
+    rate(
+        Metric::PressureCpu,
+        before.pressure_cpu,
+        stats.pressure_cpu,
+        MILLI,
+    );
+    rate(
+        Metric::PressureMemory,
+        before.pressure_memory,
+        stats.pressure_memory,
+        MILLI,
+    );
+    rate(
+        Metric::PressureIo,
+        before.pressure_io,
+        stats.pressure_io,
+        MILLI,
+    );
     rate(Metric::IoRead, before.io_read, stats.io_read, PER_SECOND);
     rate(Metric::IoWrite, before.io_write, stats.io_write, PER_SECOND);
-    rate(Metric::NetReceive, before.net_receive, stats.net_receive, PER_SECOND);
-    rate(Metric::NetTransmit, before.net_transmit, stats.net_transmit, PER_SECOND);
+    rate(
+        Metric::NetReceive,
+        before.net_receive,
+        stats.net_receive,
+        PER_SECOND,
+    );
+    rate(
+        Metric::NetTransmit,
+        before.net_transmit,
+        stats.net_transmit,
+        PER_SECOND,
+    );
     row
 }
 
@@ -74,7 +104,11 @@ mod tests {
     use super::*;
 
     fn at(ms: u64, resource_stats: ResourceStats) -> Reading {
-        Reading { at: Timestamp(1_800_000_000_000 + ms), mono: Duration::from_millis(ms), stats: resource_stats }
+        Reading {
+            at: Timestamp(1_800_000_000_000 + ms),
+            mono: Duration::from_millis(ms),
+            stats: resource_stats,
+        }
     }
 
     #[test]
@@ -103,23 +137,59 @@ mod tests {
         assert_eq!(row.get(Metric::Cpu), Some(500), "half a core");
         assert_eq!(row.get(Metric::IoRead), Some(2000));
         assert_eq!(row.get(Metric::MemoryWorking), Some(700));
-        assert_eq!(row.get(Metric::NetReceive), None, "a missing counter must be None, not zero");
+        assert_eq!(
+            row.get(Metric::NetReceive),
+            None,
+            "a missing counter must be None, not zero"
+        );
     }
 
     #[test]
     fn first_reading_and_decreased_counter_have_no_rate() {
-        let now = at(1000, ResourceStats { cpu_usec: Some(10), pids: Some(3), ..ResourceStats::default() });
+        let now = at(
+            1000,
+            ResourceStats {
+                cpu_usec: Some(10),
+                pids: Some(3),
+                ..ResourceStats::default()
+            },
+        );
         assert_eq!(row(None, &now).get(Metric::Cpu), None);
         assert_eq!(row(None, &now).get(Metric::Pids), Some(3));
-        let later = at(2000, ResourceStats { cpu_usec: Some(5), ..ResourceStats::default() });
+        let later = at(
+            2000,
+            ResourceStats {
+                cpu_usec: Some(5),
+                ..ResourceStats::default()
+            },
+        );
         assert_eq!(row(Some(&now), &later).get(Metric::Cpu), None);
-        assert_eq!(row(Some(&now), &now).get(Metric::Cpu), None, "no time has passed");
+        assert_eq!(
+            row(Some(&now), &now).get(Metric::Cpu),
+            None,
+            "no time has passed"
+        );
     }
 
     #[test]
     fn wall_clock_jump_does_not_affect_rates() {
-        let before = at(1000, ResourceStats { cpu_usec: Some(0), ..ResourceStats::default() });
-        let now = Reading { at: Timestamp(5), ..at(2000, ResourceStats { cpu_usec: Some(250_000), ..ResourceStats::default() }) };
+        let before = at(
+            1000,
+            ResourceStats {
+                cpu_usec: Some(0),
+                ..ResourceStats::default()
+            },
+        );
+        let now = Reading {
+            at: Timestamp(5),
+            ..at(
+                2000,
+                ResourceStats {
+                    cpu_usec: Some(250_000),
+                    ..ResourceStats::default()
+                },
+            )
+        };
         assert_eq!(row(Some(&before), &now).get(Metric::Cpu), Some(250));
     }
 }

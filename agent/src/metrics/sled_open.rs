@@ -47,7 +47,10 @@ pub fn open(path: &Path, cache: u64) -> Result<sled::Db, OpenError> {
         Ok(db) => Ok(db),
         Err(damage) => {
             set_aside(path, &damage)?;
-            probe(path, cache).map_err(|damage| OpenError::Fresh { path: path.to_owned(), damage })
+            probe(path, cache).map_err(|damage| OpenError::Fresh {
+                path: path.to_owned(),
+                damage,
+            })
         }
     }
 }
@@ -69,7 +72,10 @@ pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(Damage::Error(error.to_string())),
         Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+            let text = panic
+                .downcast_ref::<String>()
+                .map(String::as_str)
+                .or_else(|| panic.downcast_ref::<&str>().copied());
             Err(Damage::Panic(text.unwrap_or("no message").to_owned()))
         }
     }
@@ -78,9 +84,12 @@ pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
 /// Waits for the database's file lock, which can outlive its owner: sled's threads exit late, and a child holds it
 /// between fork and exec. sled reports a held lock in the same way as damage.
 fn wait_for_lock(path: &Path) {
-    let Ok(file) = fs::File::open(path.join("db")) else { return };
+    let Ok(file) = fs::File::open(path.join("db")) else {
+        return;
+    };
     let deadline = Instant::now() + OPEN_TIMEOUT;
-    while matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && Instant::now() < deadline {
+    while matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && Instant::now() < deadline
+    {
         thread::sleep(LOCK_POLL_INTERVAL);
     }
     let _ = file.unlock(); // unlock explicitly, since a forked child may keep the file open
@@ -105,12 +114,16 @@ fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
         });
         let _ = result_tx.send(opened); // the caller may have timed out
     };
-    let thread = thread::Builder::new().name("metrics-open".into()).spawn(opening);
+    let thread = thread::Builder::new()
+        .name("metrics-open".into())
+        .spawn(opening);
     thread.map_err(|error| Damage::Error(error.to_string()))?;
     match result_rx.recv_timeout(OPEN_TIMEOUT) {
         Ok(opened) => opened,
         Err(mpsc::RecvTimeoutError::Timeout) => Err(Damage::Hang),
-        Err(mpsc::RecvTimeoutError::Disconnected) => Err(Damage::Panic("the thread that opens the database exited".into())),
+        Err(mpsc::RecvTimeoutError::Disconnected) => Err(Damage::Panic(
+            "the thread that opens the database exited".into(),
+        )),
     }
 }
 
@@ -127,7 +140,11 @@ mod tests {
             for entry in fs::read_dir(dir).unwrap() {
                 let entry = entry.unwrap();
                 let meta = entry.metadata().unwrap();
-                if meta.is_dir() { dirs.push(entry.path()) } else { files.push((meta.len(), entry.path())) }
+                if meta.is_dir() {
+                    dirs.push(entry.path())
+                } else {
+                    files.push((meta.len(), entry.path()))
+                }
             }
         }
         files.sort();
@@ -159,14 +176,24 @@ mod tests {
         let holder = open(&path, 1 << 20).unwrap();
         let (done, opened) = mpsc::channel();
         thread::spawn(move || done.send(open(&path, 1 << 20).unwrap().len()));
-        assert!(opened.recv_timeout(20 * LOCK_POLL_INTERVAL).is_err(), "a locked database must not be treated as damaged");
+        assert!(
+            opened.recv_timeout(20 * LOCK_POLL_INTERVAL).is_err(),
+            "a locked database must not be treated as damaged"
+        );
         drop(holder);
         assert_eq!(opened.recv(), Ok(500));
     }
 
     #[test]
     fn database_opens_after_any_damage() {
-        let truncate = |file: &Path| fs::OpenOptions::new().write(true).open(file).unwrap().set_len(1000).unwrap();
+        let truncate = |file: &Path| {
+            fs::OpenOptions::new()
+                .write(true)
+                .open(file)
+                .unwrap()
+                .set_len(1000)
+                .unwrap()
+        };
         let garbage = |file: &Path| {
             let mut bytes = fs::read(file).unwrap();
             for (n, byte) in bytes.iter_mut().enumerate().filter(|(n, _)| n % 97 < 40) {
@@ -174,7 +201,9 @@ mod tests {
             }
             fs::write(file, bytes).unwrap();
         };
-        let zeros = |file: &Path| fs::write(file, vec![0; fs::metadata(file).unwrap().len() as usize]).unwrap();
+        let zeros = |file: &Path| {
+            fs::write(file, vec![0; fs::metadata(file).unwrap().len() as usize]).unwrap()
+        };
         let corruptions: [&dyn Fn(&Path); 3] = [&truncate, &garbage, &zeros];
         let dir = tempfile::tempdir().unwrap();
         for (n, damage) in corruptions.iter().enumerate() {
@@ -188,7 +217,10 @@ mod tests {
             db.insert("new", "1").unwrap();
             assert_eq!(db.get("new").unwrap().unwrap(), "1");
         }
-        assert!(fs::read_dir(dir.path()).unwrap().count() <= corruptions.len() + 1, "only the latest damaged database must be kept");
+        assert!(
+            fs::read_dir(dir.path()).unwrap().count() <= corruptions.len() + 1,
+            "only the latest damaged database must be kept"
+        );
     }
 
     #[test]
@@ -197,12 +229,18 @@ mod tests {
         let path = dir.path().join("db");
         fs::write(&path, "not a directory").unwrap();
         assert_eq!(open(&path, 1 << 20).unwrap().len(), 0);
-        assert_eq!(fs::read_to_string(path.with_file_name(DAMAGED_NAME)).unwrap(), "not a directory");
+        assert_eq!(
+            fs::read_to_string(path.with_file_name(DAMAGED_NAME)).unwrap(),
+            "not a directory"
+        );
     }
 
     #[test]
     fn panic_is_reported_as_damage() {
         let panics = || -> sled::Result<()> { panic!("segment 7 is odd") };
-        assert_eq!(guarded(panics), Err(Damage::Panic("segment 7 is odd".into())));
+        assert_eq!(
+            guarded(panics),
+            Err(Damage::Panic("segment 7 is odd".into()))
+        );
     }
 }

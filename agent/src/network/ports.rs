@@ -27,9 +27,17 @@ pub fn run_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<RunPort> {
             Driver::Container(container) => container.inner_port(name, *host),
             Driver::Process => *host,
         };
-        Some(RunPort { name: Name::new(name.as_str()).ok()?, inner, host: Some(*host) })
+        Some(RunPort {
+            name: Name::new(name.as_str()).ok()?,
+            inner,
+            host: Some(*host),
+        })
     });
-    let exposed = spec.network.expose.iter().map(|port| RunPort { name: port.name.clone(), inner: port.port, host: None });
+    let exposed = spec.network.expose.iter().map(|port| RunPort {
+        name: port.name.clone(),
+        inner: port.port,
+        host: None,
+    });
     host_ports.chain(exposed).collect()
 }
 
@@ -38,10 +46,22 @@ pub fn run_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<RunPort> {
 /// Binds with `SO_REUSEADDR`, as servers do, so a listener conflicts but connections in TIME_WAIT do not. It does not
 /// listen, so nothing can connect during the check.
 pub fn is_free(port: u16) -> io::Result<bool> {
-    let any: [SocketAddr; 2] = [(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()];
+    let any: [SocketAddr; 2] = [
+        (Ipv4Addr::UNSPECIFIED, port).into(),
+        (Ipv6Addr::UNSPECIFIED, port).into(),
+    ];
     for address in any {
-        let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-        let socket = match rustix::net::socket_with(family, SocketType::STREAM, rustix::net::SocketFlags::CLOEXEC, None) {
+        let family = if address.is_ipv4() {
+            AddressFamily::INET
+        } else {
+            AddressFamily::INET6
+        };
+        let socket = match rustix::net::socket_with(
+            family,
+            SocketType::STREAM,
+            rustix::net::SocketFlags::CLOEXEC,
+            None,
+        ) {
             Ok(socket) => socket,
             Err(rustix::io::Errno::AFNOSUPPORT) if address.is_ipv6() => continue,
             Err(e) => return Err(e.into()),
@@ -65,12 +85,20 @@ pub fn is_free(port: u16) -> io::Result<bool> {
 ///
 /// Scans every process on the host, so it is only called after a conflict.
 pub fn holder(port: u16) -> Option<String> {
-    let entries: Vec<TcpNetEntry> =
-        host_sockets().into_iter().filter(|e| e.local_address.port() == port && e.state != TcpState::TimeWait && e.inode != 0).collect();
+    let entries: Vec<TcpNetEntry> = host_sockets()
+        .into_iter()
+        .filter(|e| e.local_address.port() == port && e.state != TcpState::TimeWait && e.inode != 0)
+        .collect();
     // Prefer a listening socket.
-    let inode = entries.iter().find(|e| e.state == TcpState::Listen).or(entries.first())?.inode;
+    let inode = entries
+        .iter()
+        .find(|e| e.state == TcpState::Listen)
+        .or(entries.first())?
+        .inode;
     let processes = procfs::process::all_processes().ok()?;
-    let process = processes.filter_map(Result::ok).find(|p| socket_inodes(p).contains(&inode))?;
+    let process = processes
+        .filter_map(Result::ok)
+        .find(|p| socket_inodes(p).contains(&inode))?;
     let name = process.stat().map(|s| s.comm).unwrap_or_default();
     Some(format!("{name} (pid {})", process.pid()))
 }
@@ -80,16 +108,26 @@ pub fn listening(pids: &[u32]) -> Vec<u16> {
     let mut ports = BTreeSet::new();
     let mut entries = None;
     for pid in pids.iter().take(PIDS_MAX) {
-        let Ok(process) = i32::try_from(*pid).map_err(drop).and_then(|pid| Process::new(pid).map_err(drop)) else { continue };
+        let Ok(process) = i32::try_from(*pid)
+            .map_err(drop)
+            .and_then(|pid| Process::new(pid).map_err(drop))
+        else {
+            continue;
+        };
         let inodes = socket_inodes(&process);
         if inodes.is_empty() {
             continue;
         }
         // Use the process's own socket table, to see into its network namespace. One table serves all the processes.
         let entries = entries.get_or_insert_with(|| -> Vec<TcpNetEntry> {
-            [process.tcp(), process.tcp6()].into_iter().flat_map(Result::unwrap_or_default).collect()
+            [process.tcp(), process.tcp6()]
+                .into_iter()
+                .flat_map(Result::unwrap_or_default)
+                .collect()
         });
-        let listeners = entries.iter().filter(|e| e.state == TcpState::Listen && inodes.contains(&e.inode));
+        let listeners = entries
+            .iter()
+            .filter(|e| e.state == TcpState::Listen && inodes.contains(&e.inode));
         ports.extend(listeners.map(|e| e.local_address.port()));
     }
     ports.into_iter().take(LISTENING_MAX).collect()
@@ -108,9 +146,14 @@ pub enum PortState {
 pub fn port_state(pid: u32, port: u16) -> Option<PortState> {
     let process = Process::new(i32::try_from(pid).ok()?).ok()?;
     // The IPv6 table is missing on a host without IPv6.
-    let entries = process.tcp().ok()?.into_iter().chain(process.tcp6().unwrap_or_default());
-    let (listeners, connections): (Vec<_>, Vec<_>) =
-        entries.filter(|entry| entry.local_address.port() == port).partition(|entry| entry.state == TcpState::Listen);
+    let entries = process
+        .tcp()
+        .ok()?
+        .into_iter()
+        .chain(process.tcp6().unwrap_or_default());
+    let (listeners, connections): (Vec<_>, Vec<_>) = entries
+        .filter(|entry| entry.local_address.port() == port)
+        .partition(|entry| entry.state == TcpState::Listen);
     Some(match (listeners.is_empty(), connections.is_empty()) {
         (true, _) => PortState::Closed,
         (false, true) => PortState::Listening,
@@ -119,11 +162,16 @@ pub fn port_state(pid: u32, port: u16) -> Option<PortState> {
 }
 
 fn host_sockets() -> Vec<TcpNetEntry> {
-    [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flat_map(Result::unwrap_or_default).collect()
+    [procfs::net::tcp(), procfs::net::tcp6()]
+        .into_iter()
+        .flat_map(Result::unwrap_or_default)
+        .collect()
 }
 
 fn socket_inodes(process: &Process) -> BTreeSet<u64> {
-    let Ok(fds) = process.fd() else { return BTreeSet::new() };
+    let Ok(fds) = process.fd() else {
+        return BTreeSet::new();
+    };
     let sockets = fds.filter_map(Result::ok).filter_map(|fd| match fd.target {
         FDTarget::Socket(inode) => Some(inode),
         _ => None,
@@ -157,13 +205,24 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             assert!(!is_free(port).unwrap(), "{address}");
             let holder = holder(port).unwrap();
-            assert!(holder.ends_with(&format!("(pid {})", std::process::id())), "{holder}");
+            assert!(
+                holder.ends_with(&format!("(pid {})", std::process::id())),
+                "{holder}"
+            );
             assert!(listening(&[std::process::id()]).contains(&port));
-            assert_ne!(port_state(std::process::id(), port).unwrap(), PortState::Closed, "{address}");
+            assert_ne!(
+                port_state(std::process::id(), port).unwrap(),
+                PortState::Closed,
+                "{address}"
+            );
             drop(listener);
             wait_until_free(port);
             assert!(is_free(port).unwrap(), "{address} after it closed");
-            assert_eq!(port_state(std::process::id(), port), Some(PortState::Closed), "{address} after it closed");
+            assert_eq!(
+                port_state(std::process::id(), port),
+                Some(PortState::Closed),
+                "{address} after it closed"
+            );
         }
     }
 

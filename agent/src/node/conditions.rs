@@ -42,16 +42,37 @@ pub struct Sample {
 }
 
 /// Samples the host. The caller supplies the engine status.
-pub fn sample(data_dir: &Path, wall: Timestamp, monotonic: Duration, engine: Option<bool>) -> Sample {
+pub fn sample(
+    data_dir: &Path,
+    wall: Timestamp,
+    monotonic: Duration,
+    engine: Option<bool>,
+) -> Sample {
     let (disk, disk_free) = rustix::fs::statvfs(data_dir)
         .map(|fs| {
             // A file system that allocates inodes on demand reports a total of zero.
-            let free_blocks = if fs.f_files > 0 && fs.f_favail < INODES_MIN { 0 } else { fs.f_bavail };
-            (fs.f_blocks.saturating_mul(fs.f_frsize), free_blocks.saturating_mul(fs.f_frsize))
+            let free_blocks = if fs.f_files > 0 && fs.f_favail < INODES_MIN {
+                0
+            } else {
+                fs.f_bavail
+            };
+            (
+                fs.f_blocks.saturating_mul(fs.f_frsize),
+                free_blocks.saturating_mul(fs.f_frsize),
+            )
         })
         .unwrap_or_default();
-    let memory_stalled = procfs::MemoryPressure::current().ok().map(|pressure| pressure.full.avg60);
-    Sample { wall, monotonic, disk: Bytes(disk), disk_free: Bytes(disk_free), memory_stalled, engine }
+    let memory_stalled = procfs::MemoryPressure::current()
+        .ok()
+        .map(|pressure| pressure.full.avg60);
+    Sample {
+        wall,
+        monotonic,
+        disk: Bytes(disk),
+        disk_free: Bytes(disk_free),
+        memory_stalled,
+        engine,
+    }
 }
 
 /// Derives node conditions from successive samples.
@@ -72,38 +93,85 @@ pub struct Conditions {
 impl Conditions {
     /// Processes a sample and returns the current conditions.
     pub fn update(&mut self, sample: Sample) -> Vec<NodeCondition> {
-        let Sample { wall, monotonic, disk, disk_free, memory_stalled, engine } = sample;
+        let Sample {
+            wall,
+            monotonic,
+            disk,
+            disk_free,
+            memory_stalled,
+            engine,
+        } = sample;
         if disk.0 > 0 {
-            let level = if self.disk_low { DISK_FREE.1 } else { DISK_FREE.0 };
+            let level = if self.disk_low {
+                DISK_FREE.1
+            } else {
+                DISK_FREE.0
+            };
             self.disk_low = u128::from(disk_free.0) * 1000 < u128::from(disk.0) * u128::from(level);
-            self.disk_full = self.disk_low && disk_free.0 < if self.disk_full { DISK_FULL.1.0 } else { DISK_FULL.0.0 };
+            self.disk_full = self.disk_low
+                && disk_free.0
+                    < if self.disk_full {
+                        DISK_FULL.1.0
+                    } else {
+                        DISK_FULL.0.0
+                    };
         }
         if let Some(stalled) = memory_stalled {
-            self.memory_pressure = stalled >= if self.memory_pressure { MEMORY_STALLED.1 } else { MEMORY_STALLED.0 };
+            self.memory_pressure = stalled
+                >= if self.memory_pressure {
+                    MEMORY_STALLED.1
+                } else {
+                    MEMORY_STALLED.0
+                };
         }
         self.engine_seen |= engine == Some(true);
         let offset = wall.0 as i64 - monotonic.as_millis() as i64;
-        if let Some(jump) = self.offset.replace(offset).map(|before| offset - before).filter(|jump| jump.abs() >= JUMP_MIN) {
+        if let Some(jump) = self
+            .offset
+            .replace(offset)
+            .map(|before| offset - before)
+            .filter(|jump| jump.abs() >= JUMP_MIN)
+        {
             self.jump = Some((jump, monotonic));
         }
-        self.jump = self.jump.filter(|(_, at)| monotonic.saturating_sub(*at) < JUMP_REPORT_DURATION);
+        self.jump = self
+            .jump
+            .filter(|(_, at)| monotonic.saturating_sub(*at) < JUMP_REPORT_DURATION);
 
-        let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), message: what };
+        let condition = |kind: &str, what: String| NodeCondition {
+            kind: kind.to_owned(),
+            message: what,
+        };
         let mut raised = Vec::new();
         if self.disk_full {
-            raised.push(condition("disk_full", "the disk is full; no new replicas will be scheduled".to_owned()));
+            raised.push(condition(
+                "disk_full",
+                "the disk is full; no new replicas will be scheduled".to_owned(),
+            ));
         } else if self.disk_low {
-            raised.push(condition("disk_low", format!("less than {}% of disk space is free", DISK_FREE.0 / 10)));
+            raised.push(condition(
+                "disk_low",
+                format!("less than {}% of disk space is free", DISK_FREE.0 / 10),
+            ));
         }
         if self.memory_pressure {
-            raised.push(condition("memory_pressure", "memory pressure is high".to_owned()));
+            raised.push(condition(
+                "memory_pressure",
+                "memory pressure is high".to_owned(),
+            ));
         }
         if engine.map_or(self.engine_seen, |responds| !responds) {
-            raised.push(condition("engine_down", "the container engine is not responding".to_owned()));
+            raised.push(condition(
+                "engine_down",
+                "the container engine is not responding".to_owned(),
+            ));
         }
         if let Some((jump, _)) = self.jump {
             let direction = if jump > 0 { "ahead" } else { "back" };
-            raised.push(condition("clock_jump", format!("the clock jumped {}s {direction}", jump.abs() / 1000)));
+            raised.push(condition(
+                "clock_jump",
+                format!("the clock jumped {}s {direction}", jump.abs() / 1000),
+            ));
         }
         raised
     }
@@ -114,7 +182,11 @@ mod tests {
     use super::*;
 
     fn kinds(conditions: &mut Conditions, sample: Sample) -> Vec<String> {
-        conditions.update(sample).into_iter().map(|condition| condition.kind).collect()
+        conditions
+            .update(sample)
+            .into_iter()
+            .map(|condition| condition.kind)
+            .collect()
     }
 
     fn at(seconds: u64) -> Sample {
@@ -133,19 +205,82 @@ mod tests {
     fn conditions_have_hysteresis() {
         let mut conditions = Conditions::default();
         assert!(kinds(&mut conditions, at(0)).is_empty());
-        assert_eq!(kinds(&mut conditions, Sample { disk_free: Bytes(49), ..at(10) }), ["disk_full"]);
-        assert_eq!(kinds(&mut conditions, Sample { disk_free: Bytes(60), ..at(20) }), ["disk_full"]);
-        assert!(kinds(&mut conditions, Sample { disk_free: Bytes(70), ..at(30) }).is_empty());
-        assert!(kinds(&mut conditions, Sample { memory_stalled: Some(9.0), ..at(40) }).is_empty());
-        assert_eq!(kinds(&mut conditions, Sample { memory_stalled: Some(30.0), ..at(50) }), ["memory_pressure"]);
-        assert_eq!(kinds(&mut conditions, Sample { memory_stalled: Some(3.0), ..at(60) }), ["memory_pressure"]);
+        assert_eq!(
+            kinds(
+                &mut conditions,
+                Sample {
+                    disk_free: Bytes(49),
+                    ..at(10)
+                }
+            ),
+            ["disk_full"]
+        );
+        assert_eq!(
+            kinds(
+                &mut conditions,
+                Sample {
+                    disk_free: Bytes(60),
+                    ..at(20)
+                }
+            ),
+            ["disk_full"]
+        );
+        assert!(
+            kinds(
+                &mut conditions,
+                Sample {
+                    disk_free: Bytes(70),
+                    ..at(30)
+                }
+            )
+            .is_empty()
+        );
+        assert!(
+            kinds(
+                &mut conditions,
+                Sample {
+                    memory_stalled: Some(9.0),
+                    ..at(40)
+                }
+            )
+            .is_empty()
+        );
+        assert_eq!(
+            kinds(
+                &mut conditions,
+                Sample {
+                    memory_stalled: Some(30.0),
+                    ..at(50)
+                }
+            ),
+            ["memory_pressure"]
+        );
+        assert_eq!(
+            kinds(
+                &mut conditions,
+                Sample {
+                    memory_stalled: Some(3.0),
+                    ..at(60)
+                }
+            ),
+            ["memory_pressure"]
+        );
         assert!(kinds(&mut conditions, at(70)).is_empty());
     }
 
     #[test]
     fn disk_thresholds_suit_small_and_large_disks() {
         let mut conditions = Conditions::default();
-        let mut with = |disk, free| kinds(&mut conditions, Sample { disk: Bytes::mib(disk), disk_free: Bytes::mib(free), ..at(0) });
+        let mut with = |disk, free| {
+            kinds(
+                &mut conditions,
+                Sample {
+                    disk: Bytes::mib(disk),
+                    disk_free: Bytes::mib(free),
+                    ..at(0)
+                },
+            )
+        };
         assert!(with(250_000, 20_000).is_empty());
         assert_eq!(with(250_000, 10_000), ["disk_low"]);
         assert_eq!(with(250_000, 1_000), ["disk_full"]);
@@ -159,21 +294,38 @@ mod tests {
     fn engine_down_is_reported_only_if_an_engine_is_or_was_present() {
         let mut conditions = Conditions::default();
         let mut with = |engine| kinds(&mut conditions, Sample { engine, ..at(0) });
-        assert!(with(None).is_empty(), "a host that never had an engine must not report it as down");
+        assert!(
+            with(None).is_empty(),
+            "a host that never had an engine must not report it as down"
+        );
         assert_eq!(with(Some(false)), ["engine_down"]);
         assert!(with(Some(true)).is_empty());
-        assert_eq!(with(None), ["engine_down"], "an engine whose socket disappeared must be reported as down");
+        assert_eq!(
+            with(None),
+            ["engine_down"],
+            "an engine whose socket disappeared must be reported as down"
+        );
     }
 
     #[test]
     fn clock_jump_is_reported_temporarily() {
         let mut conditions = Conditions::default();
         conditions.update(at(0));
-        let later = |seconds: u64, ahead: i64| Sample { wall: Timestamp(at(seconds).wall.0.saturating_add_signed(ahead)), ..at(seconds) };
-        assert!(conditions.update(later(10, 900)).is_empty(), "a small clock correction must not count as a jump");
+        let later = |seconds: u64, ahead: i64| Sample {
+            wall: Timestamp(at(seconds).wall.0.saturating_add_signed(ahead)),
+            ..at(seconds)
+        };
+        assert!(
+            conditions.update(later(10, 900)).is_empty(),
+            "a small clock correction must not count as a jump"
+        );
         let reported = conditions.update(later(20, 3_600_900));
         assert_eq!(reported[0].message, "the clock jumped 3600s ahead");
-        assert_eq!(conditions.update(later(30, 3_600_900)), reported, "the condition text must stay constant");
+        assert_eq!(
+            conditions.update(later(30, 3_600_900)),
+            reported,
+            "the condition text must stay constant"
+        );
         assert!(conditions.update(later(700, 3_600_900)).is_empty());
     }
 }

@@ -118,7 +118,9 @@ struct Reserved {
 }
 
 fn size<'de, D: serde::Deserializer<'de>>(d: D) -> Result<Bytes, D::Error> {
-    String::deserialize(d)?.parse().map_err(serde::de::Error::custom)
+    String::deserialize(d)?
+        .parse()
+        .map_err(serde::de::Error::custom)
 }
 
 /// Reads `node.toml` and runs its device commands. A missing file yields the defaults.
@@ -128,27 +130,67 @@ pub async fn read(data_dir: &Path) -> io::Result<NodeConfig> {
         other => other?,
     };
     if text.len() > FILE_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("longer than {FILE_MAX} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("longer than {FILE_MAX} bytes"),
+        ));
     }
-    let NodeToml { pool, labels, reserved, devices: commands, nvidia, container, build, backup, toolchains } =
-        toml::from_str(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.message().to_owned()))?;
+    let NodeToml {
+        pool,
+        labels,
+        reserved,
+        devices: commands,
+        nvidia,
+        container,
+        build,
+        backup,
+        toolchains,
+    } = toml::from_str(&text)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.message().to_owned()))?;
     if commands.len() > COMMANDS_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("more than {COMMANDS_MAX} device commands")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("more than {COMMANDS_MAX} device commands"),
+        ));
     }
-    if let Some(path) = backup.directories.values().flatten().find(|path| !path.is_absolute()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("backup.directories: {} is not an absolute path", path.display())));
+    if let Some(path) = backup
+        .directories
+        .values()
+        .flatten()
+        .find(|path| !path.is_absolute())
+    {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!(
+                "backup.directories: {} is not an absolute path",
+                path.display()
+            ),
+        ));
     }
-    toolchains.validate().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+    toolchains
+        .validate()
+        .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
     let mut devices = Vec::new();
     for command in commands {
         match run_device_command(&command).await {
             Ok(groups) => devices.extend(groups),
-            Err(error) => tracing::warn!(?command, %error, "a device command failed; its devices are unavailable"),
+            Err(error) => {
+                tracing::warn!(?command, %error, "a device command failed; its devices are unavailable")
+            }
         }
     }
     devices.extend(detect_gpus(nvidia).await);
     let Reserved { cpu, memory, disk } = reserved;
-    Ok(NodeConfig { pool, labels, reserved: HostReserve { cpu, memory, disk }, devices, container, build, backup, toolchains })
+    Ok(NodeConfig {
+        pool,
+        labels,
+        reserved: HostReserve { cpu, memory, disk },
+        devices,
+        container,
+        build,
+        backup,
+        toolchains,
+    })
 }
 
 /// Detects GPUs through NVML. If the driver hangs, its devices are not offered and a thread leaks.
@@ -158,19 +200,32 @@ async fn detect_gpus(nvidia: Nvidia) -> Vec<DeviceGroup> {
         Nvidia::On(true) => (nvml::LIBRARY.to_owned(), false),
         Nvidia::Library(path) => (path, true),
     };
-    match tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(move || nvml::devices(&library))).await {
+    match tokio::time::timeout(
+        TIMEOUT,
+        tokio::task::spawn_blocking(move || nvml::devices(&library)),
+    )
+    .await
+    {
         Ok(Ok(Ok(groups))) => return groups,
         Ok(Ok(Err(NvmlError::NotThere { .. }))) if !explicit => {}
-        Ok(Ok(Err(error))) => tracing::warn!(%error, "failed to detect NVIDIA devices; they are unavailable"),
-        Ok(Err(error)) => tracing::warn!(%error, "failed to detect NVIDIA devices; they are unavailable"),
-        Err(_) => tracing::warn!("the NVIDIA driver is not responding; its devices are unavailable"),
+        Ok(Ok(Err(error))) => {
+            tracing::warn!(%error, "failed to detect NVIDIA devices; they are unavailable")
+        }
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "failed to detect NVIDIA devices; they are unavailable")
+        }
+        Err(_) => {
+            tracing::warn!("the NVIDIA driver is not responding; its devices are unavailable")
+        }
     }
     vec![]
 }
 
 /// Runs one device command and parses its output.
 async fn run_device_command(command: &[String]) -> io::Result<Vec<DeviceGroup>> {
-    let (program, args) = command.split_first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"))?;
+    let (program, args) = command
+        .split_first()
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"))?;
     let mut child = tokio::process::Command::new(program)
         .args(args)
         .env_remove(crate::systemd::NOTIFY_SOCKET_ENV)
@@ -179,20 +234,29 @@ async fn run_device_command(command: &[String]) -> io::Result<Vec<DeviceGroup>> 
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
-    let stdout = child.stdout.take().ok_or_else(|| io::Error::other("no output"))?;
+    let stdout = child
+        .stdout
+        .take()
+        .ok_or_else(|| io::Error::other("no output"))?;
     let read_groups = async {
         let mut bytes = Vec::new();
         stdout.take(OUTPUT_MAX + 1).read_to_end(&mut bytes).await?;
         let status = child.wait().await?;
         match (bytes.len() as u64 > OUTPUT_MAX, status.success()) {
-            (true, _) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("the output exceeds {OUTPUT_MAX} bytes"))),
+            (true, _) => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("the output exceeds {OUTPUT_MAX} bytes"),
+            )),
             (_, false) => Err(io::Error::other(format!("the command failed ({status})"))),
             _ => serde_json::from_slice(&bytes).map_err(io::Error::from),
         }
     };
     match tokio::time::timeout(TIMEOUT, read_groups).await {
         Ok(groups) => groups,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {}s", TIMEOUT.as_secs()))),
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("timed out after {}s", TIMEOUT.as_secs()),
+        )),
     }
 }
 
@@ -205,8 +269,7 @@ mod tests {
     async fn node_toml_is_parsed_and_device_commands_are_run() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).await.unwrap(), NodeConfig::default());
-        let groups =
-            r#"[{"vendor":"acme","type":"fpga","name":"x1","ids":["0"],"paths":{"0":["/dev/fpga0"]},"attributes":{"memory":"8G"}}]"#;
+        let groups = r#"[{"vendor":"acme","type":"fpga","name":"x1","ids":["0"],"paths":{"0":["/dev/fpga0"]},"attributes":{"memory":"8G"}}]"#;
         std::fs::write(dir.path().join("groups.json"), groups).unwrap();
         let path = dir.path().join("groups.json");
         let file = format!(
@@ -215,17 +278,53 @@ mod tests {
         std::fs::write(dir.path().join("node.toml"), file).unwrap();
         let config = read(dir.path()).await.unwrap();
         assert_eq!(config.pool.as_ref().map(Name::as_str), Some("gpu"));
-        assert_eq!((config.reserved.cpu.0, config.reserved.memory.0), (500, 1 << 30));
+        assert_eq!(
+            (config.reserved.cpu.0, config.reserved.memory.0),
+            (500, 1 << 30)
+        );
         assert_eq!(config.devices.len(), 1);
         assert_eq!(config.devices[0].paths["0"], ["/dev/fpga0"]);
-        std::fs::write(dir.path().join("node.toml"), "[backup.directories]\nshop = [\"/srv/shop\"]").unwrap();
+        std::fs::write(
+            dir.path().join("node.toml"),
+            "[backup.directories]\nshop = [\"/srv/shop\"]",
+        )
+        .unwrap();
         let backup = read(dir.path()).await.unwrap().backup;
-        assert_eq!(backup.directories[&"shop".parse::<Name>().unwrap()], [PathBuf::from("/srv/shop")]);
-        std::fs::write(dir.path().join("node.toml"), "[backup.directories]\nshop = [\"srv\"]").unwrap();
-        assert!(read(dir.path()).await.unwrap_err().to_string().contains("not an absolute path"));
-        std::fs::write(dir.path().join("node.toml"), "[toolchains]\nbackends = { pyton = \"conda:python\" }").unwrap();
-        assert!(read(dir.path()).await.unwrap_err().to_string().contains("`pyton` is not a known tool"));
+        assert_eq!(
+            backup.directories[&"shop".parse::<Name>().unwrap()],
+            [PathBuf::from("/srv/shop")]
+        );
+        std::fs::write(
+            dir.path().join("node.toml"),
+            "[backup.directories]\nshop = [\"srv\"]",
+        )
+        .unwrap();
+        assert!(
+            read(dir.path())
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("not an absolute path")
+        );
+        std::fs::write(
+            dir.path().join("node.toml"),
+            "[toolchains]\nbackends = { pyton = \"conda:python\" }",
+        )
+        .unwrap();
+        assert!(
+            read(dir.path())
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("`pyton` is not a known tool")
+        );
         std::fs::write(dir.path().join("node.toml"), "pol = \"gpu\"").unwrap();
-        assert!(read(dir.path()).await.unwrap_err().to_string().contains("unknown field `pol`"));
+        assert!(
+            read(dir.path())
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("unknown field `pol`")
+        );
     }
 }

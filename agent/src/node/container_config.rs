@@ -47,7 +47,9 @@ pub struct ContainerSection {
 impl ContainerSection {
     /// Whether workloads may add a capability, given in upper case and without `CAP_`.
     pub fn allows_capability(&self, name: &str) -> bool {
-        let is_match = |allowed: &String| ["ALL", name].contains(&allowed.to_ascii_uppercase().trim_start_matches("CAP_"));
+        let is_match = |allowed: &String| {
+            ["ALL", name].contains(&allowed.to_ascii_uppercase().trim_start_matches("CAP_"))
+        };
         ALWAYS_ALLOWED.contains(&name) || self.capabilities.iter().any(is_match)
     }
 }
@@ -67,7 +69,9 @@ impl TryFrom<String> for BindAddress {
     fn try_from(text: String) -> Result<Self, String> {
         match text.as_str() {
             "node" => Ok(BindAddress::Node),
-            _ => text.parse().map(BindAddress::Ip).map_err(|_| format!("`container.bind` must be an IP address or \"node\", not {text:?}")),
+            _ => text.parse().map(BindAddress::Ip).map_err(|_| {
+                format!("`container.bind` must be an IP address or \"node\", not {text:?}")
+            }),
         }
     }
 }
@@ -92,9 +96,27 @@ mod tests {
         let parse = |text: &str| toml::from_str::<ContainerSection>(text);
         let section =
             parse("bind = \"node\"\ncapabilities = [\"cap_net_admin\"]\nregistries.\"gcr.io\" = { helper = \"gcloud\" }").unwrap();
-        assert_eq!((section.bind, &section.registries["gcr.io"]), (Some(BindAddress::Node), &RegistryAuth::Helper("gcloud".into())));
-        assert_eq!(["NET_ADMIN", "CHOWN", "SYS_ADMIN", "ALL"].map(|name| section.allows_capability(name)), [true, true, false, false]);
-        assert!(parse("capabilities = [\"ALL\"]").unwrap().allows_capability("SYS_ADMIN"));
-        assert!(parse("bind = \"eth0\"").unwrap_err().to_string().contains("must be an IP address"));
+        assert_eq!(
+            (section.bind, &section.registries["gcr.io"]),
+            (
+                Some(BindAddress::Node),
+                &RegistryAuth::Helper("gcloud".into())
+            )
+        );
+        assert_eq!(
+            ["NET_ADMIN", "CHOWN", "SYS_ADMIN", "ALL"].map(|name| section.allows_capability(name)),
+            [true, true, false, false]
+        );
+        assert!(
+            parse("capabilities = [\"ALL\"]")
+                .unwrap()
+                .allows_capability("SYS_ADMIN")
+        );
+        assert!(
+            parse("bind = \"eth0\"")
+                .unwrap_err()
+                .to_string()
+                .contains("must be an IP address")
+        );
     }
 }

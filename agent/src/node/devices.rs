@@ -40,8 +40,12 @@ impl Devices {
         let mut nvidia = Vec::new();
         for device in assigned {
             let AssignedDevice { kind, id } = device;
-            let group = self.0.iter().find(|group| kind_of(group) == *kind && group.ids.contains(id));
-            let group = group.ok_or_else(|| format!("device {kind} {id} no longer exists on this node"))?;
+            let group = self
+                .0
+                .iter()
+                .find(|group| kind_of(group) == *kind && group.ids.contains(id));
+            let group =
+                group.ok_or_else(|| format!("device {kind} {id} no longer exists on this node"))?;
             let kind_paths = by_kind.entry(group.kind.clone()).or_default();
             for path in group.paths.get(id).into_iter().flatten() {
                 if !kind_paths.contains(path) {
@@ -56,19 +60,32 @@ impl Devices {
             }
         }
         for (kind, paths) in by_kind {
-            access.env.insert(format!("OPTIMUS_DEVICE_{}", env_suffix(&kind)), paths.join(","));
+            access.env.insert(
+                format!("OPTIMUS_DEVICE_{}", env_suffix(&kind)),
+                paths.join(","),
+            );
         }
         if !nvidia.is_empty() {
-            access.env.insert("NVIDIA_VISIBLE_DEVICES".to_owned(), nvidia.join(","));
+            access
+                .env
+                .insert("NVIDIA_VISIBLE_DEVICES".to_owned(), nvidia.join(","));
         }
         let mut allowed = BTreeSet::new();
         for path in &access.paths {
-            allowed.insert(DeviceNode::from_path(Path::new(path)).map_err(|error| format!("device file {path}: {error}"))?);
+            allowed.insert(
+                DeviceNode::from_path(Path::new(path))
+                    .map_err(|error| format!("device file {path}: {error}"))?,
+            );
         }
         // Missing device files need no deny rule: they cannot be opened anyway.
-        let managed = self.0.iter().flat_map(|group| group.paths.values().flatten());
-        access.denied =
-            managed.filter_map(|path| DeviceNode::from_path(Path::new(path)).ok()).filter(|node| !allowed.contains(node)).collect();
+        let managed = self
+            .0
+            .iter()
+            .flat_map(|group| group.paths.values().flatten());
+        access.denied = managed
+            .filter_map(|path| DeviceNode::from_path(Path::new(path)).ok())
+            .filter(|node| !allowed.contains(node))
+            .collect();
         Ok(access)
     }
 }
@@ -79,7 +96,15 @@ fn kind_of(group: &DeviceGroup) -> String {
 
 /// Converts a device kind such as `gpu` to part of an environment variable name.
 fn env_suffix(kind: &str) -> String {
-    kind.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
+    kind.chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() {
+                c.to_ascii_uppercase()
+            } else {
+                '_'
+            }
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -93,34 +118,71 @@ mod tests {
             kind: "gpu-x".into(),
             name: "m".into(),
             ids: devices.iter().map(|(id, _)| (*id).into()).collect(),
-            paths: devices.iter().map(|(id, path)| ((*id).into(), vec![(*path).into(), "/dev/tty".into()])).collect(),
+            paths: devices
+                .iter()
+                .map(|(id, path)| ((*id).into(), vec![(*path).into(), "/dev/tty".into()]))
+                .collect(),
             ..DeviceGroup::default()
         }
     }
 
     fn assigned(vendor: &str, id: &str) -> AssignedDevice {
-        AssignedDevice { kind: format!("{vendor}/gpu-x/m"), id: id.into() }
+        AssignedDevice {
+            kind: format!("{vendor}/gpu-x/m"),
+            id: id.into(),
+        }
     }
 
     #[test]
     fn allocation_may_open_only_assigned_devices() {
-        let devices = Devices::new(vec![group("nvidia", &[("a", "/dev/zero"), ("b", "/dev/full")])]);
+        let devices = Devices::new(vec![group(
+            "nvidia",
+            &[("a", "/dev/zero"), ("b", "/dev/full")],
+        )]);
         let access = devices.access_for(&[assigned("nvidia", "a")]).unwrap();
         assert_eq!(access.paths, ["/dev/zero", "/dev/tty"]);
         assert_eq!(access.env["OPTIMUS_DEVICE_GPU_X"], "/dev/zero,/dev/tty");
         assert_eq!(access.env["NVIDIA_VISIBLE_DEVICES"], "a");
         // A file shared by both devices is allowed for the holder of either.
-        assert_eq!(access.denied, [DeviceNode { block: false, major: 1, minor: 7 }].into());
+        assert_eq!(
+            access.denied,
+            [DeviceNode {
+                block: false,
+                major: 1,
+                minor: 7
+            }]
+            .into()
+        );
         let nothing = devices.access_for(&[]).unwrap();
-        assert_eq!((nothing.paths.len(), nothing.env.len(), nothing.denied.len()), (0, 0, 3));
-        assert_eq!(Devices::default().access_for(&[]).unwrap(), DeviceAccess::default());
+        assert_eq!(
+            (nothing.paths.len(), nothing.env.len(), nothing.denied.len()),
+            (0, 0, 3)
+        );
+        assert_eq!(
+            Devices::default().access_for(&[]).unwrap(),
+            DeviceAccess::default()
+        );
     }
 
     #[test]
     fn missing_device_is_named_in_error() {
         let devices = Devices::new(vec![group("acme", &[("a", "/nonexistent/acme0")])]);
-        assert!(devices.access_for(&[assigned("acme", "z")]).unwrap_err().contains("acme/gpu-x/m z"));
-        assert!(devices.access_for(&[assigned("acme", "a")]).unwrap_err().contains("/nonexistent/acme0"));
-        assert_eq!(devices.access_for(&[]).unwrap().denied.len(), 1, "only the device file that exists must be denied");
+        assert!(
+            devices
+                .access_for(&[assigned("acme", "z")])
+                .unwrap_err()
+                .contains("acme/gpu-x/m z")
+        );
+        assert!(
+            devices
+                .access_for(&[assigned("acme", "a")])
+                .unwrap_err()
+                .contains("/nonexistent/acme0")
+        );
+        assert_eq!(
+            devices.access_for(&[]).unwrap().denied.len(),
+            1,
+            "only the device file that exists must be denied"
+        );
     }
 }

@@ -36,10 +36,25 @@ pub struct ConfiguredFacts {
 
 /// Collects the facts of this host. Unreadable values are logged and left empty, because a node with incomplete facts
 /// is better than none. `tools` are the attributes that describe its toolchains.
-pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerprint], tools: BTreeMap<String, String>) -> NodeFingerprint {
-    let ConfiguredFacts { name, address, ports, labels, data_dir, node_config: config } = settings;
+pub fn gather(
+    settings: &ConfiguredFacts,
+    cgroup: &str,
+    drivers: &[DriverFingerprint],
+    tools: BTreeMap<String, String>,
+) -> NodeFingerprint {
+    let ConfiguredFacts {
+        name,
+        address,
+        ports,
+        labels,
+        data_dir,
+        node_config: config,
+    } = settings;
     let host = rustix::system::uname();
-    let unenforced = drivers.iter().flat_map(|d| d.unenforced.iter().cloned()).collect();
+    let unenforced = drivers
+        .iter()
+        .flat_map(|d| d.unenforced.iter().cloned())
+        .collect();
     let (disk, disk_free) = disk_space(data_dir);
     let mut labels = labels.clone();
     labels.extend(config.labels.clone());
@@ -53,7 +68,9 @@ pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerp
         reserved: config.reserved,
         devices: config.devices.clone(),
         load: load(),
-        name: name.clone().unwrap_or_else(|| host.nodename().to_string_lossy().into_owned()),
+        name: name
+            .clone()
+            .unwrap_or_else(|| host.nodename().to_string_lossy().into_owned()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cpu: cores(),
         memory: memory(),
@@ -61,7 +78,11 @@ pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerp
         kernel: host.release().to_string_lossy().into_owned(),
         cgroup: cgroup.to_owned(),
         unenforced,
-        drivers: drivers.iter().filter(|d| d.usable).map(|d| d.name.to_owned()).collect(),
+        drivers: drivers
+            .iter()
+            .filter(|d| d.usable)
+            .map(|d| d.name.to_owned())
+            .collect(),
         ports: *ports,
         address: address.clone(),
         boot_id: boot_id(),
@@ -72,15 +93,28 @@ pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerp
 }
 
 /// Returns the attributes that placement constraints can match, in addition to the standard node fields.
-fn attributes(host: &rustix::system::Uname, cgroup: &str, drivers: &[DriverFingerprint]) -> BTreeMap<String, String> {
+fn attributes(
+    host: &rustix::system::Uname,
+    cgroup: &str,
+    drivers: &[DriverFingerprint],
+) -> BTreeMap<String, String> {
     let text = |value: &std::ffi::CStr| value.to_string_lossy().into_owned();
     let mut found = BTreeMap::from([
-        ("kernel.name".to_owned(), text(host.sysname()).to_lowercase()),
+        (
+            "kernel.name".to_owned(),
+            text(host.sysname()).to_lowercase(),
+        ),
         ("kernel.version".to_owned(), text(host.release())),
-        ("cpu.arch".to_owned(), architecture(&text(host.machine())).to_owned()),
+        (
+            "cpu.arch".to_owned(),
+            architecture(&text(host.machine())).to_owned(),
+        ),
         ("cpu.cores".to_owned(), (cores().0 / 1000).to_string()),
         ("cgroup.version".to_owned(), cgroup.to_owned()),
-        (protocol::PROTOCOL_ATTRIBUTE.to_owned(), protocol::PROTOCOL.1.to_string()),
+        (
+            protocol::PROTOCOL_ATTRIBUTE.to_owned(),
+            protocol::PROTOCOL.1.to_string(),
+        ),
         ("hostname".to_owned(), text(host.nodename())),
     ]);
     for driver in drivers.iter().filter(|d| d.usable) {
@@ -102,7 +136,15 @@ fn os_release(text: &str) -> impl Iterator<Item = (String, String)> + '_ {
             "VERSION_ID" => "os.version",
             _ => return None,
         };
-        Some((name.to_owned(), value.trim_matches('"').chars().filter(|c| !c.is_control()).take(64).collect()))
+        Some((
+            name.to_owned(),
+            value
+                .trim_matches('"')
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(64)
+                .collect(),
+        ))
     })
 }
 
@@ -112,7 +154,10 @@ fn disk_space(dir: &Path) -> (Bytes, Bytes) {
         Ok(fs) => {
             // Round free space down to whole GiB, so that the facts change less often.
             let free = fs.f_bavail.saturating_mul(fs.f_frsize);
-            (Bytes(fs.f_blocks.saturating_mul(fs.f_frsize)), Bytes(free >> 30 << 30))
+            (
+                Bytes(fs.f_blocks.saturating_mul(fs.f_frsize)),
+                Bytes(free >> 30 << 30),
+            )
         }
         Err(error) => {
             tracing::warn!(%error, dir = %dir.display(), "failed to read the disk size");
@@ -123,7 +168,9 @@ fn disk_space(dir: &Path) -> (Bytes, Bytes) {
 
 /// Returns the one-minute load average in thousandths of total CPU capacity, rounded down to `LOAD_STEP`.
 pub fn load() -> u16 {
-    let Ok(average) = procfs::LoadAverage::current() else { return 0 };
+    let Ok(average) = procfs::LoadAverage::current() else {
+        return 0;
+    };
     let thousandths = f64::from(average.one) * 1_000_000.0 / f64::from(cores().0.max(1));
     (thousandths.clamp(0.0, 1000.0) as u16) / LOAD_STEP * LOAD_STEP
 }
@@ -142,9 +189,15 @@ pub fn boot_id() -> String {
 fn cores() -> Millicores {
     // Count the cores this process may use, not the machine's: an agent in a container may have fewer.
     match std::thread::available_parallelism() {
-        Ok(cores) => Millicores(u32::try_from(cores.get()).unwrap_or(u32::MAX / 1000).saturating_mul(1000)),
+        Ok(cores) => Millicores(
+            u32::try_from(cores.get())
+                .unwrap_or(u32::MAX / 1000)
+                .saturating_mul(1000),
+        ),
         Err(error) => {
-            let cpus = procfs::CpuInfo::current().map(|c| c.num_cores()).unwrap_or(1);
+            let cpus = procfs::CpuInfo::current()
+                .map(|c| c.num_cores())
+                .unwrap_or(1);
             tracing::warn!(%error, cpus, "failed to determine the number of usable cores");
             Millicores(u32::try_from(cpus).unwrap_or(1).saturating_mul(1000))
         }
@@ -175,21 +228,52 @@ mod tests {
             data_dir: "/".into(),
             node_config: NodeConfig::default(),
         };
-        let driver = DriverFingerprint { name: "process", usable: true, unenforced: vec!["cpu: no controller".into()] };
+        let driver = DriverFingerprint {
+            name: "process",
+            usable: true,
+            unenforced: vec!["cpu: no controller".into()],
+        };
         let tools = BTreeMap::from([("toolchain.go".to_owned(), "1.22.1".to_owned())]);
-        let facts = gather(&settings, "v1", &[driver, DriverFingerprint { name: "container", usable: false, unenforced: vec![] }], tools);
+        let facts = gather(
+            &settings,
+            "v1",
+            &[
+                driver,
+                DriverFingerprint {
+                    name: "container",
+                    usable: false,
+                    unenforced: vec![],
+                },
+            ],
+            tools,
+        );
         assert!(facts.cpu.0 >= 1000 && facts.memory.0 > 1 << 20);
         assert!(facts.disk.0 > 0 && facts.load.is_multiple_of(LOAD_STEP));
         assert_eq!(facts.attributes["kernel.name"], "linux");
         assert_eq!(
-            (facts.attributes["kernel.version"].as_str(), facts.attributes["driver.process"].as_str()),
+            (
+                facts.attributes["kernel.version"].as_str(),
+                facts.attributes["driver.process"].as_str()
+            ),
             (facts.kernel.as_str(), "1")
         );
         assert!(!facts.attributes.contains_key("driver.container"));
         assert_eq!(facts.attributes["toolchain.go"], "1.22.1");
         let debian: Vec<_> = os_release("ID=debian\nVERSION_ID=\"12\"\nNAME=x\n").collect();
-        assert_eq!(debian, [("os.name".to_owned(), "debian".to_owned()), ("os.version".to_owned(), "12".to_owned())]);
+        assert_eq!(
+            debian,
+            [
+                ("os.name".to_owned(), "debian".to_owned()),
+                ("os.version".to_owned(), "12".to_owned())
+            ]
+        );
         assert!(!facts.name.is_empty() && !facts.kernel.is_empty() && facts.boot_id.len() == 36);
-        assert_eq!((facts.drivers, facts.unenforced), (vec!["process".to_owned()], vec!["cpu: no controller".to_owned()]));
+        assert_eq!(
+            (facts.drivers, facts.unenforced),
+            (
+                vec!["process".to_owned()],
+                vec!["cpu: no controller".to_owned()]
+            )
+        );
     }
 }

@@ -14,7 +14,8 @@ const DEVICES_MAX: u32 = 64;
 /// Size of string buffers, as given in the NVML documentation.
 const TEXT_MAX: usize = 96;
 /// Device files that every GPU user needs in addition to the GPU's own.
-const SHARED_DEVICE_FILES: [&str; 3] = ["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"];
+const SHARED_DEVICE_FILES: [&str; 3] =
+    ["/dev/nvidiactl", "/dev/nvidia-uvm", "/dev/nvidia-uvm-tools"];
 
 /// Failure to query NVML.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +44,10 @@ struct Library(Handle);
 
 impl Library {
     fn open(name: &str) -> Result<Library, NvmlError> {
-        let failed = |why: String| NvmlError::NotThere { library: name.to_owned(), why };
+        let failed = |why: String| NvmlError::NotThere {
+            library: name.to_owned(),
+            why,
+        };
         let path = CString::new(name).map_err(|_| failed("the name contains a NUL byte".into()))?;
         // SAFETY: the path is NUL-terminated. The library's initializers run; it is the driver's own, or a test's.
         let handle = unsafe { libc::dlopen(path.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
@@ -51,7 +55,11 @@ impl Library {
             // SAFETY: `dlerror` returns a thread-local NUL-terminated string, or null.
             let why = unsafe {
                 let text = libc::dlerror();
-                if text.is_null() { "unknown".to_owned() } else { CStr::from_ptr(text).to_string_lossy().into_owned() }
+                if text.is_null() {
+                    "unknown".to_owned()
+                } else {
+                    CStr::from_ptr(text).to_string_lossy().into_owned()
+                }
             };
             return Err(failed(why));
         }
@@ -76,22 +84,42 @@ impl Library {
 }
 
 fn checked(function: &'static str, code: c_int) -> Result<(), NvmlError> {
-    if code == 0 { Ok(()) } else { Err(NvmlError::Refused { function, code }) }
+    if code == 0 {
+        Ok(())
+    } else {
+        Err(NvmlError::Refused { function, code })
+    }
 }
 
 /// Calls an NVML function that fills a string buffer.
-fn read_string(function: &'static str, query: impl Fn(*mut c_char, c_uint) -> c_int) -> Result<String, NvmlError> {
+fn read_string(
+    function: &'static str,
+    query: impl Fn(*mut c_char, c_uint) -> c_int,
+) -> Result<String, NvmlError> {
     let mut buffer = [0u8; TEXT_MAX];
     // The last byte stays zero, whatever the library writes.
-    checked(function, query(buffer.as_mut_ptr().cast(), (TEXT_MAX - 1) as c_uint))?;
-    Ok(CStr::from_bytes_until_nul(&buffer).map(|text| text.to_string_lossy().into_owned()).unwrap_or_default())
+    checked(
+        function,
+        query(buffer.as_mut_ptr().cast(), (TEXT_MAX - 1) as c_uint),
+    )?;
+    Ok(CStr::from_bytes_until_nul(&buffer)
+        .map(|text| text.to_string_lossy().into_owned())
+        .unwrap_or_default())
 }
 
 /// Normalizes a model name for use in constraints: `NVIDIA A100-SXM4-80GB` becomes `a100-sxm4-80gb`.
 fn model(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     let name = name.strip_prefix("nvidia ").unwrap_or(&name);
-    name.chars().map(|c| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' }).collect()
+    name.chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() || "._-".contains(c) {
+                c
+            } else {
+                '-'
+            }
+        })
+        .collect()
 }
 
 /// Queries all devices. Blocks for as long as the driver takes.
@@ -119,31 +147,51 @@ pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
 
         checked("nvmlInit_v2", init())?;
         let query = || {
-            let driver = read_string("nvmlSystemGetDriverVersion", |buffer, length| version(buffer, length))?;
+            let driver = read_string("nvmlSystemGetDriverVersion", |buffer, length| {
+                version(buffer, length)
+            })?;
             let mut n = 0;
             checked("nvmlDeviceGetCount_v2", count(&mut n))?;
             let mut groups: BTreeMap<(String, u64), DeviceGroup> = BTreeMap::new();
             for index in 0..n.min(DEVICES_MAX) {
                 let mut device: Handle = std::ptr::null_mut();
-                checked("nvmlDeviceGetHandleByIndex_v2", by_index(index, &mut device))?;
-                let id = read_string("nvmlDeviceGetUUID", |buffer, length| uuid(device, buffer, length))?;
-                let name = read_string("nvmlDeviceGetName", |buffer, length| name(device, buffer, length))?;
+                checked(
+                    "nvmlDeviceGetHandleByIndex_v2",
+                    by_index(index, &mut device),
+                )?;
+                let id = read_string("nvmlDeviceGetUUID", |buffer, length| {
+                    uuid(device, buffer, length)
+                })?;
+                let name = read_string("nvmlDeviceGetName", |buffer, length| {
+                    name(device, buffer, length)
+                })?;
                 let mut number = 0;
                 let mut memory = Memory::default();
                 checked("nvmlDeviceGetMinorNumber", minor(device, &mut number))?;
                 checked("nvmlDeviceGetMemoryInfo", memory_of(device, &mut memory))?;
-                let shared = SHARED_DEVICE_FILES.iter().filter(|path| Path::new(path).exists()).map(|path| (*path).to_owned());
-                let paths = [format!("/dev/nvidia{number}")].into_iter().chain(shared).collect();
-                let group = groups.entry((model(&name), memory.total)).or_insert_with(|| DeviceGroup {
-                    vendor: "nvidia".into(),
-                    kind: "gpu".into(),
-                    name: model(&name),
-                    attributes: BTreeMap::from([
-                        ("memory".to_owned(), Bytes(memory.total >> 20 << 20).to_string()),
-                        ("driver".to_owned(), driver.clone()),
-                    ]),
-                    ..DeviceGroup::default()
-                });
+                let shared = SHARED_DEVICE_FILES
+                    .iter()
+                    .filter(|path| Path::new(path).exists())
+                    .map(|path| (*path).to_owned());
+                let paths = [format!("/dev/nvidia{number}")]
+                    .into_iter()
+                    .chain(shared)
+                    .collect();
+                let group = groups
+                    .entry((model(&name), memory.total))
+                    .or_insert_with(|| DeviceGroup {
+                        vendor: "nvidia".into(),
+                        kind: "gpu".into(),
+                        name: model(&name),
+                        attributes: BTreeMap::from([
+                            (
+                                "memory".to_owned(),
+                                Bytes(memory.total >> 20 << 20).to_string(),
+                            ),
+                            ("driver".to_owned(), driver.clone()),
+                        ]),
+                        ..DeviceGroup::default()
+                    });
                 group.ids.push(id.clone());
                 group.paths.insert(id, paths);
             }
@@ -181,7 +229,11 @@ mod tests {
         let code = dir.path().join("fake.c");
         let library = dir.path().join("libnvidia-ml.so");
         std::fs::write(&code, source).unwrap();
-        let built = std::process::Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&code).status();
+        let built = std::process::Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .arg(&library)
+            .arg(&code)
+            .status();
         assert!(built.expect("the tests need a C compiler, cc").success());
         let library = library.to_str().unwrap().to_owned();
         (dir, library)
@@ -191,19 +243,49 @@ mod tests {
     fn devices_are_grouped_by_model_and_memory() {
         let (_dir, library) = build(FAKE);
         let groups = devices(&library).unwrap();
-        assert_eq!(groups.iter().map(|g| (g.name.as_str(), g.ids.len())).collect::<Vec<_>>(), [("a100-sxm4-80gb", 2), ("tesla-t4", 1)]);
-        assert_eq!((groups[0].ids[1].as_str(), groups[0].paths["GPU-1"][0].as_str()), ("GPU-1", "/dev/nvidia1"));
-        assert_eq!((groups[1].attributes["memory"].as_str(), groups[1].attributes["driver"].as_str()), ("15G", "550.54.15"));
+        assert_eq!(
+            groups
+                .iter()
+                .map(|g| (g.name.as_str(), g.ids.len()))
+                .collect::<Vec<_>>(),
+            [("a100-sxm4-80gb", 2), ("tesla-t4", 1)]
+        );
+        assert_eq!(
+            (
+                groups[0].ids[1].as_str(),
+                groups[0].paths["GPU-1"][0].as_str()
+            ),
+            ("GPU-1", "/dev/nvidia1")
+        );
+        assert_eq!(
+            (
+                groups[1].attributes["memory"].as_str(),
+                groups[1].attributes["driver"].as_str()
+            ),
+            ("15G", "550.54.15")
+        );
         // A second query initializes the library again.
         assert_eq!(devices(&library).unwrap(), groups);
     }
 
     #[test]
     fn missing_or_broken_library_is_reported() {
-        assert!(matches!(devices("/nonexistent/libnvidia-ml.so").unwrap_err(), NvmlError::NotThere { .. }));
+        assert!(matches!(
+            devices("/nonexistent/libnvidia-ml.so").unwrap_err(),
+            NvmlError::NotThere { .. }
+        ));
         let (_dir, old) = build("int nvmlInit_v2(void) { return 0; }");
-        assert!(matches!(devices(&old).unwrap_err(), NvmlError::NoFunction("nvmlShutdown")));
+        assert!(matches!(
+            devices(&old).unwrap_err(),
+            NvmlError::NoFunction("nvmlShutdown")
+        ));
         let (_dir, broken) = build(&FAKE.replace("{ up++; return 0; }", "{ return 9; }"));
-        assert!(matches!(devices(&broken).unwrap_err(), NvmlError::Refused { function: "nvmlInit_v2", code: 9 }));
+        assert!(matches!(
+            devices(&broken).unwrap_err(),
+            NvmlError::Refused {
+                function: "nvmlInit_v2",
+                code: 9
+            }
+        ));
     }
 }

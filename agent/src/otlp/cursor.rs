@@ -27,7 +27,13 @@ pub struct Range {
 
 impl Range {
     fn empty(segment: &Segment, offset: u64) -> Self {
-        Range { attempt: segment.attempt, number: segment.number, start: offset, end: offset, lines: 0 }
+        Range {
+            attempt: segment.attempt,
+            number: segment.number,
+            start: offset,
+            end: offset,
+            lines: 0,
+        }
     }
 
     fn id(&self) -> (u32, u64) {
@@ -36,8 +42,17 @@ impl Range {
 
     /// Opens the segment at `offset`. Returns `None` if it was deleted.
     fn open(&self, dir: &Path, offset: u64) -> io::Result<Option<BufReader<SegmentSource>>> {
-        let path = dir.join(self.attempt.to_string()).join(segments::plain_name(self.number));
-        let Some(mut source) = segments::open(&Segment { attempt: self.attempt, number: self.number, path })? else { return Ok(None) };
+        let path = dir
+            .join(self.attempt.to_string())
+            .join(segments::plain_name(self.number));
+        let Some(mut source) = segments::open(&Segment {
+            attempt: self.attempt,
+            number: self.number,
+            path,
+        })?
+        else {
+            return Ok(None);
+        };
         match &mut source {
             SegmentSource::Plain(file) => file.seek(SeekFrom::Start(offset))?,
             SegmentSource::Compressed(text) => io::copy(&mut text.take(offset), &mut io::sink())?,
@@ -47,7 +62,9 @@ impl Range {
 
     /// Extends the range by the lines that were written after its end.
     fn count_new_lines(&mut self, dir: &Path) -> io::Result<()> {
-        let Some(mut file) = self.open(dir, self.end)? else { return Ok(()) };
+        let Some(mut file) = self.open(dir, self.end)? else {
+            return Ok(());
+        };
         let mut offset = self.end;
         loop {
             let block = file.fill_buf()?;
@@ -78,8 +95,12 @@ pub struct Cursor(VecDeque<Range>);
 impl Cursor {
     /// Creates a cursor behind the lines that exist now. The default cursor is before the first line.
     pub fn at_end(dir: &Path) -> io::Result<Self> {
-        let Some(last) = segments::list(dir)?.pop() else { return Ok(Cursor::default()) };
-        Ok(Cursor([Range::empty(&last, last.path.metadata()?.len())].into()))
+        let Some(last) = segments::list(dir)?.pop() else {
+            return Ok(Cursor::default());
+        };
+        Ok(Cursor(
+            [Range::empty(&last, last.path.metadata()?.len())].into(),
+        ))
     }
 
     pub fn pending(&self) -> u64 {
@@ -89,8 +110,17 @@ impl Cursor {
     /// Counts the new lines, and adds the unsent lines of deleted segments to `lost`.
     pub fn scan(&mut self, dir: &Path, lost: &mut u64) -> io::Result<()> {
         let listed = segments::list(dir)?;
-        let exists = |range: &Range| listed.binary_search_by_key(&range.id(), |segment| (segment.attempt, segment.number)).is_ok();
-        *lost += self.0.iter_mut().filter(|range| !exists(range)).map(Range::discard).sum::<u64>();
+        let exists = |range: &Range| {
+            listed
+                .binary_search_by_key(&range.id(), |segment| (segment.attempt, segment.number))
+                .is_ok()
+        };
+        *lost += self
+            .0
+            .iter_mut()
+            .filter(|range| !exists(range))
+            .map(Range::discard)
+            .sum::<u64>();
         for segment in &listed {
             let mut range = Range::empty(segment, 0);
             let previous = self.0.back().copied();
@@ -99,22 +129,33 @@ impl Cursor {
                 Some(last) if range.id() == last.id() => skip_corrupt(last.count_new_lines(dir))?,
                 _ => {
                     skip_corrupt(range.count_new_lines(dir))?;
-                    let missed = match previous.filter(|previous| previous.attempt == range.attempt) {
+                    let missed = match previous.filter(|previous| previous.attempt == range.attempt)
+                    {
                         Some(previous) => {
-                            let rest = if exists(&previous) { 0 } else { range.end.saturating_sub(previous.end) };
-                            (range.number - previous.number - 1).saturating_mul(range.end).saturating_add(rest)
+                            let rest = if exists(&previous) {
+                                0
+                            } else {
+                                range.end.saturating_sub(previous.end)
+                            };
+                            (range.number - previous.number - 1)
+                                .saturating_mul(range.end)
+                                .saturating_add(rest)
                         }
                         None => range.number.saturating_mul(range.end),
                     };
                     // These bytes were written and deleted between two scans, so their lines can only be estimated,
                     // from the segment that follows them.
-                    *lost += missed.saturating_mul(range.lines).checked_div(range.end).unwrap_or(0);
+                    *lost += missed
+                        .saturating_mul(range.lines)
+                        .checked_div(range.end)
+                        .unwrap_or(0);
                     self.0.push_back(range);
                 }
             }
         }
         let last = self.0.back().map(Range::id);
-        self.0.retain(|range| range.lines > 0 || Some(range.id()) == last);
+        self.0
+            .retain(|range| range.lines > 0 || Some(range.id()) == last);
         Ok(())
     }
 
@@ -125,20 +166,33 @@ impl Cursor {
 
     /// Marks the lines of a segment as done, except for `rest`, which comes from [`RangeReader::rest`].
     pub fn advance(&mut self, rest: Range) {
-        if let Some(range) = self.0.iter_mut().find(|range| range.id() == rest.id() && range.end == rest.end) {
+        if let Some(range) = self
+            .0
+            .iter_mut()
+            .find(|range| range.id() == rest.id() && range.end == rest.end)
+        {
             *range = rest;
         }
     }
 
     /// Gives up the lines of [`Cursor::next_range`] and returns their number.
     pub fn discard_next_range(&mut self) -> u64 {
-        self.0.iter_mut().find(|range| range.lines > 0).map_or(0, Range::discard)
+        self.0
+            .iter_mut()
+            .find(|range| range.lines > 0)
+            .map_or(0, Range::discard)
     }
 }
 
 /// Ignores errors in a segment's content, which would recur at every attempt and block the later segments.
 fn skip_corrupt(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.raw_os_error().is_some() { Err(error) } else { Ok(()) })
+    result.or_else(|error| {
+        if error.raw_os_error().is_some() {
+            Err(error)
+        } else {
+            Ok(())
+        }
+    })
 }
 
 /// Reads the lines of a range.
@@ -151,8 +205,14 @@ pub struct RangeReader {
 
 impl RangeReader {
     pub fn open(dir: &Path, range: Range) -> io::Result<Self> {
-        let file = range.open(dir, range.start)?.ok_or_else(|| io::Error::other("the segment was deleted"))?;
-        Ok(RangeReader { file, rest: range, line: Vec::new() })
+        let file = range
+            .open(dir, range.start)?
+            .ok_or_else(|| io::Error::other("the segment was deleted"))?;
+        Ok(RangeReader {
+            file,
+            rest: range,
+            line: Vec::new(),
+        })
     }
 
     /// Whether lines remain in a compressed segment, which a new reader would have to decompress from its start.
@@ -163,7 +223,11 @@ impl RangeReader {
     pub fn next_line(&mut self) -> io::Result<Option<LogLine>> {
         while self.rest.lines > 0 {
             self.line.clear();
-            let mut length = self.file.by_ref().take(LINE_MAX as u64).read_until(b'\n', &mut self.line)?;
+            let mut length = self
+                .file
+                .by_ref()
+                .take(LINE_MAX as u64)
+                .read_until(b'\n', &mut self.line)?;
             if length == 0 {
                 return Err(io::Error::other("the segment was truncated"));
             }
@@ -199,7 +263,10 @@ mod tests {
 
     fn take(cursor: &mut Cursor, dir: &Path, count: usize) -> Vec<String> {
         let mut reader = RangeReader::open(dir, cursor.next_range().unwrap()).unwrap();
-        let lines = std::iter::from_fn(|| reader.next_line().unwrap()).take(count).map(|line| line.text).collect();
+        let lines = std::iter::from_fn(|| reader.next_line().unwrap())
+            .take(count)
+            .map(|line| line.text)
+            .collect();
         cursor.advance(reader.rest);
         lines
     }
@@ -217,11 +284,18 @@ mod tests {
         append(dir, "1/log.1", 5..6);
         compact(&dir.join("1"), Bytes::mib(1), None).unwrap();
         fs::create_dir(dir.join("2")).unwrap();
-        fs::write(dir.join("2/log.0"), format!("5 O {}\n5 O next\n5 O incomple", "x".repeat(2 * LINE_MAX))).unwrap();
+        fs::write(
+            dir.join("2/log.0"),
+            format!("5 O {}\n5 O next\n5 O incomple", "x".repeat(2 * LINE_MAX)),
+        )
+        .unwrap();
         assert_eq!(scan(&mut cursor, dir), (5, 0));
         assert_eq!(take(&mut cursor, dir, 9), ["line 00003", "line 00004"]);
         assert_eq!(take(&mut cursor, dir, 9), ["line 00005"]);
-        assert_eq!(take(&mut cursor, dir, 9), ["x".repeat(LINE_MAX - 4), "next".to_owned()]);
+        assert_eq!(
+            take(&mut cursor, dir, 9),
+            ["x".repeat(LINE_MAX - 4), "next".to_owned()]
+        );
         assert_eq!((scan(&mut cursor, dir), cursor.0.len()), ((0, 0), 1));
     }
 

@@ -41,7 +41,9 @@ impl Request {
 /// Encodes a `Resource`.
 pub fn resource(attributes: &[(&str, &str)]) -> Writer {
     let mut resource = Writer::default();
-    attributes.iter().for_each(|(key, value)| attribute(&mut resource, 1, key, value));
+    attributes
+        .iter()
+        .for_each(|(key, value)| attribute(&mut resource, 1, key, value));
     resource
 }
 
@@ -69,13 +71,22 @@ impl LogRecords {
     pub fn add(&mut self, line: &LogLine, observed_at: Timestamp) {
         // Lines of the same millisecond get consecutive nanoseconds, so that backends neither reorder them nor discard
         // equal ones as duplicates. Time zero means unknown and stays zero.
-        let sequence = if line.at == self.previous.0 && line.at.0 > 0 { self.previous.1 + 1 } else { 0 };
+        let sequence = if line.at == self.previous.0 && line.at.0 > 0 {
+            self.previous.1 + 1
+        } else {
+            0
+        };
         self.previous = (line.at, sequence);
         self.count += 1;
         self.items.message(2, |record| {
             record.fixed64(1, nanos(line.at).saturating_add(sequence));
             record.message(5, |body| body.bytes(1, &line.text));
-            attribute(record, 6, "log.iostream", if line.stderr { "stderr" } else { "stdout" });
+            attribute(
+                record,
+                6,
+                "log.iostream",
+                if line.stderr { "stderr" } else { "stdout" },
+            );
             record.fixed64(11, nanos(observed_at));
         });
     }
@@ -118,7 +129,13 @@ impl MetricRequests {
         self.resource = resource;
     }
 
-    pub fn add<'a>(&mut self, name: &str, unit: &str, kind: MetricKind, points: impl IntoIterator<Item = Point<'a>>) {
+    pub fn add<'a>(
+        &mut self,
+        name: &str,
+        unit: &str,
+        kind: MetricKind,
+        points: impl IntoIterator<Item = Point<'a>>,
+    ) {
         let mut points = points.into_iter().peekable();
         while points.peek().is_some() {
             let space = self.current.space();
@@ -157,7 +174,11 @@ impl MetricRequests {
 
     fn flush_resource(&mut self) {
         if self.points > 0 {
-            self.current.add(&self.resource, &mem::take(&mut self.metrics), mem::take(&mut self.points));
+            self.current.add(
+                &self.resource,
+                &mem::take(&mut self.metrics),
+                mem::take(&mut self.points),
+            );
         }
     }
 }
@@ -168,7 +189,10 @@ fn write_point(out: &mut Writer, point: &Point<'_>) {
     }
     out.fixed64(3, nanos(point.at));
     out.fixed64(4, point.value.to_bits());
-    point.labels.iter().for_each(|(key, value)| attribute(out, 7, key, value));
+    point
+        .labels
+        .iter()
+        .for_each(|(key, value)| attribute(out, 7, key, value));
 }
 
 /// The expected bytes were produced by the Python package `opentelemetry-proto` 1.46.2.
@@ -177,16 +201,40 @@ mod tests {
     use super::*;
 
     fn hex(request: &Request) -> String {
-        request.body.0.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+        request
+            .body
+            .0
+            .iter()
+            .flat_map(|byte| [byte >> 4, byte & 15])
+            .filter_map(|digit| char::from_digit(digit.into(), 16))
+            .collect()
     }
 
     #[test]
     fn logs_match_the_reference_encoding() {
         let mut request = Request::default();
         let mut records = LogRecords::default();
-        records.add(&LogLine { at: Timestamp(5), stderr: false, text: "héllo".into() }, Timestamp(9));
-        records.add(&LogLine { at: Timestamp(5), stderr: true, text: String::new() }, Timestamp(9));
-        request.add(&resource(&[("service.name", "web")]), &records.items, records.count);
+        records.add(
+            &LogLine {
+                at: Timestamp(5),
+                stderr: false,
+                text: "héllo".into(),
+            },
+            Timestamp(9),
+        );
+        records.add(
+            &LogLine {
+                at: Timestamp(5),
+                stderr: true,
+                text: String::new(),
+            },
+            Timestamp(9),
+        );
+        request.add(
+            &resource(&[("service.name", "web")]),
+            &records.items,
+            records.count,
+        );
         assert_eq!(
             hex(&request),
             "0a90010a170a150a0c736572766963652e6e616d6512050a0377656212750a090a076f7074696d7573123609404b4c00000000002a080a0668c3a96c\
@@ -200,8 +248,23 @@ mod tests {
         let mut requests = MetricRequests::default();
         let at = Timestamp(9);
         requests.set_resource(resource(&[("service.name", "web")]));
-        requests.add("memory", "By", MetricKind::Gauge, [Point { labels: vec![], start: None, at, value: 0.0 }]);
-        let orders = Point { labels: vec![("code", "200")], start: Some(Timestamp(5)), at, value: 2.5 };
+        requests.add(
+            "memory",
+            "By",
+            MetricKind::Gauge,
+            [Point {
+                labels: vec![],
+                start: None,
+                at,
+                value: 0.0,
+            }],
+        );
+        let orders = Point {
+            labels: vec![("code", "200")],
+            start: Some(Timestamp(5)),
+            at,
+            value: 2.5,
+        };
         requests.add("orders_total", "", MetricKind::Delta, [orders]);
         requests.close_request();
         assert_eq!(
@@ -215,10 +278,27 @@ mod tests {
     #[test]
     fn a_large_metric_is_split_into_bounded_requests() {
         let mut requests = MetricRequests::default();
-        let point = |_| Point { labels: vec![("path", "/orders")], start: None, at: Timestamp(9), value: 1.0 };
+        let point = |_| Point {
+            labels: vec![("path", "/orders")],
+            start: None,
+            at: Timestamp(9),
+            value: 1.0,
+        };
         requests.add("requests", "", MetricKind::Gauge, (0..30_000).map(point));
         requests.close_request();
-        assert_eq!(requests.complete.iter().map(|request| request.count).sum::<u64>(), 30_000);
-        assert!(requests.complete.iter().all(|request| request.body.0.len() < REQUEST_BYTES + 100));
+        assert_eq!(
+            requests
+                .complete
+                .iter()
+                .map(|request| request.count)
+                .sum::<u64>(),
+            30_000
+        );
+        assert!(
+            requests
+                .complete
+                .iter()
+                .all(|request| request.body.0.len() < REQUEST_BYTES + 100)
+        );
     }
 }

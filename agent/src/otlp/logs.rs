@@ -41,7 +41,13 @@ struct Tracked {
 
 impl Tracked {
     fn new(replica: Replica, cursor: Cursor) -> Self {
-        Tracked { replica, cursor, scan_at: Duration::ZERO, interval: SCAN_INTERVAL, ended_at: None }
+        Tracked {
+            replica,
+            cursor,
+            scan_at: Duration::ZERO,
+            interval: SCAN_INTERVAL,
+            ended_at: None,
+        }
     }
 }
 
@@ -67,16 +73,30 @@ pub struct Backlog {
 
 impl Backlog {
     pub fn new(allocs_dir: PathBuf, cursors: Cursors) -> Self {
-        let replicas = cursors.into_iter().map(|(id, (replica, cursor))| (id, Tracked::new(replica, cursor))).collect();
-        Backlog { allocs_dir, replicas, turn: 0, open: None }
+        let replicas = cursors
+            .into_iter()
+            .map(|(id, (replica, cursor))| (id, Tracked::new(replica, cursor)))
+            .collect();
+        Backlog {
+            allocs_dir,
+            replicas,
+            turn: 0,
+            open: None,
+        }
     }
 
     pub fn cursors(&self) -> Cursors {
-        self.replicas.iter().map(|(id, tracked)| (*id, (tracked.replica.clone(), tracked.cursor.clone()))).collect()
+        self.replicas
+            .iter()
+            .map(|(id, tracked)| (*id, (tracked.replica.clone(), tracked.cursor.clone())))
+            .collect()
     }
 
     pub fn pending(&self) -> u64 {
-        self.replicas.values().map(|tracked| tracked.cursor.pending()).sum()
+        self.replicas
+            .values()
+            .map(|tracked| tracked.cursor.pending())
+            .sum()
     }
 
     /// Starts tracking a replica, or updates its description.
@@ -94,7 +114,10 @@ impl Backlog {
 
     pub fn retain(&mut self, keep: impl Fn(&Replica) -> bool) {
         self.replicas.retain(|_, tracked| keep(&tracked.replica));
-        self.open = self.open.take().filter(|(id, _)| self.replicas.contains_key(id));
+        self.open = self
+            .open
+            .take()
+            .filter(|(id, _)| self.replicas.contains_key(id));
     }
 
     /// Scans the replicas that are due, and forgets those that have ended and have no unsent lines.
@@ -106,43 +129,77 @@ impl Backlog {
             let pending = tracked.cursor.pending();
             let lost = losses.lines;
             let key = &tracked.replica.key;
-            if let Err(error) = tracked.cursor.scan(&alloc_dir(&self.allocs_dir, *id), &mut losses.lines) {
+            if let Err(error) = tracked
+                .cursor
+                .scan(&alloc_dir(&self.allocs_dir, *id), &mut losses.lines)
+            {
                 losses.error = Some(format!("cannot read the logs of {key}: {error}"));
             } else if losses.lines > lost {
-                losses.error = Some(format!("logs of {key} were deleted before they were sent; raise its `logs.size`"));
+                losses.error = Some(format!(
+                    "logs of {key} were deleted before they were sent; raise its `logs.size`"
+                ));
             }
             let is_silent = tracked.cursor.pending() == pending;
-            tracked.interval = if is_silent { (tracked.interval * 2).min(SCAN_INTERVAL_MAX) } else { SCAN_INTERVAL };
+            tracked.interval = if is_silent {
+                (tracked.interval * 2).min(SCAN_INTERVAL_MAX)
+            } else {
+                SCAN_INTERVAL
+            };
             tracked.scan_at = now + tracked.interval;
-            tracked.ended_at = if held.contains(id) { None } else { tracked.ended_at.or(Some(now)) };
-            tracked.cursor.pending() > 0 || tracked.ended_at.is_none_or(|ended_at| now < ended_at + ENDED_GRACE)
+            tracked.ended_at = if held.contains(id) {
+                None
+            } else {
+                tracked.ended_at.or(Some(now))
+            };
+            tracked.cursor.pending() > 0
+                || tracked
+                    .ended_at
+                    .is_none_or(|ended_at| now < ended_at + ENDED_GRACE)
         });
     }
 
     /// Encodes the oldest unsent lines. They remain unsent until their positions are passed to [`Backlog::advance`].
-    pub fn next_request(&mut self, node: &str, now: Timestamp, losses: &mut Losses) -> (Request, Positions) {
+    pub fn next_request(
+        &mut self,
+        node: &str,
+        now: Timestamp,
+        losses: &mut Losses,
+    ) -> (Request, Positions) {
         let mut request = Request::default();
         let mut positions = Positions::new();
         let mut order: Vec<_> = self.replicas.iter_mut().enumerate().collect();
         let turn = self.turn.min(order.len());
         order.rotate_left(turn);
-        for (n, (id, Tracked { replica, cursor, .. })) in order {
-            let Some(range) = cursor.next_range() else { continue };
+        for (
+            n,
+            (
+                id,
+                Tracked {
+                    replica, cursor, ..
+                },
+            ),
+        ) in order
+        {
+            let Some(range) = cursor.next_range() else {
+                continue;
+            };
             let reader = match self.open.take() {
                 Some((open, reader)) if open == *id && reader.rest == range => Ok(reader),
                 _ => RangeReader::open(&alloc_dir(&self.allocs_dir, *id), range),
             };
-            let (records, reader) = match reader.and_then(|reader| read_records(reader, request.space(), now)) {
-                Ok(read) => read,
-                Err(error) => {
-                    // Errors of the operating system, such as too many open files, may pass.
-                    if error.raw_os_error().is_none() {
-                        losses.lines += cursor.discard_next_range();
+            let (records, reader) =
+                match reader.and_then(|reader| read_records(reader, request.space(), now)) {
+                    Ok(read) => read,
+                    Err(error) => {
+                        // Errors of the operating system, such as too many open files, may pass.
+                        if error.raw_os_error().is_none() {
+                            losses.lines += cursor.discard_next_range();
+                        }
+                        losses.error =
+                            Some(format!("cannot read the logs of {}: {error}", replica.key));
+                        continue;
                     }
-                    losses.error = Some(format!("cannot read the logs of {}: {error}", replica.key));
-                    continue;
-                }
-            };
+                };
             if records.count == 0 {
                 cursor.advance(reader.rest);
                 continue;
@@ -168,7 +225,11 @@ impl Backlog {
     }
 }
 
-fn read_records(mut reader: RangeReader, space: usize, now: Timestamp) -> io::Result<(LogRecords, RangeReader)> {
+fn read_records(
+    mut reader: RangeReader,
+    space: usize,
+    now: Timestamp,
+) -> io::Result<(LogRecords, RangeReader)> {
     let mut records = LogRecords::default();
     while records.items.0.len() < space
         && let Some(line) = reader.next_line()?

@@ -44,7 +44,9 @@ pub(super) async fn run(exporter: &Arc<Exporter>) {
 }
 
 async fn export(exporter: &Arc<Exporter>, settings: Option<Arc<OtlpSettings>>) -> Infallible {
-    let Some(settings) = settings else { return pending().await };
+    let Some(settings) = settings else {
+        return pending().await;
+    };
     let export = settings.export.clone();
     let client = run_blocking(move || Client::new(&settings)).await;
     tokio::select! {
@@ -68,7 +70,9 @@ async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
     let mut backoff = SCAN_INTERVAL;
     loop {
         let may_send = env.clock.monotonic() >= retry_at;
-        let (request, positions) = exporter.blocking(move |exporter| collect_logs(exporter, may_send)).await;
+        let (request, positions) = exporter
+            .blocking(move |exporter| collect_logs(exporter, may_send))
+            .await;
         let count = request.count;
         if count == 0 {
             env.clock.sleep(SCAN_INTERVAL).await;
@@ -77,9 +81,16 @@ async fn send_logs(exporter: &Arc<Exporter>, client: &Client) -> Infallible {
         let outcome = client.send("logs", request, env.clock.now()).await;
         let is_done = matches!(outcome, Outcome::Done { .. });
         if let Outcome::Failed { retry_after, .. } = &outcome {
-            retry_at = env.clock.monotonic() + backoff.mul_f64(0.5 + env.random_fraction() / 2.0).max(*retry_after);
+            retry_at = env.clock.monotonic()
+                + backoff
+                    .mul_f64(0.5 + env.random_fraction() / 2.0)
+                    .max(*retry_after);
         }
-        backoff = if is_done { SCAN_INTERVAL } else { (backoff * 2).min(BACKOFF_MAX) };
+        backoff = if is_done {
+            SCAN_INTERVAL
+        } else {
+            (backoff * 2).min(BACKOFF_MAX)
+        };
         let record = move |exporter: &Exporter| {
             let mut backlog = exporter.backlog.lock();
             if is_done {
@@ -98,8 +109,21 @@ fn collect_logs(exporter: &Exporter, may_send: bool) -> (Request, Positions) {
     let clock = &exporter.runtime.env.clock;
     let mut losses = Losses::default();
     let (mut backlog, _) = exporter.current_backlog();
-    backlog.scan(&exporter.source.held().iter().map(|alloc| alloc.id).collect(), clock.monotonic(), &mut losses);
-    let next = if may_send { backlog.next_request(&exporter.node, clock.now(), &mut losses) } else { Default::default() };
+    backlog.scan(
+        &exporter
+            .source
+            .held()
+            .iter()
+            .map(|alloc| alloc.id)
+            .collect(),
+        clock.monotonic(),
+        &mut losses,
+    );
+    let next = if may_send {
+        backlog.next_request(&exporter.node, clock.now(), &mut losses)
+    } else {
+        Default::default()
+    };
     let status = &mut exporter.progress.lock().logs;
     status.pending = backlog.pending();
     status.dropped = status.dropped.saturating_add(losses.lines);
@@ -150,16 +174,31 @@ async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport)
         let mut round = Round::default();
         let mut requests = MetricRequests::default();
         let mut next_baselines = BTreeMap::new();
-        let held = exporter.source.held().into_iter().filter(|alloc| export.includes(&alloc.key));
-        let replicas: BTreeMap<AllocId, Replica> = held.map(|alloc| (alloc.id, Replica::of(&alloc))).collect();
-        let before = mem::replace(&mut readings, exporter.source.readings().into_iter().collect());
+        let held = exporter
+            .source
+            .held()
+            .into_iter()
+            .filter(|alloc| export.includes(&alloc.key));
+        let replicas: BTreeMap<AllocId, Replica> =
+            held.map(|alloc| (alloc.id, Replica::of(&alloc))).collect();
+        let before = mem::replace(
+            &mut readings,
+            exporter.source.readings().into_iter().collect(),
+        );
         for (subject, reading) in &readings {
             let (prefix, resource) = match subject {
-                Subject::Host => {
-                    ("optimus.node", resource(&[("service.name", "optimus-agent"), ("service.instance.id", node), ("host.name", node)]))
-                }
+                Subject::Host => (
+                    "optimus.node",
+                    resource(&[
+                        ("service.name", "optimus-agent"),
+                        ("service.instance.id", node),
+                        ("host.name", node),
+                    ]),
+                ),
                 Subject::Alloc(id) => {
-                    let Some(replica) = replicas.get(id) else { continue };
+                    let Some(replica) = replicas.get(id) else {
+                        continue;
+                    };
                     ("optimus.replica", replica.resource(*id, node))
                 }
             };
@@ -167,19 +206,32 @@ async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport)
             add_usage(&mut requests, prefix, before.get(subject), reading);
         }
         for (target, scrape) in exporter.source.scrapes() {
-            let Some(replica) = replicas.get(&target.alloc) else { continue };
+            let Some(replica) = replicas.get(&target.alloc) else {
+                continue;
+            };
             let run = (target.alloc, target.started_at);
             let started_at = target.started_at;
             let delta = export.delta;
             // The counters of a run that started earlier may have been sent already, by the previous agent.
-            let baseline = baselines.get(&run).cloned().or_else(|| (started_at >= began_at).then(|| Arc::new(Baseline::zero(started_at))));
-            if scrape.error.is_some() || baseline.as_ref().is_some_and(|baseline| baseline.at == scrape.at) {
+            let baseline = baselines
+                .get(&run)
+                .cloned()
+                .or_else(|| (started_at >= began_at).then(|| Arc::new(Baseline::zero(started_at))));
+            if scrape.error.is_some()
+                || baseline
+                    .as_ref()
+                    .is_some_and(|baseline| baseline.at == scrape.at)
+            {
                 next_baselines.extend(baseline.map(|baseline| (run, baseline)));
                 continue;
             }
             requests.set_resource(replica.resource(target.alloc, node));
             let convert = move || {
-                let counters = if delta { Counters::Delta(baseline.as_deref()) } else { Counters::Cumulative(started_at) };
+                let counters = if delta {
+                    Counters::Delta(baseline.as_deref())
+                } else {
+                    Counters::Cumulative(started_at)
+                };
                 let next = add_scrape(&mut requests, &scrape.families, scrape.at, counters);
                 (requests, next)
             };
@@ -187,7 +239,9 @@ async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport)
             (requests, next) = run_blocking(convert).await;
             next_baselines.insert(run, Arc::new(next));
             // Sending after each replica bounds the memory.
-            round.send(exporter, client, mem::take(&mut requests.complete)).await;
+            round
+                .send(exporter, client, mem::take(&mut requests.complete))
+                .await;
         }
         requests.close_request();
         round.send(exporter, client, requests.complete).await;
@@ -195,6 +249,13 @@ async fn send_metrics(exporter: &Exporter, client: &Client, export: &OtlpExport)
         if round.any_delivered || round.retry_after.is_none() {
             baselines = next_baselines;
         }
-        clock.sleep(round.retry_after.unwrap_or_default().max(shorten(METRICS_INTERVAL))).await;
+        clock
+            .sleep(
+                round
+                    .retry_after
+                    .unwrap_or_default()
+                    .max(shorten(METRICS_INTERVAL)),
+            )
+            .await;
     }
 }

@@ -22,8 +22,18 @@ pub fn add_usage(out: &mut MetricRequests, prefix: &str, before: Option<&Reading
             Unit::Count => ("", 1.0),
             Unit::Hundredths => ("", 100.0),
         };
-        let point = row.get(*metric).map(|value| Point { labels: vec![], start: None, at: now.at, value: value as f64 / divisor });
-        out.add(&format!("{prefix}.{metric}"), unit, MetricKind::Gauge, point);
+        let point = row.get(*metric).map(|value| Point {
+            labels: vec![],
+            start: None,
+            at: now.at,
+            value: value as f64 / divisor,
+        });
+        out.add(
+            &format!("{prefix}.{metric}"),
+            unit,
+            MetricKind::Gauge,
+            point,
+        );
     }
 }
 
@@ -38,7 +48,10 @@ pub struct Baseline {
 impl Baseline {
     /// Creates a baseline at which all counters are zero.
     pub fn zero(at: Timestamp) -> Self {
-        Baseline { at, values: HashMap::new() }
+        Baseline {
+            at,
+            values: HashMap::new(),
+        }
     }
 }
 
@@ -52,26 +65,49 @@ pub enum Counters<'a> {
 }
 
 /// Adds the series of a scrape under their Prometheus names, and returns the next baseline.
-pub fn add_scrape(out: &mut MetricRequests, families: &[Family], at: Timestamp, counters: Counters<'_>) -> Baseline {
+pub fn add_scrape(
+    out: &mut MetricRequests,
+    families: &[Family],
+    at: Timestamp,
+    counters: Counters<'_>,
+) -> Baseline {
     let mut next = Baseline::zero(at);
     for family in families {
         for suffix in [Suffix::None, Suffix::Bucket, Suffix::Sum, Suffix::Count] {
             let name = [family.name.as_str(), suffix.as_str()].concat();
-            let samples = family.samples.iter().filter(|sample| sample.suffix == suffix && sample.value.is_finite());
+            let samples = family
+                .samples
+                .iter()
+                .filter(|sample| sample.suffix == suffix && sample.value.is_finite());
             match counters {
                 _ if family.kind != FamilyKind::Counter && suffix == Suffix::None => {
-                    out.add(&name, "", MetricKind::Gauge, samples.map(|sample| point(sample, None, at, sample.value)));
+                    out.add(
+                        &name,
+                        "",
+                        MetricKind::Gauge,
+                        samples.map(|sample| point(sample, None, at, sample.value)),
+                    );
                 }
                 Counters::Cumulative(start) => {
-                    out.add(&name, "", MetricKind::Cumulative, samples.map(|sample| point(sample, Some(start), at, sample.value)));
+                    out.add(
+                        &name,
+                        "",
+                        MetricKind::Cumulative,
+                        samples.map(|sample| point(sample, Some(start), at, sample.value)),
+                    );
                 }
                 Counters::Delta(baseline) => {
                     let deltas = samples.filter_map(|sample| {
-                        let series = BuildHasherDefault::<DefaultHasher>::default().hash_one((&name, &sample.labels));
+                        let series = BuildHasherDefault::<DefaultHasher>::default()
+                            .hash_one((&name, &sample.labels));
                         next.values.insert(series, sample.value);
                         let baseline = baseline?;
                         // A counter that decreased was reset to zero.
-                        let before = baseline.values.get(&series).filter(|before| **before <= sample.value).unwrap_or(&0.0);
+                        let before = baseline
+                            .values
+                            .get(&series)
+                            .filter(|before| **before <= sample.value)
+                            .unwrap_or(&0.0);
                         Some(point(sample, Some(baseline.at), at, sample.value - before))
                     });
                     out.add(&name, "", MetricKind::Delta, deltas);
@@ -83,7 +119,12 @@ pub fn add_scrape(out: &mut MetricRequests, families: &[Family], at: Timestamp, 
 }
 
 fn point(sample: &Sample, start: Option<Timestamp>, at: Timestamp, value: f64) -> Point<'_> {
-    Point { labels: sample.labels.iter().collect(), start, at, value }
+    Point {
+        labels: sample.labels.iter().collect(),
+        start,
+        at,
+        value,
+    }
 }
 
 #[cfg(test)]
@@ -95,7 +136,11 @@ mod tests {
 
     fn body(mut requests: MetricRequests) -> Vec<u8> {
         requests.close_request();
-        requests.complete.into_iter().flat_map(|request| request.body.0).collect()
+        requests
+            .complete
+            .into_iter()
+            .flat_map(|request| request.body.0)
+            .collect()
     }
 
     fn convert(text: &str, at: u64, counters: Counters<'_>) -> (Vec<u8>, Baseline) {
@@ -111,25 +156,57 @@ mod tests {
         let mut out = MetricRequests::default();
         for (name, kind, value) in metrics {
             let start = (*kind != MetricKind::Gauge).then_some(Timestamp(10));
-            out.add(name, "", *kind, [Point { labels: vec![], start, at: Timestamp(20), value: *value }]);
+            out.add(
+                name,
+                "",
+                *kind,
+                [Point {
+                    labels: vec![],
+                    start,
+                    at: Timestamp(20),
+                    value: *value,
+                }],
+            );
         }
         body(out)
     }
 
     #[test]
     fn counters_are_cumulative_and_other_series_are_gauges() {
-        let text = "# TYPE a counter\na 7\nb 2\n# TYPE c summary\nc{quantile=\"0.5\"} NaN\nc_count 3\n";
+        let text =
+            "# TYPE a counter\na 7\nb 2\n# TYPE c summary\nc{quantile=\"0.5\"} NaN\nc_count 3\n";
         let sums = MetricKind::Cumulative;
-        let wanted = expected(&[("a", sums, 7.0), ("b", MetricKind::Gauge, 2.0), ("c_count", sums, 3.0)]);
-        assert_eq!(convert(text, 20, Counters::Cumulative(Timestamp(10))).0, wanted);
+        let wanted = expected(&[
+            ("a", sums, 7.0),
+            ("b", MetricKind::Gauge, 2.0),
+            ("c_count", sums, 3.0),
+        ]);
+        assert_eq!(
+            convert(text, 20, Counters::Cumulative(Timestamp(10))).0,
+            wanted
+        );
     }
 
     #[test]
     fn deltas_handle_resets_and_new_series() {
         let types = "# TYPE a counter\n# TYPE b counter\n# TYPE c counter\n";
         let (first, baseline) = convert(&format!("{types}a 7\nb 9\n"), 10, Counters::Delta(None));
-        assert!(first.is_empty(), "totals from before the export must not be sent as an increase");
-        let (second, _) = convert(&format!("{types}a 12\nb 2\nc 1\n"), 20, Counters::Delta(Some(&baseline)));
-        assert_eq!(second, expected(&[("a", MetricKind::Delta, 5.0), ("b", MetricKind::Delta, 2.0), ("c", MetricKind::Delta, 1.0)]));
+        assert!(
+            first.is_empty(),
+            "totals from before the export must not be sent as an increase"
+        );
+        let (second, _) = convert(
+            &format!("{types}a 12\nb 2\nc 1\n"),
+            20,
+            Counters::Delta(Some(&baseline)),
+        );
+        assert_eq!(
+            second,
+            expected(&[
+                ("a", MetricKind::Delta, 5.0),
+                ("b", MetricKind::Delta, 2.0),
+                ("c", MetricKind::Delta, 1.0)
+            ])
+        );
     }
 }

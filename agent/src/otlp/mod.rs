@@ -75,11 +75,22 @@ pub struct Exporter {
 
 impl Exporter {
     /// Resumes the export that is stored in the data directory, if any.
-    pub fn start(node: String, data_dir: &Path, allocs_dir: &Path, sealer: Sealer, runtime: Runtime, source: Arc<dyn Source>) -> Arc<Self> {
+    pub fn start(
+        node: String,
+        data_dir: &Path,
+        allocs_dir: &Path,
+        sealer: Sealer,
+        runtime: Runtime,
+        source: Arc<dyn Source>,
+    ) -> Arc<Self> {
         let path = data_dir.join(STATE_FILE);
         let stored = load(&path, &sealer);
         let (settings, progress, cursors) = match stored.clone() {
-            Some(Stored { settings, progress, cursors }) => (Some(settings), progress, cursors),
+            Some(Stored {
+                settings,
+                progress,
+                cursors,
+            }) => (Some(settings), progress, cursors),
             None => Default::default(),
         };
         let exporter = Arc::new(Exporter {
@@ -98,7 +109,9 @@ impl Exporter {
         exporter.observe(exporter.source.held().iter().map(|alloc| &**alloc));
         let running = Arc::clone(&exporter);
         exporter.runtime.spawn("otlp", async move {
-            let Runtime { env, detach, leave, .. } = &running.runtime;
+            let Runtime {
+                env, detach, leave, ..
+            } = &running.runtime;
             tokio::select! {
                 () = restart_on_panic("otlp", &*env.clock, detach, || loops::run(&running)) => {}
                 () = detach.cancelled() => {}
@@ -113,22 +126,38 @@ impl Exporter {
     pub fn configure(&self, index: u64, settings: Option<OtlpSettings>) {
         let mut arrivals = self.arrivals.lock();
         let current = self.settings.borrow().clone();
-        if current.as_deref() == settings.as_ref() || current.is_some_and(|current| index < current.revision) {
+        if current.as_deref() == settings.as_ref()
+            || current.is_some_and(|current| index < current.revision)
+        {
             return;
         }
         for alloc in self.source.held() {
-            arrivals.entry(alloc.id).or_insert_with(|| (Replica::of(&alloc), Start::NextLine));
+            arrivals
+                .entry(alloc.id)
+                .or_insert_with(|| (Replica::of(&alloc), Start::NextLine));
         }
-        tracing::info!(url = settings.as_ref().map(|settings| settings.export.url.as_str()), "the OTLP export was changed");
+        tracing::info!(
+            url = settings
+                .as_ref()
+                .map(|settings| settings.export.url.as_str()),
+            "the OTLP export was changed"
+        );
         self.settings.send_replace(settings.map(Arc::new));
     }
 
     /// Notes the allocations of a desired set, so that even the shortest run has its logs exported.
     pub fn observe<'a>(&self, allocs: impl IntoIterator<Item = &'a DesiredAlloc>) {
         let mut arrivals = self.arrivals.lock();
-        if self.settings.borrow().as_ref().is_some_and(|settings| settings.export.logs) {
+        if self
+            .settings
+            .borrow()
+            .as_ref()
+            .is_some_and(|settings| settings.export.logs)
+        {
             for alloc in allocs {
-                let start = arrivals.get(&alloc.id).map_or(Start::FirstLine, |(_, start)| *start);
+                let start = arrivals
+                    .get(&alloc.id)
+                    .map_or(Start::FirstLine, |(_, start)| *start);
                 arrivals.insert(alloc.id, (Replica::of(alloc), start));
             }
         }
@@ -145,10 +174,17 @@ impl Exporter {
         let arrivals = mem::take(&mut *waiting);
         let settings = self.settings.borrow().clone();
         drop(waiting);
-        let export = settings.as_ref().map(|settings| &settings.export).filter(|export| export.logs);
-        let is_included = |replica: &Replica| export.is_some_and(|export| export.includes(&replica.key));
+        let export = settings
+            .as_ref()
+            .map(|settings| &settings.export)
+            .filter(|export| export.logs);
+        let is_included =
+            |replica: &Replica| export.is_some_and(|export| export.includes(&replica.key));
         backlog.retain(is_included);
-        for (id, (replica, start)) in arrivals.into_iter().filter(|(_, (replica, _))| is_included(replica)) {
+        for (id, (replica, start)) in arrivals
+            .into_iter()
+            .filter(|(_, (replica, _))| is_included(replica))
+        {
             backlog.track(id, replica, start);
         }
         (backlog, settings)
@@ -158,22 +194,34 @@ impl Exporter {
     fn save(&self) {
         let mut stored = self.stored.lock();
         let (backlog, settings) = self.current_backlog();
-        let current = settings.map(|settings| Stored { settings, progress: self.progress(), cursors: backlog.cursors() });
+        let current = settings.map(|settings| Stored {
+            settings,
+            progress: self.progress(),
+            cursors: backlog.cursors(),
+        });
         drop(backlog);
         if *stored == current {
             return;
         }
         let written = match &current {
-            Some(state) => files::write_private(&self.path, &self.sealer.seal(KIND_OTLP, AllocId(Uuid::nil()), state)),
+            Some(state) => files::write_private(
+                &self.path,
+                &self.sealer.seal(KIND_OTLP, AllocId(Uuid::nil()), state),
+            ),
             None => fs::remove_file(&self.path),
         };
         match written {
             Ok(()) => *stored = current,
-            Err(error) => tracing::warn!(path = %self.path.display(), %error, "failed to store the state of the OTLP export"),
+            Err(error) => {
+                tracing::warn!(path = %self.path.display(), %error, "failed to store the state of the OTLP export")
+            }
         }
     }
 
-    async fn blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Exporter) -> T + Send + 'static) -> T {
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Exporter) -> T + Send + 'static,
+    ) -> T {
         let exporter = Arc::clone(self);
         run_blocking(move || work(&exporter)).await
     }
@@ -184,13 +232,20 @@ fn load(path: &Path, sealer: &Sealer) -> Option<Stored> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         read => read.map_err(|error| error.to_string()),
     };
-    let opened = bytes.and_then(|bytes| sealer.open(KIND_OTLP, AllocId(Uuid::nil()), &bytes).map_err(|error| error_chain(&error)));
+    let opened = bytes.and_then(|bytes| {
+        sealer
+            .open(KIND_OTLP, AllocId(Uuid::nil()), &bytes)
+            .map_err(|error| error_chain(&error))
+    });
     opened.inspect_err(|error| tracing::warn!(path = %path.display(), error, "ignoring the unreadable state of the OTLP export")).ok()
 }
 
 /// Runs `work` on a blocking thread, and passes on its panic.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match tokio::task::spawn_blocking(work)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
         Ok(value) => value,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => std::future::pending().await, // the runtime is shutting down

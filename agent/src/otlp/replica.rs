@@ -17,13 +17,25 @@ pub struct Replica {
 
 impl Replica {
     pub fn of(alloc: &DesiredAlloc) -> Self {
-        Replica { key: alloc.key.clone(), index: alloc.index, release: alloc.release }
+        Replica {
+            key: alloc.key.clone(),
+            index: alloc.index,
+            release: alloc.release,
+        }
     }
 
     /// Encodes the resource attributes, which follow OpenTelemetry's semantic conventions.
     pub fn resource(&self, id: AllocId, node: &str) -> Writer {
-        let Replica { key, index, release } = self;
-        let slot = if *index == RELEASE_SLOT { "release".to_owned() } else { index.to_string() };
+        let Replica {
+            key,
+            index,
+            release,
+        } = self;
+        let slot = if *index == RELEASE_SLOT {
+            "release".to_owned()
+        } else {
+            index.to_string()
+        };
         resource(&[
             ("service.name", key.workload.as_str()),
             ("service.namespace", key.project.as_str()),

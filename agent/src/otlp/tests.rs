@@ -29,7 +29,13 @@ pub(super) fn append(alloc_dir: &Path, segment: &str, numbers: std::ops::Range<u
     let path = alloc_dir.join(segment);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     let text: String = numbers.map(|n| format!("5 O line {n:05}\n")).collect();
-    fs::File::options().append(true).create(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
+    fs::File::options()
+        .append(true)
+        .create(true)
+        .open(path)
+        .unwrap()
+        .write_all(text.as_bytes())
+        .unwrap();
 }
 
 struct FastClock(Instant);
@@ -54,8 +60,19 @@ impl Source for Held {
         self.0.lock().clone()
     }
     fn readings(&self) -> Vec<(Subject, Reading)> {
-        let reading = Reading { stats: ResourceStats { pids: Some(3), ..ResourceStats::default() }, ..Reading::default() };
-        self.held().iter().map(|alloc| Subject::Alloc(alloc.id)).chain([Subject::Host]).map(|subject| (subject, reading)).collect()
+        let reading = Reading {
+            stats: ResourceStats {
+                pids: Some(3),
+                ..ResourceStats::default()
+            },
+            ..Reading::default()
+        };
+        self.held()
+            .iter()
+            .map(|alloc| Subject::Alloc(alloc.id))
+            .chain([Subject::Host])
+            .map(|subject| (subject, reading))
+            .collect()
     }
     fn scrapes(&self) -> Vec<(Arc<Target>, Arc<Scrape>)> {
         vec![]
@@ -70,17 +87,32 @@ struct Receiver {
     accepted: Vec<(String, String)>,
 }
 
-async fn receive(receiver: Arc<Mutex<Receiver>>, request: http::Request<Incoming>) -> hyper::Result<http::Response<Empty<Bytes>>> {
+async fn receive(
+    receiver: Arc<Mutex<Receiver>>,
+    request: http::Request<Incoming>,
+) -> hyper::Result<http::Response<Empty<Bytes>>> {
     let (head, body) = request.into_parts();
     let mut decoded = Vec::new();
-    flate2::read::GzDecoder::new(&body.collect().await?.to_bytes()[..]).read_to_end(&mut decoded).unwrap();
+    flate2::read::GzDecoder::new(&body.collect().await?.to_bytes()[..])
+        .read_to_end(&mut decoded)
+        .unwrap();
     assert!(decoded.len() < encode::REQUEST_BYTES + 1000);
     let mut receiver = receiver.lock();
-    let status = if head.headers["api-key"] == "hunter22" { receiver.failure.unwrap_or(200) } else { 401 };
+    let status = if head.headers["api-key"] == "hunter22" {
+        receiver.failure.unwrap_or(200)
+    } else {
+        401
+    };
     if status == 200 {
-        receiver.accepted.push((head.uri.path().to_owned(), String::from_utf8_lossy(&decoded).into_owned()));
+        receiver.accepted.push((
+            head.uri.path().to_owned(),
+            String::from_utf8_lossy(&decoded).into_owned(),
+        ));
     }
-    Ok(http::Response::builder().status(status).body(Empty::new()).unwrap())
+    Ok(http::Response::builder()
+        .status(status)
+        .body(Empty::new())
+        .unwrap())
 }
 
 struct Node {
@@ -100,19 +132,40 @@ impl Node {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let receiver = Arc::clone(&shared);
-                let service = hyper::service::service_fn(move |request| receive(Arc::clone(&receiver), request));
-                tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+                let service = hyper::service::service_fn(move |request| {
+                    receive(Arc::clone(&receiver), request)
+                });
+                tokio::spawn(
+                    hyper::server::conn::http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service),
+                );
             }
         });
         let dir = tempfile::tempdir().unwrap();
         let held = Arc::<Held>::default();
-        Node { exporter: Node::start_exporter(dir.path(), &held), dir, held, receiver, url }
+        Node {
+            exporter: Node::start_exporter(dir.path(), &held),
+            dir,
+            held,
+            receiver,
+            url,
+        }
     }
 
     fn start_exporter(dir: &Path, held: &Arc<Held>) -> Arc<Exporter> {
-        let env = Env { clock: Arc::new(FastClock(Instant::now())), ..test_env() };
+        let env = Env {
+            clock: Arc::new(FastClock(Instant::now())),
+            ..test_env()
+        };
         let sealer = Sealer::from_file(&dir.join("key"), Arc::clone(&env.entropy)).unwrap();
-        Exporter::start("host-1".into(), dir, dir, sealer, Runtime::new(env), held.clone())
+        Exporter::start(
+            "host-1".into(),
+            dir,
+            dir,
+            sealer,
+            Runtime::new(env),
+            held.clone(),
+        )
     }
 
     async fn restart(&mut self) {
@@ -127,16 +180,46 @@ impl Node {
     fn configure(&self, revision: u64, key: &str, metrics: bool) {
         let url = self.url.clone();
         let only = vec!["shop".parse().unwrap()];
-        let export = OtlpExport { url, header_names: vec![], logs: !metrics, metrics, delta: false, only, changed_at: Timestamp(0) };
-        let headers = [("api-key".to_owned(), SecretValue::new(key.to_owned()).unwrap())].into();
-        self.exporter.configure(revision, Some(OtlpSettings { revision, export, headers }));
+        let export = OtlpExport {
+            url,
+            header_names: vec![],
+            logs: !metrics,
+            metrics,
+            delta: false,
+            only,
+            changed_at: Timestamp(0),
+        };
+        let headers = [(
+            "api-key".to_owned(),
+            SecretValue::new(key.to_owned()).unwrap(),
+        )]
+        .into();
+        self.exporter.configure(
+            revision,
+            Some(OtlpSettings {
+                revision,
+                export,
+                headers,
+            }),
+        );
     }
 
     /// Places a replica on the node and returns its directory.
     fn place(&self, id: u128, project: &str) -> PathBuf {
-        let key = WorkloadKey { project: project.parse().unwrap(), environment: "prod".parse().unwrap(), workload: "web".parse().unwrap() };
-        let alloc =
-            DesiredAlloc { id: AllocId(Uuid::from_u128(id)), key, index: 0, release: 1, run: true, ports: vec![], spec: Blob(vec![]) };
+        let key = WorkloadKey {
+            project: project.parse().unwrap(),
+            environment: "prod".parse().unwrap(),
+            workload: "web".parse().unwrap(),
+        };
+        let alloc = DesiredAlloc {
+            id: AllocId(Uuid::from_u128(id)),
+            key,
+            index: 0,
+            release: 1,
+            run: true,
+            ports: vec![],
+            spec: Blob(vec![]),
+        };
         self.held.0.lock().push(Arc::new(alloc.clone()));
         self.exporter.observe([&alloc]);
         alloc_dir(self.dir.path(), alloc.id)
@@ -145,20 +228,31 @@ impl Node {
     /// Returns the numbers of the accepted lines, in the order of their arrival.
     fn lines(&self) -> Vec<u32> {
         let receiver = self.receiver.lock();
-        let bodies = receiver.accepted.iter().filter(|(path, _)| path == "/otlp/v1/logs");
-        bodies.flat_map(|(_, body)| body.split("line ").skip(1)).map(|rest| rest[..5].parse().unwrap()).collect()
+        let bodies = receiver
+            .accepted
+            .iter()
+            .filter(|(path, _)| path == "/otlp/v1/logs");
+        bodies
+            .flat_map(|(_, body)| body.split("line ").skip(1))
+            .map(|rest| rest[..5].parse().unwrap())
+            .collect()
     }
 
     async fn until(&self, condition: impl Fn() -> bool) {
         let began = Instant::now();
         while !condition() {
-            assert!(began.elapsed() < Duration::from_secs(120), "timed out: {:?}", self.exporter.progress());
+            assert!(
+                began.elapsed() < Duration::from_secs(120),
+                "timed out: {:?}",
+                self.exporter.progress()
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
     async fn until_logs(&self, condition: impl Fn(OtlpSignalStatus) -> bool) {
-        self.until(|| condition(self.exporter.progress().logs)).await;
+        self.until(|| condition(self.exporter.progress().logs))
+            .await;
     }
 }
 
@@ -173,19 +267,30 @@ async fn logs_survive_an_outage_an_agent_restart_and_the_end_of_their_replica() 
     node.receiver.lock().failure = Some(503);
     append(&dir, "1/log.0", 10..10_000);
     append(&dir, "1/log.1", 10_000..10_010);
-    node.until_logs(|logs| logs.pending == 10_000 && logs.failing_since.is_some()).await;
+    node.until_logs(|logs| logs.pending == 10_000 && logs.failing_since.is_some())
+        .await;
     crate::logs::compress::compact(&dir.join("1"), optimus_common::Bytes::mib(1), None).unwrap();
     node.held.0.lock().clear();
     node.restart().await;
-    assert!(!fs::read(&node.exporter.path).unwrap().windows(8).any(|bytes| bytes == b"hunter22"));
+    assert!(
+        !fs::read(&node.exporter.path)
+            .unwrap()
+            .windows(8)
+            .any(|bytes| bytes == b"hunter22")
+    );
 
     // A request of the stopped exporter may still be on its way, and must fail too.
     let failed_at = node.exporter.progress().logs.last_error_at;
-    node.until_logs(|logs| logs.last_error_at != failed_at).await;
+    node.until_logs(|logs| logs.last_error_at != failed_at)
+        .await;
     node.receiver.lock().failure = None;
-    node.until_logs(|logs| (logs.sent, logs.pending, logs.dropped, logs.failing_since) == (10_010, 0, 0, None)).await;
+    node.until_logs(|logs| {
+        (logs.sent, logs.pending, logs.dropped, logs.failing_since) == (10_010, 0, 0, None)
+    })
+    .await;
     assert_eq!(node.lines(), (0..10_010).collect::<Vec<_>>());
-    node.until(|| node.exporter.backlog.lock().cursors().is_empty()).await;
+    node.until(|| node.exporter.backlog.lock().cursors().is_empty())
+        .await;
 }
 
 #[tokio::test]
@@ -201,9 +306,13 @@ async fn refused_and_rotated_lines_are_counted_and_do_not_block_later_ones() {
     node.receiver.lock().failure = Some(401);
     append(&dir, "1/log.0", 3..8);
     append(&dir, "1/log.1", 8..10);
-    node.until_logs(|logs| logs.pending == 7 && logs.last_error.is_some_and(|error| error.contains("401"))).await;
+    node.until_logs(|logs| {
+        logs.pending == 7 && logs.last_error.is_some_and(|error| error.contains("401"))
+    })
+    .await;
     fs::remove_file(dir.join("1/log.0")).unwrap();
-    node.until_logs(|logs| (logs.pending, logs.dropped) == (2, 8)).await;
+    node.until_logs(|logs| (logs.pending, logs.dropped) == (2, 8))
+        .await;
 
     node.receiver.lock().failure = None;
     node.configure(3, "hunter22", false);
@@ -236,11 +345,23 @@ async fn metrics_are_filtered_and_counted_as_dropped_during_an_outage() {
     node.place(2, "blog");
     node.receiver.lock().failure = Some(503);
     node.configure(1, "hunter22", true);
-    node.until(|| node.exporter.progress().metrics.dropped >= 2).await;
+    node.until(|| node.exporter.progress().metrics.dropped >= 2)
+        .await;
     node.receiver.lock().failure = None;
-    node.until(|| node.exporter.progress().metrics.sent >= 2).await;
+    node.until(|| node.exporter.progress().metrics.sent >= 2)
+        .await;
     let (path, body) = node.receiver.lock().accepted[0].clone();
     assert_eq!(path, "/otlp/v1/metrics");
-    assert!(["optimus.node.pids", "optimus.replica.pids", "shop", "host-1"].iter().all(|text| body.contains(text)), "{body}");
+    assert!(
+        [
+            "optimus.node.pids",
+            "optimus.replica.pids",
+            "shop",
+            "host-1"
+        ]
+        .iter()
+        .all(|text| body.contains(text)),
+        "{body}"
+    );
     assert!(!body.contains("blog"), "{body}");
 }

@@ -67,7 +67,11 @@ fn append(log_dir: &Path, lines: &[(Timestamp, String)], segment_bytes: u64) -> 
     let number = match existing.last() {
         Some((number, path)) if fs::metadata(path)?.len() < segment_bytes => *number,
         newest => {
-            existing.iter().rev().skip(SEGMENTS_MAX - 1).try_for_each(|(_, path)| fs::remove_file(path))?;
+            existing
+                .iter()
+                .rev()
+                .skip(SEGMENTS_MAX - 1)
+                .try_for_each(|(_, path)| fs::remove_file(path))?;
             newest.map_or(1, |(number, _)| number + 1)
         }
     };
@@ -75,20 +79,52 @@ fn append(log_dir: &Path, lines: &[(Timestamp, String)], segment_bytes: u64) -> 
     for (at, text) in lines {
         writeln!(bytes, "{} O {}", at.0, text.replace('\n', " "))?;
     }
-    OpenOptions::new().append(true).create(true).open(dir.join(segments::plain_name(number)))?.write_all(&bytes)
+    OpenOptions::new()
+        .append(true)
+        .create(true)
+        .open(dir.join(segments::plain_name(number)))?
+        .write_all(&bytes)
 }
 
 /// Removes the expired logs of deleted services, and then the oldest segments until the rest fit in `total_bytes`.
-fn sweep(proxy_dir: &Path, services: &BTreeSet<AllocId>, now: SystemTime, total_bytes: u64) -> io::Result<()> {
+fn sweep(
+    proxy_dir: &Path,
+    services: &BTreeSet<AllocId>,
+    now: SystemTime,
+    total_bytes: u64,
+) -> io::Result<()> {
     let mut kept = Vec::new();
-    for entry in fs::read_dir(proxy_dir.join(ACCESS_DIR)).into_iter().flatten().flatten() {
-        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocId>().ok()) else { continue };
+    for entry in fs::read_dir(proxy_dir.join(ACCESS_DIR))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let Some(id) = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse::<AllocId>().ok())
+        else {
+            continue;
+        };
         let mut found = Vec::new();
-        for (number, path) in segments::list_run_dir(&entry.path().join(ATTEMPT_DIR))?.into_iter().rev() {
+        for (number, path) in segments::list_run_dir(&entry.path().join(ATTEMPT_DIR))?
+            .into_iter()
+            .rev()
+        {
             let metadata = fs::metadata(&path)?;
-            found.push((metadata.modified()?, number, metadata.len(), found.is_empty(), path));
+            found.push((
+                metadata.modified()?,
+                number,
+                metadata.len(),
+                found.is_empty(),
+                path,
+            ));
         }
-        if services.contains(&id) || found.iter().any(|(modified, ..)| *modified + DELETED_SERVICE_RETENTION > now) {
+        if services.contains(&id)
+            || found
+                .iter()
+                .any(|(modified, ..)| *modified + DELETED_SERVICE_RETENTION > now)
+        {
             kept.extend(found);
         } else {
             fs::remove_dir_all(entry.path())?;
@@ -120,14 +156,25 @@ mod tests {
     }
 
     fn read(dir: &Path) -> Vec<String> {
-        LogReader::new(dir, None, None).unwrap().next_chunk().unwrap().into_iter().map(|line| line.text).collect()
+        LogReader::new(dir, None, None)
+            .unwrap()
+            .next_chunk()
+            .unwrap()
+            .into_iter()
+            .map(|line| line.text)
+            .collect()
     }
 
     #[test]
     fn log_reader_sees_the_newest_segments() {
         let dir = tempfile::tempdir().unwrap();
         (0..20).for_each(|n| write(dir.path(), &format!("GET\n/{n}")));
-        assert_eq!(read(dir.path()), (20 - SEGMENTS_MAX..20).map(|n| format!("GET /{n}")).collect::<Vec<_>>());
+        assert_eq!(
+            read(dir.path()),
+            (20 - SEGMENTS_MAX..20)
+                .map(|n| format!("GET /{n}"))
+                .collect::<Vec<_>>()
+        );
     }
 
     #[test]
@@ -143,7 +190,13 @@ mod tests {
         assert_eq!(read(&deleted_dir), ["a"]);
 
         let one_line = "7 O c\n".len() as u64;
-        sweep(root.path(), &services, SystemTime::now() + 2 * DELETED_SERVICE_RETENTION, one_line).unwrap();
+        sweep(
+            root.path(),
+            &services,
+            SystemTime::now() + 2 * DELETED_SERVICE_RETENTION,
+            one_line,
+        )
+        .unwrap();
         assert!(!deleted_dir.exists());
         assert_eq!(read(&live_dir), ["c"]);
     }

@@ -20,16 +20,23 @@ pub struct Addresses {
 
 impl Addresses {
     pub fn new(subnet: u8) -> Self {
-        Addresses { subnet, numbers: BTreeMap::new() }
+        Addresses {
+            subnet,
+            numbers: BTreeMap::new(),
+        }
     }
 
     /// Chooses a subnet that no other proxy on this host uses.
     pub fn in_free_subnet(node: NodeId) -> Self {
-        Addresses::new(free_subnet(crc32fast::hash(node.to_string().as_bytes()) as usize))
+        Addresses::new(free_subnet(
+            crc32fast::hash(node.to_string().as_bytes()) as usize
+        ))
     }
 
     pub fn get(&self, service: &WorkloadKey) -> Option<Ipv4Addr> {
-        self.numbers.get(service).map(|number| service_address(self.subnet, *number))
+        self.numbers
+            .get(service)
+            .map(|number| service_address(self.subnet, *number))
     }
 
     /// Gives a service an address unless it has one, and returns whether it got a new one. Programs cache addresses, so
@@ -42,12 +49,16 @@ impl Addresses {
             let deleted = self.numbers.keys().find(|key| !exists(key))?.clone();
             self.numbers.remove(&deleted)
         });
-        self.numbers.extend(number.map(|number| (service.clone(), number)));
+        self.numbers
+            .extend(number.map(|number| (service.clone(), number)));
         number.is_some()
     }
 
     pub fn to_list(&self) -> ServiceAddresses {
-        self.numbers.iter().map(|(key, number)| (service_address(self.subnet, *number), key.clone())).collect()
+        self.numbers
+            .iter()
+            .map(|(key, number)| (service_address(self.subnet, *number), key.clone()))
+            .collect()
     }
 }
 
@@ -68,8 +79,14 @@ mod tests {
         assert_eq!(addresses.get(&first), Some(Ipv4Addr::new(127, 70, 0, 2)));
 
         let late = key("p/dev/late");
-        assert!(!addresses.assign(&late, |_| true), "the address of an existing service must not be reused");
+        assert!(
+            !addresses.assign(&late, |_| true),
+            "the address of an existing service must not be reused"
+        );
         assert!(addresses.assign(&late, |service| *service != first));
-        assert_eq!((addresses.get(&first), addresses.get(&late)), (None, Some(Ipv4Addr::new(127, 70, 0, 2))));
+        assert_eq!(
+            (addresses.get(&first), addresses.get(&late)),
+            (None, Some(Ipv4Addr::new(127, 70, 0, 2)))
+        );
     }
 }

@@ -22,7 +22,8 @@ const END_MARKER: &str = "# End of service names\n";
 const F_SETSIG: libc::c_int = 10;
 
 /// The entries that every hosts file needs.
-pub const LOCALHOST_ENTRIES: &str = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n";
+pub const LOCALHOST_ENTRIES: &str =
+    "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n";
 
 /// A run's hosts file. It is bind-mounted, so it must be changed in place.
 pub struct HostsFile(File);
@@ -34,7 +35,12 @@ impl HostsFile {
 
     /// Opens the file of a recovered run. Does not block if the workload holds a lease on it.
     pub fn open(path: &Path) -> io::Result<Self> {
-        OpenOptions::new().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path).map(HostsFile)
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open(path)
+            .map(HostsFile)
     }
 
     /// Replaces the text in a single write, and keeps the entries that the workload has appended.
@@ -42,7 +48,9 @@ impl HostsFile {
         let mut old = vec![0; self.0.metadata()?.len().min(FILE_MAX as u64) as usize];
         self.0.read_exact_at(&mut old, 0)?;
         let old_text = String::from_utf8_lossy(&old);
-        let appended = old_text.rsplit_once(END_MARKER).map_or("", |(_, appended)| appended);
+        let appended = old_text
+            .rsplit_once(END_MARKER)
+            .map_or("", |(_, appended)| appended);
         let mut new = [text, appended].concat().into_bytes();
         if new == old {
             return Ok(());
@@ -58,7 +66,8 @@ impl HostsFile {
     /// no leases.
     pub fn block_lookups(self: &Arc<Self>) -> Option<LookupBlock> {
         // The kernel signals the lease holder when a process starts to wait. SIGIO, the default, would kill the agent.
-        (self.control(F_SETSIG, libc::SIGURG) == 0 && self.control(libc::F_SETLEASE, libc::F_WRLCK) == 0)
+        (self.control(F_SETSIG, libc::SIGURG) == 0
+            && self.control(libc::F_SETLEASE, libc::F_WRLCK) == 0)
             .then(|| LookupBlock(Arc::clone(self)))
     }
 
@@ -86,13 +95,19 @@ impl Drop for LookupBlock {
 
 /// Creates a file that any user of the run can read.
 fn create_readable(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .open(path)?;
     file.set_permissions(Permissions::from_mode(0o644))?;
     Ok(file)
 }
 
 fn read_text(path: &str) -> Option<String> {
-    read_bounded(Path::new(path), FILE_MAX).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    read_bounded(Path::new(path), FILE_MAX)
+        .ok()
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the text of the host's own hosts file.
@@ -102,12 +117,23 @@ pub fn read_host_entries() -> String {
 
 /// Returns the host names that the text of a hosts file defines.
 pub fn defined_names(entries: &str) -> impl Iterator<Item = &str> {
-    entries.lines().flat_map(|line| line.split('#').next().unwrap_or_default().split_whitespace().skip(1))
+    entries.lines().flat_map(|line| {
+        line.split('#')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace()
+            .skip(1)
+    })
 }
 
 /// Renders a hosts file. A name that `own_entries` defines is left out, because resolvers would return both addresses.
-pub fn render(own_entries: &str, services: impl Iterator<Item = (Ipv4Addr, Vec<String>)>) -> String {
-    let taken: BTreeSet<String> = defined_names(own_entries).map(str::to_ascii_lowercase).collect();
+pub fn render(
+    own_entries: &str,
+    services: impl Iterator<Item = (Ipv4Addr, Vec<String>)>,
+) -> String {
+    let taken: BTreeSet<String> = defined_names(own_entries)
+        .map(str::to_ascii_lowercase)
+        .collect();
     let mut text = format!("{}\n{BEGIN_MARKER}", own_entries.trim_end());
     for (address, mut names) in services {
         names.retain(|name| !taken.contains(name));
@@ -120,12 +146,18 @@ pub fn render(own_entries: &str, services: impl Iterator<Item = (Ipv4Addr, Vec<S
 
 /// Writes the resolver configuration of a private network.
 pub fn write_resolv_conf(path: &Path) -> io::Result<()> {
-    create_readable(path)?.write_all_at(private_resolv_conf(&read_text(RESOLV_CONF_PATH).unwrap_or_default()).as_bytes(), 0)
+    create_readable(path)?.write_all_at(
+        private_resolv_conf(&read_text(RESOLV_CONF_PATH).unwrap_or_default()).as_bytes(),
+        0,
+    )
 }
 
 fn private_resolv_conf(host_text: &str) -> String {
     let mut text = format!("nameserver {RESOLVER}\n");
-    for line in host_text.lines().filter(|line| matches!(line.split_whitespace().next(), Some("search" | "domain"))) {
+    for line in host_text
+        .lines()
+        .filter(|line| matches!(line.split_whitespace().next(), Some("search" | "domain")))
+    {
         text += &format!("{line}\n");
     }
     text
@@ -141,7 +173,12 @@ mod tests {
     use super::*;
 
     fn text_for(own_entries: &str, names: &[&str]) -> String {
-        let line = |name: &&str| (Ipv4Addr::new(127, 70, 0, 2), vec![(*name).to_owned(), format!("{name}.internal")]);
+        let line = |name: &&str| {
+            (
+                Ipv4Addr::new(127, 70, 0, 2),
+                vec![(*name).to_owned(), format!("{name}.internal")],
+            )
+        };
         render(own_entries, names.iter().map(line))
     }
 
@@ -149,20 +186,34 @@ mod tests {
     fn own_entries_win_over_service_names() {
         let text = text_for("10.0.0.1 gateway DB # cache", &["db", "cache"]);
         let services = "127.70.0.2 db.internal\n127.70.0.2 cache cache.internal\n";
-        assert_eq!(text, format!("10.0.0.1 gateway DB # cache\n{BEGIN_MARKER}{services}{END_MARKER}"));
+        assert_eq!(
+            text,
+            format!("10.0.0.1 gateway DB # cache\n{BEGIN_MARKER}{services}{END_MARKER}")
+        );
     }
 
     #[test]
     fn rewrite_keeps_the_inode_and_appended_entries() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hosts");
-        HostsFile::create(&path).unwrap().write(&text_for(LOCALHOST_ENTRIES, &["db", "cache"])).unwrap();
+        HostsFile::create(&path)
+            .unwrap()
+            .write(&text_for(LOCALHOST_ENTRIES, &["db", "cache"]))
+            .unwrap();
         let inode = fs::metadata(&path).unwrap().ino();
-        OpenOptions::new().append(true).open(&path).unwrap().write_all(b"10.0.0.9 extra\n").unwrap();
+        OpenOptions::new()
+            .append(true)
+            .open(&path)
+            .unwrap()
+            .write_all(b"10.0.0.9 extra\n")
+            .unwrap();
 
         let shorter = text_for(LOCALHOST_ENTRIES, &["db"]);
         HostsFile::open(&path).unwrap().write(&shorter).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), shorter + "10.0.0.9 extra\n");
+        assert_eq!(
+            fs::read_to_string(&path).unwrap(),
+            shorter + "10.0.0.9 extra\n"
+        );
         assert_eq!(fs::metadata(&path).unwrap().ino(), inode);
     }
 
@@ -171,9 +222,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hosts");
         let file = Arc::new(HostsFile::create(&path).unwrap());
-        let block = file.block_lookups().expect("this test needs a temporary directory that supports file leases");
+        let block = file
+            .block_lookups()
+            .expect("this test needs a temporary directory that supports file leases");
         assert!(!block.has_waiter());
-        assert_eq!(HostsFile::open(&path).err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
+        assert_eq!(
+            HostsFile::open(&path).err().map(|error| error.kind()),
+            Some(io::ErrorKind::WouldBlock)
+        );
         assert!(block.has_waiter());
         file.write("127.0.0.1 localhost\n").unwrap();
         drop(block);
@@ -182,7 +238,12 @@ mod tests {
 
     #[test]
     fn private_resolver_keeps_only_the_search_domains() {
-        let text = private_resolv_conf("# comment\nnameserver 127.0.0.53\noptions use-vc\nsearch a.example b.example\n");
-        assert_eq!(text, format!("nameserver {RESOLVER}\nsearch a.example b.example\n"));
+        let text = private_resolv_conf(
+            "# comment\nnameserver 127.0.0.53\noptions use-vc\nsearch a.example b.example\n",
+        );
+        assert_eq!(
+            text,
+            format!("nameserver {RESOLVER}\nsearch a.example b.example\n")
+        );
     }
 }

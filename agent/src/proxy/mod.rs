@@ -85,16 +85,43 @@ pub struct Proxy {
 
 impl Proxy {
     /// Adopts or starts the proxy, and restores its stored table. A failure becomes a problem in [`Proxy::facts`].
-    pub async fn start(config: ProxyConfig, allocs_dir: &Path, allow_unenforced: bool, sealer: Sealer, env: Env) -> Arc<Proxy> {
-        let ProxyConfig { node, key, http, https, tunnel, any_ingress_port } = config;
+    pub async fn start(
+        config: ProxyConfig,
+        allocs_dir: &Path,
+        allow_unenforced: bool,
+        sealer: Sealer,
+        env: Env,
+    ) -> Arc<Proxy> {
+        let ProxyConfig {
+            node,
+            key,
+            http,
+            https,
+            tunnel,
+            any_ingress_port,
+        } = config;
         let dir = allocs_dir.with_file_name(PROXY);
         let _ = create_private_dir(&dir); // starting the process tries again, and reports the error
         let store = Store::new(dir.clone(), sealer);
-        let addresses = store.read_addresses().unwrap_or_else(|| addresses::Addresses::in_free_subnet(node));
-        let settings = NodeSettings { node, key, http, https, any_ingress_port, tunnel, subnet: addresses.subnet };
+        let addresses = store
+            .read_addresses()
+            .unwrap_or_else(|| addresses::Addresses::in_free_subnet(node));
+        let settings = NodeSettings {
+            node,
+            key,
+            http,
+            https,
+            any_ingress_port,
+            tunnel,
+            subnet: addresses.subnet,
+        };
         let proxy = Arc::new(Proxy {
             client: Client::new(dir.clone()),
-            state: Mutex::new(State::new(store.read_table(), addresses, hosts::read_host_entries())),
+            state: Mutex::new(State::new(
+                store.read_table(),
+                addresses,
+                hosts::read_host_entries(),
+            )),
             env,
             dir,
             allocs_dir: allocs_dir.to_owned(),
@@ -112,7 +139,10 @@ impl Proxy {
         });
         let (access_logs, batches) = mpsc::channel(access_log::BATCH_QUEUE_MAX);
         proxy.spawn("proxy", supervisor::run(Arc::clone(&proxy), access_logs));
-        proxy.spawn("proxy-table", store::save_table_changes(Arc::clone(&proxy), proxy.table_changes.subscribe()));
+        proxy.spawn(
+            "proxy-table",
+            store::save_table_changes(Arc::clone(&proxy), proxy.table_changes.subscribe()),
+        );
         proxy.spawn("proxy-logs", access_log::run(Arc::clone(&proxy), batches));
         proxy.sync_within(STARTUP_WAIT).await;
         proxy
@@ -138,7 +168,13 @@ impl Proxy {
     /// Returns the directory of an access log, if the log exists or its service is in the table.
     pub fn access_log_dir(&self, id: AllocId) -> Option<PathBuf> {
         let dir = access_log::dir(&self.dir, id);
-        (dir.is_dir() || self.state().table.services().any(|service| access_log_id(&service.key) == id)).then_some(dir)
+        (dir.is_dir()
+            || self
+                .state()
+                .table
+                .services()
+                .any(|service| access_log_id(&service.key) == id))
+        .then_some(dir)
     }
 
     /// Stops supervising the proxy, and leaves it running for the next agent.
@@ -161,7 +197,9 @@ impl Proxy {
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
+        self.env
+            .spawn
+            .spawn(name, Box::pin(self.tasks.track_future(task)));
     }
 
     /// Waits briefly until the proxy has all changes made so far. If it is unavailable, it receives them later.
@@ -186,7 +224,9 @@ impl Proxy {
         let write = move || {
             for alloc in allocs {
                 let _one_at_a_time = proxy.writing_hosts.lock();
-                let Some((file, text)) = proxy.state().render_hosts(alloc) else { continue };
+                let Some((file, text)) = proxy.state().render_hosts(alloc) else {
+                    continue;
+                };
                 if let Err(error) = file.write(&text) {
                     tracing::warn!(%alloc, %error, "failed to write a replica's hosts file");
                 }
@@ -210,14 +250,21 @@ mod fixtures {
     /// Parses `project/environment/workload`.
     pub fn key(text: &str) -> WorkloadKey {
         let mut names = text.split('/').map(|name| name.parse().unwrap());
-        WorkloadKey { project: names.next().unwrap(), environment: names.next().unwrap(), workload: names.next().unwrap() }
+        WorkloadKey {
+            project: names.next().unwrap(),
+            environment: names.next().unwrap(),
+            workload: names.next().unwrap(),
+        }
     }
 
     /// Returns a service with port 5432.
     pub fn service(name: &str) -> Service {
         Service {
             key: key(name),
-            ports: vec![ServicePort { number: 5432, name: "main".parse().unwrap() }],
+            ports: vec![ServicePort {
+                number: 5432,
+                name: "main".parse().unwrap(),
+            }],
             allow_from: vec![],
             routes: vec![],
             http_port: "main".parse().unwrap(),
@@ -230,6 +277,11 @@ mod fixtures {
     }
 
     pub fn put(generation: u64, services: Vec<Service>) -> TableUpdate {
-        TableUpdate { generation, replace: false, put: services.into_iter().map(Entry::Service).collect(), remove: vec![] }
+        TableUpdate {
+            generation,
+            replace: false,
+            put: services.into_iter().map(Entry::Service).collect(),
+            remove: vec![],
+        }
     }
 }

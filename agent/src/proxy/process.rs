@@ -36,10 +36,15 @@ pub struct ProxyProcess(AsyncFd<OwnedFd>);
 
 impl ProxyProcess {
     pub fn open(pid: u32) -> io::Result<Self> {
-        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+        let pid = i32::try_from(pid)
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or(io::ErrorKind::InvalidInput)?;
         let pidfd = rustix::process::pidfd_open(pid, PidfdFlags::empty())?;
         // SAFETY: the `OwnedFd` is moved in, so the descriptor stays open and nothing else closes it.
-        unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.map(ProxyProcess).map_err(io::Error::from)
+        unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }
+            .map(ProxyProcess)
+            .map_err(io::Error::from)
     }
 
     pub async fn exited(&self) {
@@ -57,12 +62,26 @@ impl ProxyProcess {
 pub async fn spawn(dir: &Path, client: &Client) -> io::Result<Status> {
     create_private_dir(dir)?;
     let log_path = dir.join(LOG_FILE);
-    let log = OpenOptions::new().append(true).create(true).mode(0o600).open(&log_path)?;
+    let log = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&log_path)?;
     // This path still works after an upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("optimus").args(["proxy", "--dir"]).arg(dir).env_clear().envs(crate::systemd::supervisor_env()).current_dir("/");
+    command
+        .arg0("optimus")
+        .args(["proxy", "--dir"])
+        .arg(dir)
+        .env_clear()
+        .envs(crate::systemd::supervisor_env())
+        .current_dir("/");
     // Tokio reaps the child after its handle is dropped.
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log)
+        .spawn()?;
     let pid = child.id();
     let serving = async {
         loop {
@@ -78,13 +97,20 @@ pub async fn spawn(dir: &Path, client: &Client) -> io::Result<Status> {
         () = tokio::time::sleep(START_TIMEOUT) => format!("it did not respond within {}s", START_TIMEOUT.as_secs()),
     };
     let _ = child.start_kill(); // it may have exited
-    Err(io::Error::other(format!("{cause}; see {}", log_path.display())))
+    Err(io::Error::other(format!(
+        "{cause}; see {}",
+        log_path.display()
+    )))
 }
 
 /// Makes the proxy exit, and waits until its ports are free.
 pub async fn shut_down(client: &Client) -> io::Result<()> {
     let process = ProxyProcess::open(client.status().await?.pid)?;
-    if client.shutdown().await.is_err() || tokio::time::timeout(EXIT_TIMEOUT, process.exited()).await.is_err() {
+    if client.shutdown().await.is_err()
+        || tokio::time::timeout(EXIT_TIMEOUT, process.exited())
+            .await
+            .is_err()
+    {
         process.kill().await;
     }
     Ok(())
@@ -93,7 +119,14 @@ pub async fn shut_down(client: &Client) -> io::Result<()> {
 /// Stops the proxy in `dir` that an agent left running, if there is one.
 pub async fn shut_down_unsupervised(dir: &Path) -> io::Result<()> {
     match shut_down(&Client::new(dir.to_owned())).await {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => Ok(()),
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+            ) =>
+        {
+            Ok(())
+        }
         stopped => stopped,
     }
 }

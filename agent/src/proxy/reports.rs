@@ -44,8 +44,17 @@ impl Reports {
             unsent.traffic = BTreeMap::new();
             unsent.traffic_since = now;
         }
-        for Traffic { service, alloc, counts } in traffic {
-            unsent.traffic.entry((service, alloc)).or_default().add(&counts);
+        for Traffic {
+            service,
+            alloc,
+            counts,
+        } in traffic
+        {
+            unsent
+                .traffic
+                .entry((service, alloc))
+                .or_default()
+                .add(&counts);
             self.added.notify_one();
         }
     }
@@ -72,10 +81,22 @@ impl Reports {
     fn take(&self) -> Option<ProxyReport> {
         let mut unsent = self.unsent.lock();
         let counts = std::iter::from_fn(|| unsent.traffic.pop_first()).take(REPORT_REPLICAS_MAX);
-        let traffic: Vec<Traffic> = counts.map(|((service, alloc), counts)| Traffic { service, alloc, counts }).collect();
+        let traffic: Vec<Traffic> = counts
+            .map(|((service, alloc), counts)| Traffic {
+                service,
+                alloc,
+                counts,
+            })
+            .collect();
         let in_use = std::mem::take(&mut unsent.in_use);
-        let is_due = std::mem::take(&mut unsent.has_acknowledgement) || !traffic.is_empty() || !in_use.is_empty();
-        is_due.then(|| ProxyReport { generation: unsent.generation, traffic, in_use })
+        let is_due = std::mem::take(&mut unsent.has_acknowledgement)
+            || !traffic.is_empty()
+            || !in_use.is_empty();
+        is_due.then(|| ProxyReport {
+            generation: unsent.generation,
+            traffic,
+            in_use,
+        })
     }
 }
 
@@ -88,7 +109,11 @@ mod tests {
     fn one_request() -> Vec<Traffic> {
         let mut counts = RequestCounts::default();
         counts.record(200, Duration::ZERO);
-        vec![Traffic { service: key("p/dev/web"), alloc: None, counts }]
+        vec![Traffic {
+            service: key("p/dev/web"),
+            alloc: None,
+            counts,
+        }]
     }
 
     #[test]
@@ -98,21 +123,35 @@ mod tests {
         assert_eq!(reports.take(), None);
         reports.acknowledge(3);
         reports.acknowledge(4);
-        assert_eq!((reports.take(), reports.take()), (Some(ProxyReport { generation: 4, ..ProxyReport::default() }), None));
+        assert_eq!(
+            (reports.take(), reports.take()),
+            (
+                Some(ProxyReport {
+                    generation: 4,
+                    ..ProxyReport::default()
+                }),
+                None
+            )
+        );
     }
 
     #[test]
     fn service_in_use_is_reported_once_even_without_counts() {
         let reports = Reports::default();
         reports.set_in_use(vec![key("p/dev/web")]);
-        assert_eq!((reports.take().unwrap().in_use, reports.take()), (vec![key("p/dev/web")], None));
+        assert_eq!(
+            (reports.take().unwrap().in_use, reports.take()),
+            (vec![key("p/dev/web")], None)
+        );
     }
 
     #[test]
     fn unsent_counts_are_summed_until_they_are_too_old() {
         let reports = Reports::default();
         let requests_after = |seconds: &[u64]| {
-            seconds.iter().for_each(|second| reports.add_traffic(one_request(), Duration::from_secs(*second)));
+            seconds.iter().for_each(|second| {
+                reports.add_traffic(one_request(), Duration::from_secs(*second))
+            });
             reports.take().unwrap().traffic[0].counts.requests()
         };
         assert_eq!(requests_after(&[100, 101, 102]), 3);

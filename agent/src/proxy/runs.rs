@@ -17,7 +17,9 @@ use super::hosts::{self, HostsFile, LOCALHOST_ENTRIES, LookupBlock};
 use super::state::KnownRun;
 use super::{Proxy, inspect, mounts, run_blocking, variables};
 use crate::data_dir::{alloc_dir, make_dir};
-use crate::driver::{Driver, HOSTS_PATH, NetworkSetup, RESOLV_CONF_PATH, Run, StartError, StartRequest};
+use crate::driver::{
+    Driver, HOSTS_PATH, NetworkSetup, RESOLV_CONF_PATH, Run, StartError, StartRequest,
+};
 
 /// Files in the allocation's directory. A run has a `resolv.conf` exactly if its network is private.
 const HOSTS_FILE: &str = "hosts";
@@ -27,7 +29,8 @@ const SERVICES_WAIT: Duration = Duration::from_secs(5);
 /// Maximum time a name lookup waits for its run to be attached. The start itself may be waiting for that lookup.
 const LOOKUP_DELAY_MAX: Duration = Duration::from_secs(5);
 const LOOKUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
-const NO_PRIVATE_NETWORKS: &str = "this node has no private networks, which need root, Linux 5.9 or later, and a running proxy";
+const NO_PRIVATE_NETWORKS: &str =
+    "this node has no private networks, which need root, Linux 5.9 or later, and a running proxy";
 
 /// The networking of this node's runs. Without a proxy, runs use the network that their driver gives them.
 #[derive(Clone, Default)]
@@ -35,7 +38,11 @@ pub struct RunNetworks(pub Option<Arc<Proxy>>);
 
 impl RunNetworks {
     /// Returns the spec with the references in its variables replaced. The result may contain secrets.
-    pub fn resolve_env(&self, caller: &WorkloadKey, spec: &Arc<WorkloadSpec>) -> Result<Arc<WorkloadSpec>, Reason> {
+    pub fn resolve_env(
+        &self,
+        caller: &WorkloadKey,
+        spec: &Arc<WorkloadSpec>,
+    ) -> Result<Arc<WorkloadSpec>, Reason> {
         if !spec.has_env_references() {
             return Ok(Arc::clone(spec));
         }
@@ -48,13 +55,25 @@ impl RunNetworks {
             // Simulated workloads connect to nothing.
             None => spec.resolve_env(&|name: &Name| Some((name.to_string(), 0))),
         };
-        let env = env.map_err(|error| Reason::StartFailed { step: "resolve the environment variables".to_owned(), error })?;
-        Ok(Arc::new(WorkloadSpec { env, ..WorkloadSpec::clone(spec) }))
+        let env = env.map_err(|error| Reason::StartFailed {
+            step: "resolve the environment variables".to_owned(),
+            error,
+        })?;
+        Ok(Arc::new(WorkloadSpec {
+            env,
+            ..WorkloadSpec::clone(spec)
+        }))
     }
 
     /// Like [`RunNetworks::resolve_env`], but waits briefly for services that were deployed at the same time.
-    pub async fn resolve_env_for_start(&self, caller: &WorkloadKey, spec: &Arc<WorkloadSpec>) -> Result<Arc<WorkloadSpec>, Reason> {
-        let Some(proxy) = self.0.as_ref().filter(|_| !spec.env_services().is_empty()) else { return self.resolve_env(caller, spec) };
+    pub async fn resolve_env_for_start(
+        &self,
+        caller: &WorkloadKey,
+        spec: &Arc<WorkloadSpec>,
+    ) -> Result<Arc<WorkloadSpec>, Reason> {
+        let Some(proxy) = self.0.as_ref().filter(|_| !spec.env_services().is_empty()) else {
+            return self.resolve_env(caller, spec);
+        };
         let mut changes = proxy.table_changes.subscribe();
         let mut timeout = proxy.env.clock.sleep(SERVICES_WAIT);
         loop {
@@ -71,8 +90,14 @@ impl RunNetworks {
 
     /// Starts a run with service names and, if it exposes ports, a private network. Call [`RunNetworks::detach`] when
     /// the run has ended or the future was dropped.
-    pub async fn start(&self, driver: &dyn Driver, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
-        let Some(proxy) = &self.0 else { return driver.start(request).await };
+    pub async fn start(
+        &self,
+        driver: &dyn Driver,
+        request: StartRequest,
+    ) -> Result<Arc<dyn Run>, StartError> {
+        let Some(proxy) = &self.0 else {
+            return driver.start(request).await;
+        };
         let alloc = request.alloc.id;
         let started = Box::pin(proxy.start_run(driver, request)).await;
         if started.is_err() {
@@ -82,11 +107,18 @@ impl RunNetworks {
     }
 
     /// Registers a run that a previous agent started.
-    pub async fn adopt(&self, alloc: &Arc<DesiredAlloc>, spec: &Arc<WorkloadSpec>, run: &Arc<dyn Run>) {
+    pub async fn adopt(
+        &self,
+        alloc: &Arc<DesiredAlloc>,
+        spec: &Arc<WorkloadSpec>,
+        run: &Arc<dyn Run>,
+    ) {
         let Some(proxy) = &self.0 else { return };
         let dir = alloc_dir(&proxy.allocs_dir, alloc.id);
         let hosts = HostsFile::open(&dir.join(HOSTS_FILE)).ok().map(Arc::new);
-        proxy.attach(alloc, spec, run, hosts, dir.join(RESOLV_CONF_FILE).exists()).await;
+        proxy
+            .attach(alloc, spec, run, hosts, dir.join(RESOLV_CONF_FILE).exists())
+            .await;
     }
 
     /// Forgets the run of an allocation, which frees the host ports that the proxy relayed for it.
@@ -105,7 +137,14 @@ impl RunNetworks {
     /// `None` if the run has no ports.
     pub fn drain(&self, alloc: AllocId, limit: Span) -> Option<BoxFuture<'static, ()>> {
         let proxy = Arc::clone(self.0.as_ref()?);
-        let has_ports = !proxy.state().runs.get(&alloc)?.attachment.as_ref()?.ports.is_empty();
+        let has_ports = !proxy
+            .state()
+            .runs
+            .get(&alloc)?
+            .attachment
+            .as_ref()?
+            .ports
+            .is_empty();
         let drain = async move {
             tokio::select! {
                 drained = proxy.client.drain(alloc, limit) => if let Err(error) = drained {
@@ -114,41 +153,70 @@ impl RunNetworks {
                 () = proxy.env.clock.sleep(limit.as_duration()) => {}
             }
         };
-        if has_ports { Some(Box::pin(drain)) } else { None }
+        if has_ports {
+            Some(Box::pin(drain))
+        } else {
+            None
+        }
     }
 
     /// Whether the run of an allocation has a private network.
     pub fn is_private(&self, alloc: AllocId) -> bool {
-        let network = self.0.as_ref().and_then(|proxy| Some(proxy.state().runs.get(&alloc)?.attachment.as_ref()?.network.clone()));
+        let network = self.0.as_ref().and_then(|proxy| {
+            Some(
+                proxy
+                    .state()
+                    .runs
+                    .get(&alloc)?
+                    .attachment
+                    .as_ref()?
+                    .network
+                    .clone(),
+            )
+        });
         network == Some(RunNetwork::Private)
     }
 
     /// Describes the missing isolation of a run whose exposed ports are in the host's network.
     pub fn unenforced(&self, alloc: AllocId, spec: &WorkloadSpec) -> Option<String> {
-        let is_unenforced = self.0.is_some() && !spec.network.expose.is_empty() && !self.is_private(alloc);
+        let is_unenforced =
+            self.0.is_some() && !spec.network.expose.is_empty() && !self.is_private(alloc);
         is_unenforced.then(|| format!("private ports: {NO_PRIVATE_NETWORKS}"))
     }
 }
 
 impl Proxy {
-    async fn start_run(self: &Arc<Self>, driver: &dyn Driver, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
+    async fn start_run(
+        self: &Arc<Self>,
+        driver: &dyn Driver,
+        request: StartRequest,
+    ) -> Result<Arc<dyn Run>, StartError> {
         let alloc = Arc::clone(&request.alloc);
         let spec = Arc::clone(&request.spec);
         let has_names = self.state().has_names;
         let exposes_ports = !spec.network.expose.is_empty();
         if exposes_ports && !has_names && !self.allow_unenforced {
-            let reason = Reason::LimitNotEnforceable { what: "private ports".to_owned(), why: NO_PRIVATE_NETWORKS.to_owned() };
+            let reason = Reason::LimitNotEnforceable {
+                what: "private ports".to_owned(),
+                why: NO_PRIVATE_NETWORKS.to_owned(),
+            };
             return Err(StartError::retryable(reason));
         }
-        let mut network = NetworkSetup { is_private: exposes_ports && has_names, ..NetworkSetup::default() };
+        let mut network = NetworkSetup {
+            is_private: exposes_ports && has_names,
+            ..NetworkSetup::default()
+        };
         let hosts = self.create_files(alloc.id, &spec, has_names, &mut network);
-        let hosts = hosts.map_err(|error| StartError::step("write the hosts and resolv.conf files", error))?;
+        let hosts = hosts
+            .map_err(|error| StartError::step("write the hosts and resolv.conf files", error))?;
 
         // A process's namespace is connected before the program starts. Its host ports wait until the driver has
         // checked that they are free.
         let mut holder = None;
         if network.is_private && spec.driver == SpecDriver::Process {
-            let created = NamespaceHolder::new().await.map_err(|error| StartError::step("create the private network", error))?;
+            let created = NamespaceHolder::new()
+                .await
+                .map_err(|error| StartError::step("create the private network", error))?;
             network.namespace = Some(Arc::clone(&holder.insert(created).namespace));
         }
         let id = alloc.id;
@@ -162,7 +230,17 @@ impl Proxy {
             bind: None,
         });
         let own_entries = has_own_entries(&spec).then(|| LOCALHOST_ENTRIES.to_owned());
-        self.register(id, KnownRun { workload: alloc.key.clone(), hosts: hosts.clone(), own_entries, attachment, error: None }).await;
+        self.register(
+            id,
+            KnownRun {
+                workload: alloc.key.clone(),
+                hosts: hosts.clone(),
+                own_entries,
+                attachment,
+                error: None,
+            },
+        )
+        .await;
         let mut env = {
             let state = self.state();
             if let Some(error) = state.runs.get(&id).and_then(|run| run.error.as_ref()) {
@@ -176,8 +254,17 @@ impl Proxy {
         let block = hosts.as_ref().and_then(HostsFile::block_lookups);
         let is_private = network.is_private;
         let start = async {
-            let run_spec = Arc::new(WorkloadSpec { env, ..WorkloadSpec::clone(&spec) });
-            let run = driver.start(StartRequest { spec: run_spec, network, ..request }).await?;
+            let run_spec = Arc::new(WorkloadSpec {
+                env,
+                ..WorkloadSpec::clone(&spec)
+            });
+            let run = driver
+                .start(StartRequest {
+                    spec: run_spec,
+                    network,
+                    ..request
+                })
+                .await?;
             self.attach(&alloc, &spec, &run, hosts, is_private).await;
             Ok(run)
         };
@@ -201,7 +288,9 @@ impl Proxy {
         if network.is_private {
             hosts::write_resolv_conf(&dir.join(RESOLV_CONF_FILE))?;
             if !variables::mounts_over(spec, RESOLV_CONF_PATH) {
-                network.mounts.push((dir.join(RESOLV_CONF_FILE), RESOLV_CONF_PATH));
+                network
+                    .mounts
+                    .push((dir.join(RESOLV_CONF_FILE), RESOLV_CONF_PATH));
             }
         }
         if !has_names || !variables::wants_hosts_file(spec) {
@@ -213,14 +302,29 @@ impl Proxy {
 
     /// Mounts the files of all runs again where the host's files have taken their place.
     pub(super) async fn restore_mounts(&self) {
-        let runs: Vec<_> = self.state().runs.iter().filter_map(|(alloc, run)| Some((*alloc, run.attachment.as_ref()?.pid))).collect();
+        let runs: Vec<_> = self
+            .state()
+            .runs
+            .iter()
+            .filter_map(|(alloc, run)| Some((*alloc, run.attachment.as_ref()?.pid)))
+            .collect();
         let allocs_dir = self.allocs_dir.clone();
         let restore = move || {
             for (alloc, main) in runs {
-                for (name, target) in [(HOSTS_FILE, HOSTS_PATH), (RESOLV_CONF_FILE, RESOLV_CONF_PATH)] {
+                for (name, target) in [
+                    (HOSTS_FILE, HOSTS_PATH),
+                    (RESOLV_CONF_FILE, RESOLV_CONF_PATH),
+                ] {
                     let source = alloc_dir(&allocs_dir, alloc).join(name);
-                    for pid in if source.exists() { mounts::with_siblings(main) } else { vec![] } {
-                        if let Some(error) = mounts::restore(pid, &source, target.as_ref()).err().filter(|_| inspect::is_alive(pid)) {
+                    for pid in if source.exists() {
+                        mounts::with_siblings(main)
+                    } else {
+                        vec![]
+                    } {
+                        if let Some(error) = mounts::restore(pid, &source, target.as_ref())
+                            .err()
+                            .filter(|_| inspect::is_alive(pid))
+                        {
                             tracing::warn!(%alloc, file = target, %error, "failed to restore a replica's file; restart the replica");
                         }
                     }
@@ -261,12 +365,15 @@ impl Proxy {
         let run = Arc::clone(run);
         let describe = move || KnownRun {
             workload: alloc.key.clone(),
-            own_entries: (hosts.is_some() && has_own_entries(&spec)).then(|| inspect::container_entries(run.pid())),
+            own_entries: (hosts.is_some() && has_own_entries(&spec))
+                .then(|| inspect::container_entries(run.pid())),
             hosts,
             attachment: inspect::attachment(&alloc, &spec, &*run, is_private),
             error: None,
         };
-        let Some(known) = run_blocking(describe).await else { return };
+        let Some(known) = run_blocking(describe).await else {
+            return;
+        };
         self.register(id, known).await;
         self.write_hosts(vec![id]).await;
     }
@@ -300,17 +407,26 @@ impl NamespaceHolder {
     async fn new() -> io::Result<Self> {
         let (created_tx, created) = oneshot::channel();
         let (release, released) = oneshot::channel();
-        std::thread::Builder::new().name("network".into()).spawn(move || {
-            let enter = || -> io::Result<NamespaceHolder> {
-                let (namespace, _) = NetworkNamespace::new(false)?;
-                namespace.enter()?;
-                let thread = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
-                Ok(NamespaceHolder { namespace: Arc::new(namespace), thread, _release: release })
-            };
-            if created_tx.send(enter()).is_ok() {
-                let _ = released.blocking_recv();
-            }
-        })?;
+        std::thread::Builder::new()
+            .name("network".into())
+            .spawn(move || {
+                let enter = || -> io::Result<NamespaceHolder> {
+                    let (namespace, _) = NetworkNamespace::new(false)?;
+                    namespace.enter()?;
+                    let thread = rustix::thread::gettid()
+                        .as_raw_nonzero()
+                        .get()
+                        .unsigned_abs();
+                    Ok(NamespaceHolder {
+                        namespace: Arc::new(namespace),
+                        thread,
+                        _release: release,
+                    })
+                };
+                if created_tx.send(enter()).is_ok() {
+                    let _ = released.blocking_recv();
+                }
+            })?;
         created.await.map_err(io::Error::other)?
     }
 }

@@ -56,7 +56,16 @@ pub struct KnownRun {
 impl State {
     pub fn new(table: RoutingTable, addresses: Addresses, host_entries: String) -> Self {
         let (runs, pending) = Default::default();
-        State { table, is_table_fresh: false, addresses, host_entries, has_names: false, runs, pending, revision: 0 }
+        State {
+            table,
+            is_table_fresh: false,
+            addresses,
+            host_entries,
+            has_names: false,
+            runs,
+            pending,
+            revision: 0,
+        }
     }
 
     pub fn next_revision(&mut self) -> u64 {
@@ -74,10 +83,13 @@ impl State {
     pub fn update_table(&mut self, update: TableUpdate) {
         // Most updates only change replicas, which no hosts file mentions.
         let changes_names = |entry: &Entry| match entry {
-            Entry::Service(new) => self.service(&new.key).is_none_or(|old| old.allow_from != new.allow_from),
+            Entry::Service(new) => self
+                .service(&new.key)
+                .is_none_or(|old| old.allow_from != new.allow_from),
             _ => false,
         };
-        let are_names_stale = update.replace || !update.remove.is_empty() || update.put.iter().any(changes_names);
+        let are_names_stale =
+            update.replace || !update.remove.is_empty() || update.put.iter().any(changes_names);
         self.pending.names |= are_names_stale;
         self.is_table_fresh = true;
         self.table.apply(update.clone());
@@ -90,7 +102,10 @@ impl State {
     /// Queues everything for a proxy that serves table `generation`, except a stored table that is older than that.
     pub fn replay(&mut self, generation: u64) {
         let is_current = self.is_table_fresh || generation <= self.table.generation;
-        self.pending.updates = is_current.then(|| self.table.to_update()).into_iter().collect();
+        self.pending.updates = is_current
+            .then(|| self.table.to_update())
+            .into_iter()
+            .collect();
         self.pending.addresses = true;
         self.pending.names |= self.is_table_fresh;
         self.pending.runs.extend(self.runs.keys());
@@ -98,7 +113,11 @@ impl State {
 
     /// Assigns an address to each service that `caller` may connect to.
     pub fn assign_addresses(&mut self, caller: &WorkloadKey) {
-        let exists = |key: &WorkloadKey| self.table.entries.contains_key(&EntryKey::Service(key.clone()));
+        let exists = |key: &WorkloadKey| {
+            self.table
+                .entries
+                .contains_key(&EntryKey::Service(key.clone()))
+        };
         for service in visible_services(&self.table, caller) {
             self.pending.addresses |= self.addresses.assign(&service.key, exists);
         }
@@ -107,22 +126,40 @@ impl State {
     /// Returns a run's hosts file and the text that it should have.
     pub fn render_hosts(&self, alloc: AllocId) -> Option<(Arc<HostsFile>, String)> {
         let run = self.runs.get(&alloc)?;
-        Some((Arc::clone(run.hosts.as_ref()?), self.hosts_text(&run.workload, run.own_entries.as_deref())))
+        Some((
+            Arc::clone(run.hosts.as_ref()?),
+            self.hosts_text(&run.workload, run.own_entries.as_deref()),
+        ))
     }
 
     fn hosts_text(&self, caller: &WorkloadKey, own_entries: Option<&str>) -> String {
         let lines = visible_services(&self.table, caller).filter_map(|service| {
-            let short_name = service.shares_environment_with(caller).then(|| service.key.workload.to_string());
-            Some((self.addresses.get(&service.key)?, short_name.into_iter().chain([internal_name(&service.key)]).collect()))
+            let short_name = service
+                .shares_environment_with(caller)
+                .then(|| service.key.workload.to_string());
+            Some((
+                self.addresses.get(&service.key)?,
+                short_name
+                    .into_iter()
+                    .chain([internal_name(&service.key)])
+                    .collect(),
+            ))
         });
         hosts::render(own_entries.unwrap_or(&self.host_entries), lines)
     }
 }
 
 /// Returns the services that `caller` may connect to, starting with those of its own environment.
-pub fn visible_services<'a>(table: &'a RoutingTable, caller: &'a WorkloadKey) -> impl Iterator<Item = &'a Service> {
-    let own = table.services().filter(move |service| service.shares_environment_with(caller));
-    let granted = table.services().filter(move |service| !service.shares_environment_with(caller) && service.admits(caller));
+pub fn visible_services<'a>(
+    table: &'a RoutingTable,
+    caller: &'a WorkloadKey,
+) -> impl Iterator<Item = &'a Service> {
+    let own = table
+        .services()
+        .filter(move |service| service.shares_environment_with(caller));
+    let granted = table
+        .services()
+        .filter(move |service| !service.shares_environment_with(caller) && service.admits(caller));
     own.chain(granted).take(VISIBLE_SERVICES_MAX)
 }
 
@@ -135,20 +172,48 @@ mod tests {
     use crate::proxy::fixtures::{key, put, service};
 
     fn state_at(generation: u64) -> State {
-        State::new(RoutingTable { generation, ..RoutingTable::default() }, Addresses::new(70), "127.0.0.1 localhost\n".into())
+        State::new(
+            RoutingTable {
+                generation,
+                ..RoutingTable::default()
+            },
+            Addresses::new(70),
+            "127.0.0.1 localhost\n".into(),
+        )
     }
 
     #[test]
     fn hosts_file_names_the_environment_and_services_that_grant_access() {
         let mut state = state_at(0);
         let caller = key("shop/prod/web");
-        let grant = AccessGrant { project: "shop".parse().unwrap(), environment: None, workload: None };
-        let granting = Service { allow_from: vec![grant], ..service("billing/prod/api") };
-        state.update_table(put(1, vec![service("shop/prod/db"), service("shop/staging/db"), granting]));
+        let grant = AccessGrant {
+            project: "shop".parse().unwrap(),
+            environment: None,
+            workload: None,
+        };
+        let granting = Service {
+            allow_from: vec![grant],
+            ..service("billing/prod/api")
+        };
+        state.update_table(put(
+            1,
+            vec![
+                service("shop/prod/db"),
+                service("shop/staging/db"),
+                granting,
+            ],
+        ));
         state.assign_addresses(&caller);
         let text = state.hosts_text(&caller, None);
         let entries: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        assert_eq!(entries, ["127.0.0.1 localhost", "127.70.0.2 db db.prod.shop.internal", "127.70.0.3 api.prod.billing.internal"]);
+        assert_eq!(
+            entries,
+            [
+                "127.0.0.1 localhost",
+                "127.70.0.2 db db.prod.shop.internal",
+                "127.70.0.3 api.prod.billing.internal"
+            ]
+        );
         assert!(state.pending.addresses);
     }
 
@@ -173,7 +238,11 @@ mod tests {
             state.update_table(put(n, vec![service(&format!("p/dev/s{n}"))]));
             assert!(state.pending.updates.len() <= UPDATE_QUEUE_MAX);
         }
-        state.pending.updates.drain(..).for_each(|update| received.apply(update));
+        state
+            .pending
+            .updates
+            .drain(..)
+            .for_each(|update| received.apply(update));
         assert_eq!(received, state.table);
     }
 
@@ -182,9 +251,18 @@ mod tests {
         let mut state = state_at(0);
         state.update_table(put(1, vec![service("p/dev/db")]));
         assert!(std::mem::take(&mut state.pending.names));
-        state.update_table(put(2, vec![Service { expected: false, ..service("p/dev/db") }]));
+        state.update_table(put(
+            2,
+            vec![Service {
+                expected: false,
+                ..service("p/dev/db")
+            }],
+        ));
         assert!(!state.pending.names);
-        state.update_table(TableUpdate { remove: vec![EntryKey::Service(key("p/dev/db"))], ..put(3, vec![]) });
+        state.update_table(TableUpdate {
+            remove: vec![EntryKey::Service(key("p/dev/db"))],
+            ..put(3, vec![])
+        });
         assert!(state.pending.names);
     }
 }

@@ -53,13 +53,19 @@ impl Store {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             read => read.map_err(|error| error.to_string()),
         };
-        let opened = bytes.and_then(|bytes| self.sealer.open(kind, AllocId(Uuid::nil()), &bytes).map_err(|error| error_chain(&error)));
+        let opened = bytes.and_then(|bytes| {
+            self.sealer
+                .open(kind, AllocId(Uuid::nil()), &bytes)
+                .map_err(|error| error_chain(&error))
+        });
         opened.inspect_err(|error| tracing::warn!(path = %path.display(), error, "ignoring unreadable proxy state")).ok()
     }
 
     fn write(&self, name: &str, kind: u16, value: &impl Serialize) {
         let path = self.dir.join(name);
-        if let Err(error) = files::write_private(&path, &self.sealer.seal(kind, AllocId(Uuid::nil()), value)) {
+        if let Err(error) =
+            files::write_private(&path, &self.sealer.seal(kind, AllocId(Uuid::nil()), value))
+        {
             tracing::warn!(path = %path.display(), %error, "failed to store proxy state");
         }
     }
@@ -76,7 +82,10 @@ pub async fn save_table_changes(proxy: Arc<Proxy>, mut changes: watch::Receiver<
         let table = proxy.state().table.to_update();
         let writer = Arc::clone(&proxy);
         run_blocking(move || writer.store.write(TABLE_FILE, KIND_ROUTING, &table)).await;
-        proxy.closing.run_until_cancelled(proxy.env.clock.sleep(SAVE_INTERVAL)).await;
+        proxy
+            .closing
+            .run_until_cancelled(proxy.env.clock.sleep(SAVE_INTERVAL))
+            .await;
     }
 }
 
@@ -90,8 +99,14 @@ mod tests {
     #[test]
     fn state_is_stored_encrypted_and_a_damaged_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::new(dir.path().to_owned(), Sealer::from_file(&dir.path().join("key"), test_env().entropy).unwrap());
-        assert_eq!((store.read_table(), store.read_addresses()), (RoutingTable::default(), None));
+        let store = Store::new(
+            dir.path().to_owned(),
+            Sealer::from_file(&dir.path().join("key"), test_env().entropy).unwrap(),
+        );
+        assert_eq!(
+            (store.read_table(), store.read_addresses()),
+            (RoutingTable::default(), None)
+        );
 
         let mut table = RoutingTable::default();
         let mut addresses = Addresses::new(70);
@@ -99,8 +114,14 @@ mod tests {
         addresses.assign(&key("p/dev/database"), |_| true);
         store.write(TABLE_FILE, KIND_ROUTING, &table.to_update());
         store.write_addresses(&addresses);
-        assert_eq!((store.read_table(), store.read_addresses()), (table, Some(addresses)));
-        assert!(!String::from_utf8_lossy(&std::fs::read(dir.path().join(TABLE_FILE)).unwrap()).contains("database"));
+        assert_eq!(
+            (store.read_table(), store.read_addresses()),
+            (table, Some(addresses))
+        );
+        assert!(
+            !String::from_utf8_lossy(&std::fs::read(dir.path().join(TABLE_FILE)).unwrap())
+                .contains("database")
+        );
 
         std::fs::write(dir.path().join(TABLE_FILE), "garbage").unwrap();
         assert_eq!(store.read_table(), RoutingTable::default());

@@ -25,8 +25,13 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// Supervises the proxy until the agent shuts down.
 pub async fn run(proxy: Arc<Proxy>, access_logs: mpsc::Sender<Vec<AccessLog>>) {
     let supervise = || async {
-        let supervisor =
-            Supervisor { proxy: &proxy, access_logs: &access_logs, upgrade_problem: None, stored_addresses: None, host_files: [None; 2] };
+        let supervisor = Supervisor {
+            proxy: &proxy,
+            access_logs: &access_logs,
+            upgrade_problem: None,
+            stored_addresses: None,
+            host_files: [None; 2],
+        };
         proxy.closing.run_until_cancelled(supervisor.run()).await;
     };
     restart_on_panic("proxy", &*proxy.env.clock, &proxy.closing, supervise).await;
@@ -54,7 +59,10 @@ impl Supervisor<'_> {
                     last_process = Some(process);
                 }
                 Err(error) => {
-                    self.publish(ProxyFacts { problems: vec![format!("failed to start the proxy: {error}")], ..ProxyFacts::default() });
+                    self.publish(ProxyFacts {
+                        problems: vec![format!("failed to start the proxy: {error}")],
+                        ..ProxyFacts::default()
+                    });
                     self.proxy.synced.send_replace(u64::MAX);
                 }
             }
@@ -64,17 +72,26 @@ impl Supervisor<'_> {
 
     /// Adopts, upgrades or starts the proxy, configures it, and queues the whole state for it.
     async fn connect(&mut self, last_process: Option<ProxyProcess>) -> io::Result<ProxyProcess> {
-        let Proxy { client, dir, settings, .. } = &**self.proxy;
+        let Proxy {
+            client,
+            dir,
+            settings,
+            ..
+        } = &**self.proxy;
         self.upgrade_problem = None;
         let status = match client.status().await {
             Ok(status) if status.build == build_id() => status,
             Ok(outdated) => process::spawn(dir, client).await.unwrap_or_else(|error| {
-                self.upgrade_problem = Some(format!("failed to upgrade the proxy, so the old one is still serving: {error}"));
+                self.upgrade_problem = Some(format!(
+                    "failed to upgrade the proxy, so the old one is still serving: {error}"
+                ));
                 outdated
             }),
             Err(error) => {
                 // A proxy that hangs holds the ports, and cannot hand them over.
-                if let Some(process) = last_process.filter(|_| error.kind() == io::ErrorKind::TimedOut) {
+                if let Some(process) =
+                    last_process.filter(|_| error.kind() == io::ErrorKind::TimedOut)
+                {
                     tracing::error!("the proxy is not responding; killing it");
                     process.kill().await;
                 }
@@ -112,8 +129,14 @@ impl Supervisor<'_> {
         let (revision, pending) = {
             let mut state = proxy.state();
             if state.pending.names {
-                let callers: Vec<_> = state.runs.values().map(|run| run.workload.clone()).collect();
-                callers.iter().for_each(|caller| state.assign_addresses(caller));
+                let callers: Vec<_> = state
+                    .runs
+                    .values()
+                    .map(|run| run.workload.clone())
+                    .collect();
+                callers
+                    .iter()
+                    .for_each(|caller| state.assign_addresses(caller));
             }
             (state.revision, take(&mut state.pending))
         };
@@ -154,19 +177,31 @@ impl Supervisor<'_> {
     /// Attaches or detaches a run. A rejected attachment is recorded and retried later.
     async fn send_run(&self, alloc: AllocId) -> io::Result<Option<Status>> {
         let client = &self.proxy.client;
-        let attachment = self.proxy.state().runs.get(&alloc).and_then(|run| run.attachment.clone());
-        let Some(run) = attachment else { return client.detach(alloc).await.map(Some) };
+        let attachment = self
+            .proxy
+            .state()
+            .runs
+            .get(&alloc)
+            .and_then(|run| run.attachment.clone());
+        let Some(run) = attachment else {
+            return client.detach(alloc).await.map(Some);
+        };
         let mut attached = client.attach(run.clone()).await;
         if is_rejection(&attached) && run.network == RunNetwork::Bridged {
             // Without access to the container's network, the proxy can still route to its published ports.
-            attached = client.attach(inspect::published_ports_only(run.clone())).await;
+            attached = client
+                .attach(inspect::published_ports_only(run.clone()))
+                .await;
         }
         let (status, error) = match attached {
             Err(error) if error.kind() == io::ErrorKind::Other => (None, Some(error.to_string())),
             attached => (Some(attached?), None),
         };
         if let Some(known) = self.proxy.state().runs.get_mut(&alloc) {
-            if let Some(error) = error.as_ref().filter(|_| known.error.is_none() && inspect::is_alive(run.pid)) {
+            if let Some(error) = error
+                .as_ref()
+                .filter(|_| known.error.is_none() && inspect::is_alive(run.pid))
+            {
                 tracing::warn!(%alloc, error, "failed to connect a replica to the proxy; retrying");
             }
             known.error = error;
@@ -175,9 +210,16 @@ impl Supervisor<'_> {
     }
 
     async fn collect(&self) -> io::Result<()> {
-        let Collected { status, traffic, in_use, access_logs } = self.proxy.client.collect().await?;
+        let Collected {
+            status,
+            traffic,
+            in_use,
+            access_logs,
+        } = self.proxy.client.collect().await?;
         self.on_status(status);
-        self.proxy.reports.add_traffic(traffic, self.proxy.env.clock.monotonic());
+        self.proxy
+            .reports
+            .add_traffic(traffic, self.proxy.env.clock.monotonic());
         self.proxy.reports.set_in_use(in_use);
         if !access_logs.is_empty() && self.access_logs.try_send(access_logs).is_err() {
             tracing::warn!("dropped access log lines, because the disk is too slow");
@@ -192,15 +234,24 @@ impl Supervisor<'_> {
             self.proxy.restore_mounts().await;
         }
         let dir = self.proxy.dir.clone();
-        let read = run_blocking(move || (process::rotate_log(&dir), hosts::read_host_entries())).await;
-        let Some((rotated, host_entries)) = read else { return };
+        let read =
+            run_blocking(move || (process::rotate_log(&dir), hosts::read_host_entries())).await;
+        let Some((rotated, host_entries)) = read else {
+            return;
+        };
         if let Err(error) = rotated {
             tracing::debug!(%error, "failed to rotate the proxy's log");
         }
         let state = &mut *self.proxy.state();
         state.pending.names |= state.host_entries != host_entries;
         state.host_entries = host_entries;
-        state.pending.runs.extend(state.runs.iter().filter(|(_, run)| run.error.is_some()).map(|(alloc, _)| *alloc));
+        state.pending.runs.extend(
+            state
+                .runs
+                .iter()
+                .filter(|(_, run)| run.error.is_some())
+                .map(|(alloc, _)| *alloc),
+        );
     }
 
     fn on_status(&self, status: Status) {
@@ -211,11 +262,15 @@ impl Supervisor<'_> {
     }
 
     fn publish(&self, facts: ProxyFacts) {
-        self.proxy.facts.send_if_modified(|current| std::mem::replace(current, facts) != *current);
+        self.proxy
+            .facts
+            .send_if_modified(|current| std::mem::replace(current, facts) != *current);
     }
 }
 
 /// Whether the proxy responded with an error, as opposed to not responding.
 fn is_rejection(result: &io::Result<Status>) -> bool {
-    result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Other)
+    result
+        .as_ref()
+        .is_err_and(|error| error.kind() == io::ErrorKind::Other)
 }

@@ -27,32 +27,73 @@ pub fn wants_hosts_file(spec: &WorkloadSpec) -> bool {
 /// Whether one of the workload's own files, mounts or volumes provides `path`.
 pub fn mounts_over(spec: &WorkloadSpec, path: &str) -> bool {
     let covers = |target: &str| Path::new(path).starts_with(target);
-    spec.runtime.files.values().filter_map(|file| file.at.as_deref()).any(covers)
-        || spec.placement.mounts.iter().any(|mount| covers(&mount.path))
+    spec.runtime
+        .files
+        .values()
+        .filter_map(|file| file.at.as_deref())
+        .any(covers)
+        || spec
+            .placement
+            .mounts
+            .iter()
+            .any(|mount| covers(&mount.path))
         || matches!(&spec.driver, Driver::Container(container) if container.mounts.iter().any(|mount| covers(&mount.target)))
 }
 
 /// Returns the host and port at which a run of `caller` reaches a service of its environment.
-pub fn endpoint(state: &State, caller: &WorkloadKey, spec: &WorkloadSpec, name: &Name) -> Option<(String, u16)> {
-    let service = state.service(&WorkloadKey { workload: name.clone(), ..caller.clone() })?;
+pub fn endpoint(
+    state: &State,
+    caller: &WorkloadKey,
+    spec: &WorkloadSpec,
+    name: &Name,
+) -> Option<(String, u16)> {
+    let service = state.service(&WorkloadKey {
+        workload: name.clone(),
+        ..caller.clone()
+    })?;
     let port = service.ports.first()?.number;
     if state.has_names && wants_hosts_file(spec) {
         // The host's own entries win over short names.
-        let is_taken = defined_names(&state.host_entries).any(|defined| defined.eq_ignore_ascii_case(name.as_str()));
-        return Some((if is_taken { internal_name(&service.key) } else { name.to_string() }, port));
+        let is_taken = defined_names(&state.host_entries)
+            .any(|defined| defined.eq_ignore_ascii_case(name.as_str()));
+        return Some((
+            if is_taken {
+                internal_name(&service.key)
+            } else {
+                name.to_string()
+            },
+            port,
+        ));
     }
-    Some((state.addresses.get(&service.key)?.to_string(), if state.has_names { port } else { FALLBACK_PORT }))
+    Some((
+        state.addresses.get(&service.key)?.to_string(),
+        if state.has_names { port } else { FALLBACK_PORT },
+    ))
 }
 
 /// Returns `OPTIMUS_SERVICE_NAME=host:port` for the services of the caller's environment.
-pub fn service_variables(state: &State, caller: &WorkloadKey, spec: &WorkloadSpec) -> BTreeMap<String, String> {
+pub fn service_variables(
+    state: &State,
+    caller: &WorkloadKey,
+    spec: &WorkloadSpec,
+) -> BTreeMap<String, String> {
     let variable = |service: &Service| {
         let name = &service.key.workload;
         let (host, port) = endpoint(state, caller, spec, name)?;
-        Some((format!("OPTIMUS_SERVICE_{}", name.as_str().to_ascii_uppercase().replace('-', "_")), format!("{host}:{port}")))
+        Some((
+            format!(
+                "OPTIMUS_SERVICE_{}",
+                name.as_str().to_ascii_uppercase().replace('-', "_")
+            ),
+            format!("{host}:{port}"),
+        ))
     };
-    let services = visible_services(&state.table, caller).take_while(|service| service.shares_environment_with(caller));
-    services.filter_map(variable).take(SERVICE_VARIABLES_MAX).collect()
+    let services = visible_services(&state.table, caller)
+        .take_while(|service| service.shares_environment_with(caller));
+    services
+        .filter_map(variable)
+        .take(SERVICE_VARIABLES_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -71,16 +112,33 @@ mod tests {
         let mut state = State::new(Default::default(), Addresses::new(70), String::new());
         let caller = key("p/dev/web");
         let mut spec = spec(&[]);
-        state.update_table(put(1, vec![service("p/dev/main-db"), service("p/prod/cache")]));
+        state.update_table(put(
+            1,
+            vec![service("p/dev/main-db"), service("p/prod/cache")],
+        ));
         state.assign_addresses(&caller);
-        let only = |value: &str| BTreeMap::from([("OPTIMUS_SERVICE_MAIN_DB".to_owned(), value.to_owned())]);
-        assert_eq!(service_variables(&state, &caller, &spec), only("127.70.0.2:7604"));
+        let only = |value: &str| {
+            BTreeMap::from([("OPTIMUS_SERVICE_MAIN_DB".to_owned(), value.to_owned())])
+        };
+        assert_eq!(
+            service_variables(&state, &caller, &spec),
+            only("127.70.0.2:7604")
+        );
         state.has_names = true;
-        assert_eq!(service_variables(&state, &caller, &spec), only("main-db:5432"));
+        assert_eq!(
+            service_variables(&state, &caller, &spec),
+            only("main-db:5432")
+        );
         state.host_entries = "127.0.1.1 main-db\n".into();
-        assert_eq!(service_variables(&state, &caller, &spec), only("main-db.dev.p.internal:5432"));
+        assert_eq!(
+            service_variables(&state, &caller, &spec),
+            only("main-db.dev.p.internal:5432")
+        );
         spec.runtime.sandbox = Some(SandboxProfile::None);
-        assert_eq!(service_variables(&state, &caller, &spec), only("127.70.0.2:5432"));
+        assert_eq!(
+            service_variables(&state, &caller, &spec),
+            only("127.70.0.2:5432")
+        );
     }
 
     #[test]
@@ -89,14 +147,20 @@ mod tests {
         assert!(wants_hosts_file(&spec));
         spec.runtime.sandbox = Some(SandboxProfile::None);
         assert!(!wants_hosts_file(&spec));
-        spec.network.expose = vec![ExposedPort { name: "main".parse().unwrap(), port: 5432 }];
+        spec.network.expose = vec![ExposedPort {
+            name: "main".parse().unwrap(),
+            port: 5432,
+        }];
         assert!(wants_hosts_file(&spec));
     }
 
     #[test]
     fn workloads_own_hosts_file_wins() {
         let mut spec = spec(&[]);
-        let file = ConfigFile { at: Some(HOSTS_PATH.into()), ..ConfigFile::from_template(String::new()).unwrap() };
+        let file = ConfigFile {
+            at: Some(HOSTS_PATH.into()),
+            ..ConfigFile::from_template(String::new()).unwrap()
+        };
         spec.runtime.files.insert("hosts".into(), file);
         assert!(!wants_hosts_file(&spec));
     }

@@ -31,23 +31,51 @@ pub struct Endpoint {
 
 /// Requests and parses a replica's metrics. The body is read only while holding a permit of `readers`, so replicas
 /// that never respond delay no others.
-pub(super) async fn fetch(endpoint: &Endpoint, readers: &Semaphore) -> Result<Vec<Family>, ScrapeError> {
-    let Endpoint { port, private_pid, path, interval: _, max_series } = endpoint;
+pub(super) async fn fetch(
+    endpoint: &Endpoint,
+    readers: &Semaphore,
+) -> Result<Vec<Family>, ScrapeError> {
+    let Endpoint {
+        port,
+        private_pid,
+        path,
+        interval: _,
+        max_series,
+    } = endpoint;
     let failed = |message: String| ScrapeError::new("connection", message);
-    let timed_out = |_| ScrapeError::new("timeout", format!("timed out after {}", Span::from(TIMEOUT)));
-    let stream = timeout(TIMEOUT, connect(*port, *private_pid)).await.map_err(timed_out)?.map_err(|e| failed(describe_io_error(&e)))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| failed(http_error(e)))?;
+    let timed_out = |_| {
+        ScrapeError::new(
+            "timeout",
+            format!("timed out after {}", Span::from(TIMEOUT)),
+        )
+    };
+    let stream = timeout(TIMEOUT, connect(*port, *private_pid))
+        .await
+        .map_err(timed_out)?
+        .map_err(|e| failed(describe_io_error(&e)))?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|e| failed(http_error(e)))?;
     let request = http::Request::get(path)
         .header(HOST, format!("127.0.0.1:{port}"))
-        .header(USER_AGENT, concat!("optimus-scrape/", env!("CARGO_PKG_VERSION")))
+        .header(
+            USER_AGENT,
+            concat!("optimus-scrape/", env!("CARGO_PKG_VERSION")),
+        )
         .header(ACCEPT, "text/plain;version=0.0.4,*/*;q=0.1")
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|error| failed(format!("invalid request path: {error}")))?;
     let exchange = async {
-        let response = timeout(TIMEOUT, sender.send_request(request)).await.map_err(timed_out)?.map_err(|e| failed(http_error(e)))?;
+        let response = timeout(TIMEOUT, sender.send_request(request))
+            .await
+            .map_err(timed_out)?
+            .map_err(|e| failed(http_error(e)))?;
         if response.status() != http::StatusCode::OK {
-            return Err(ScrapeError::new("http_status", format!("HTTP {}; check `metrics.path`", response.status().as_u16())));
+            return Err(ScrapeError::new(
+                "http_status",
+                format!("HTTP {}; check `metrics.path`", response.status().as_u16()),
+            ));
         }
         let _permit = readers.acquire().await; // the semaphore is never closed
         let read = async {

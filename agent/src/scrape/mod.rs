@@ -61,14 +61,21 @@ pub struct Scrapes {
 
 impl Default for Scrapes {
     fn default() -> Self {
-        Scrapes { entries: Mutex::default(), size_max: NODE_SIZE_MAX, readers: Semaphore::new(READERS_MAX) }
+        Scrapes {
+            entries: Mutex::default(),
+            size_max: NODE_SIZE_MAX,
+            readers: Semaphore::new(READERS_MAX),
+        }
     }
 }
 
 impl Scrapes {
     /// Returns the latest scrape of each replica that has one. A failed scrape has an error and no families.
     pub fn latest(&self) -> Vec<(Arc<Target>, Arc<Scrape>)> {
-        self.lock().values().filter_map(|entry| Some((Arc::clone(&entry.target), entry.latest.clone()?))).collect()
+        self.lock()
+            .values()
+            .filter_map(|entry| Some((Arc::clone(&entry.target), entry.latest.clone()?)))
+            .collect()
     }
 
     pub fn latest_of(&self, alloc: AllocId) -> Option<Arc<Scrape>> {
@@ -77,13 +84,19 @@ impl Scrapes {
 
     /// Scrapes a replica until the returned handle is dropped.
     pub fn start(self: &Arc<Self>, target: Target, runtime: &Runtime) -> Scraper {
-        let scraper = Scraper { scrapes: Arc::clone(self), target: self.register(target), cancel: runtime.detach.child_token() };
+        let scraper = Scraper {
+            scrapes: Arc::clone(self),
+            target: self.register(target),
+            cancel: runtime.detach.child_token(),
+        };
         let scrapes = Arc::clone(self);
         let target = Arc::clone(&scraper.target);
         let cancel = scraper.cancel.clone();
         let clock = Arc::clone(&runtime.env.clock);
         let interval = target.endpoint.interval.as_duration();
-        let mut delay = interval.min(FIRST_DELAY_MAX).mul_f64(runtime.env.random_fraction());
+        let mut delay = interval
+            .min(FIRST_DELAY_MAX)
+            .mul_f64(runtime.env.random_fraction());
         let repeat = async move {
             loop {
                 clock.sleep(delay).await;
@@ -92,13 +105,24 @@ impl Scrapes {
                 delay = interval.saturating_sub(clock.monotonic().saturating_sub(began));
             }
         };
-        runtime.spawn("scrape", async move { cancel.run_until_cancelled(repeat).await.unwrap_or_default() });
+        runtime.spawn("scrape", async move {
+            cancel.run_until_cancelled(repeat).await.unwrap_or_default()
+        });
         scraper
     }
 
     fn register(&self, target: Target) -> Arc<Target> {
         let target = Arc::new(target);
-        self.lock().insert(target.alloc, Entry { target: Arc::clone(&target), latest: None, size: 0, failures: 0, streak_error: None });
+        self.lock().insert(
+            target.alloc,
+            Entry {
+                target: Arc::clone(&target),
+                latest: None,
+                size: 0,
+                failures: 0,
+                streak_error: None,
+            },
+        );
         target
     }
 
@@ -108,25 +132,53 @@ impl Scrapes {
         let result = fetch::fetch(&target.endpoint, &self.readers).await;
         let took = clock.monotonic().saturating_sub(began).into();
         let mut entries = self.lock();
-        let others: usize = entries.values().filter(|entry| entry.target.alloc != target.alloc).map(|entry| entry.size).sum();
+        let others: usize = entries
+            .values()
+            .filter(|entry| entry.target.alloc != target.alloc)
+            .map(|entry| entry.size)
+            .sum();
         // The handle may have been dropped or replaced meanwhile.
-        let Some(entry) = entries.get_mut(&target.alloc).filter(|entry| Arc::ptr_eq(&entry.target, target)) else { return };
+        let Some(entry) = entries
+            .get_mut(&target.alloc)
+            .filter(|entry| Arc::ptr_eq(&entry.target, target))
+        else {
+            return;
+        };
         let size_of = |families: &[Family]| families.iter().map(Family::size).sum::<usize>();
         let (families, error) = match result {
             Ok(families) if others + size_of(&families) <= self.size_max => (families, None),
             Ok(_) => {
-                let message = format!("the node's {} MiB for application metrics are in use; expose fewer series", NODE_SIZE_MAX >> 20);
+                let message = format!(
+                    "the node's {} MiB for application metrics are in use; expose fewer series",
+                    NODE_SIZE_MAX >> 20
+                );
                 (vec![], Some(ScrapeError::new("node_limit", message)))
             }
             Err(error) => (vec![], Some(error)),
         };
         entry.size = size_of(&families);
-        entry.failures = if error.is_some() { entry.failures.saturating_add(1) } else { 0 };
-        if entry.streak_error.as_ref().map(|error| &error.code) != error.as_ref().map(|error| &error.code) {
+        entry.failures = if error.is_some() {
+            entry.failures.saturating_add(1)
+        } else {
+            0
+        };
+        if entry.streak_error.as_ref().map(|error| &error.code)
+            != error.as_ref().map(|error| &error.code)
+        {
             entry.streak_error.clone_from(&error);
         }
-        let series = families.iter().map(|family| family.samples.len() as u32).sum();
-        entry.latest = Some(Arc::new(Scrape { alloc: target.alloc, at, took, series, error, families }));
+        let series = families
+            .iter()
+            .map(|family| family.samples.len() as u32)
+            .sum();
+        entry.latest = Some(Arc::new(Scrape {
+            alloc: target.alloc,
+            at,
+            took,
+            series,
+            error,
+            families,
+        }));
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Entry>> {
@@ -149,7 +201,9 @@ impl Scraper {
     /// Returns why the recent scrapes failed, if they did.
     pub fn error(&self) -> Option<String> {
         let entries = self.scrapes.lock();
-        let entry = entries.get(&self.target.alloc).filter(|entry| entry.failures >= FAILURES_TO_REPORT)?;
+        let entry = entries
+            .get(&self.target.alloc)
+            .filter(|entry| entry.failures >= FAILURES_TO_REPORT)?;
         Some(entry.streak_error.as_ref()?.message.clone())
     }
 
@@ -164,6 +218,8 @@ impl Scraper {
 impl Drop for Scraper {
     fn drop(&mut self) {
         self.cancel.cancel();
-        self.scrapes.lock().retain(|_, entry| !Arc::ptr_eq(&entry.target, &self.target));
+        self.scrapes
+            .lock()
+            .retain(|_, entry| !Arc::ptr_eq(&entry.target, &self.target));
     }
 }

@@ -17,7 +17,11 @@ async fn serve(head: &'static str, series: u64) -> Endpoint {
             let _ = stream.read(&mut [0; 1024]).await;
             let _ = stream.write_all(head.as_bytes()).await;
             for n in 0..series {
-                if stream.write_all(format!("orders{{id=\"{n}\"}} 1\n").as_bytes()).await.is_err() {
+                if stream
+                    .write_all(format!("orders{{id=\"{n}\"}} 1\n").as_bytes())
+                    .await
+                    .is_err()
+                {
                     break;
                 }
             }
@@ -27,39 +31,78 @@ async fn serve(head: &'static str, series: u64) -> Endpoint {
 }
 
 fn endpoint(port: u16) -> Endpoint {
-    Endpoint { port, private_pid: None, path: "/metrics".into(), interval: Span::secs(30), max_series: 100 }
+    Endpoint {
+        port,
+        private_pid: None,
+        path: "/metrics".into(),
+        interval: Span::secs(30),
+        max_series: 100,
+    }
 }
 
 fn target(n: u128, endpoint: Endpoint) -> Target {
     let name = |text: &str| Name::new(text).unwrap();
-    let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
-    Target { alloc: AllocId(uuid::Uuid::from_u128(n)), key, index: 0, started_at: Timestamp(0), endpoint }
+    let key = WorkloadKey {
+        project: name("shop"),
+        environment: name("prod"),
+        workload: name("web"),
+    };
+    Target {
+        alloc: AllocId(uuid::Uuid::from_u128(n)),
+        key,
+        index: 0,
+        started_at: Timestamp(0),
+        endpoint,
+    }
 }
 
 async fn error_code(endpoint: Endpoint) -> String {
-    fetch::fetch(&endpoint, &Semaphore::new(1)).await.unwrap_err().code
+    fetch::fetch(&endpoint, &Semaphore::new(1))
+        .await
+        .unwrap_err()
+        .code
 }
 
 #[tokio::test]
 async fn bad_responses_are_classified() {
-    assert_eq!(error_code(serve(OK, u64::MAX).await).await, "too_many_series", "an endless body is not read to its end");
-    assert_eq!(error_code(serve("HTTP/1.1 302 Found\r\nlocation: /\r\n\r\n", 0).await).await, "http_status");
-    assert_eq!(error_code(serve("HTTP/1.1 200 OK\r\n\r\n<html>", 0).await).await, "invalid_format");
-    assert_eq!(error_code(serve("HTTP/1.1 200 OK\r\ncontent-length: 999\r\n\r\n", 2).await).await, "connection", "the body is cut off");
+    assert_eq!(
+        error_code(serve(OK, u64::MAX).await).await,
+        "too_many_series",
+        "an endless body is not read to its end"
+    );
+    assert_eq!(
+        error_code(serve("HTTP/1.1 302 Found\r\nlocation: /\r\n\r\n", 0).await).await,
+        "http_status"
+    );
+    assert_eq!(
+        error_code(serve("HTTP/1.1 200 OK\r\n\r\n<html>", 0).await).await,
+        "invalid_format"
+    );
+    assert_eq!(
+        error_code(serve("HTTP/1.1 200 OK\r\ncontent-length: 999\r\n\r\n", 2).await).await,
+        "connection",
+        "the body is cut off"
+    );
     assert_eq!(error_code(serve("", 0).await).await, "connection");
 }
 
 #[tokio::test(start_paused = true)]
 async fn silent_replica_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    assert_eq!(error_code(endpoint(listener.local_addr().unwrap().port())).await, "timeout");
+    assert_eq!(
+        error_code(endpoint(listener.local_addr().unwrap().port())).await,
+        "timeout"
+    );
 }
 
 #[tokio::test]
 async fn scrape_that_does_not_fit_the_node_fails_until_memory_is_free() {
     let endpoint = serve(OK, 100).await;
     let clock = crate::testing::test_env().clock;
-    let scrapes = Arc::new(Scrapes { size_max: 8000, ..Scrapes::default() });
+    let scrapes = Arc::new(Scrapes {
+        size_max: 8000,
+        ..Scrapes::default()
+    });
     let [first, second] = [1, 2].map(|n| Scraper {
         scrapes: Arc::clone(&scrapes),
         target: scrapes.register(target(n, endpoint.clone())),
@@ -68,13 +111,29 @@ async fn scrape_that_does_not_fit_the_node_fails_until_memory_is_free() {
     for scraper in [&first, &first, &second] {
         scrapes.scrape(&scraper.target, &*clock).await;
     }
-    let results: Vec<_> = scrapes.latest().iter().map(|(_, scrape)| (scrape.series, scrape.error.clone().map(|e| e.code))).collect();
+    let results: Vec<_> = scrapes
+        .latest()
+        .iter()
+        .map(|(_, scrape)| (scrape.series, scrape.error.clone().map(|e| e.code)))
+        .collect();
     assert_eq!(results, [(100, None), (0, Some("node_limit".to_owned()))]);
     assert_eq!(second.error(), None, "a single failure is not reported");
     scrapes.scrape(&second.target, &*clock).await;
-    assert!(second.error().unwrap().contains("for application metrics are in use"));
+    assert!(
+        second
+            .error()
+            .unwrap()
+            .contains("for application metrics are in use")
+    );
 
     drop(first);
     scrapes.scrape(&second.target, &*clock).await;
-    assert_eq!((scrapes.latest().len(), scrapes.latest()[0].1.series, second.error()), (1, 100, None));
+    assert_eq!(
+        (
+            scrapes.latest().len(),
+            scrapes.latest()[0].1.series,
+            second.error()
+        ),
+        (1, 100, None)
+    );
 }

@@ -17,7 +17,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::ids::{AllocId, Name, WorkloadKey};
 use optimus_common::protocol::{Blob, DesiredAlloc};
-use optimus_common::spec::{Check, CommandLine, Driver, Health, Kind, Logs, Probe, Resources, Restart, Stop, UpdatePolicy, WorkloadSpec};
+use optimus_common::spec::{
+    Check, CommandLine, Driver, Health, Kind, Logs, Probe, Resources, Restart, Stop, UpdatePolicy,
+    WorkloadSpec,
+};
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::{Bytes, Millicores};
 
@@ -31,8 +34,14 @@ struct RealEnv {
 
 impl Clock for RealEnv {
     fn now(&self) -> Timestamp {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(self.ahead.load(Ordering::Relaxed)))
+        let since = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        Timestamp(
+            u64::try_from(since.as_millis())
+                .unwrap_or(u64::MAX)
+                .saturating_add_signed(self.ahead.load(Ordering::Relaxed)),
+        )
     }
     fn monotonic(&self) -> Duration {
         self.started.elapsed()
@@ -61,8 +70,15 @@ pub fn test_env() -> Env {
 
 /// Returns an environment whose wall clock is `ahead` milliseconds ahead. The offset can be changed later.
 pub fn env_ahead(ahead: Arc<AtomicI64>) -> Env {
-    let real = Arc::new(RealEnv { started: Instant::now(), ahead });
-    Env { clock: Arc::clone(&real) as _, entropy: Arc::clone(&real) as _, spawn: real }
+    let real = Arc::new(RealEnv {
+        started: Instant::now(),
+        ahead,
+    });
+    Env {
+        clock: Arc::clone(&real) as _,
+        entropy: Arc::clone(&real) as _,
+        spawn: real,
+    }
 }
 
 /// Returns a service spec that runs `argv`, with generous limits and no health check.
@@ -84,11 +100,27 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
             pids: 64,
             io: Default::default(),
         },
-        health: Health { readiness: None, liveness: None },
-        restart: Restart { delay: Span::secs(1), delay_max: Span::secs(30), reset_after: Span::secs(60) },
-        stop: Stop { signal: "TERM".into(), grace: Span::secs(5) },
-        update: UpdatePolicy { deadline: Span::secs(300), ..UpdatePolicy::default() },
-        logs: Logs { size: Bytes::mib(8), age: None },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
+        restart: Restart {
+            delay: Span::secs(1),
+            delay_max: Span::secs(30),
+            reset_after: Span::secs(60),
+        },
+        stop: Stop {
+            signal: "TERM".into(),
+            grace: Span::secs(5),
+        },
+        update: UpdatePolicy {
+            deadline: Span::secs(300),
+            ..UpdatePolicy::default()
+        },
+        logs: Logs {
+            size: Bytes::mib(8),
+            age: None,
+        },
         secrets: vec![],
         secret_values: BTreeMap::new(),
         runtime: Default::default(),
@@ -111,7 +143,16 @@ pub fn probe(check: Check) -> Probe {
     let interval = Span::millis(200);
     let timeout = Span::secs(1);
     let grace = Span::millis(0);
-    Probe { check, port: None, host: None, interval, timeout, grace, healthy_after: 1, unhealthy_after: 2 }
+    Probe {
+        check,
+        port: None,
+        host: None,
+        interval,
+        timeout,
+        grace,
+        healthy_after: 1,
+        unhealthy_after: 2,
+    }
 }
 
 /// Returns allocation `n` of `p/dev/web`, with this spec and no ports.
@@ -119,7 +160,11 @@ pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
     let name = |s: &str| Name::new(s).expect("a fixed, valid name");
     DesiredAlloc {
         id: AllocId(uuid::Uuid::from_u128(n)),
-        key: WorkloadKey { project: name("p"), environment: name("dev"), workload: name("web") },
+        key: WorkloadKey {
+            project: name("p"),
+            environment: name("dev"),
+            workload: name("web"),
+        },
         index: 0,
         release: 1,
         run: true,
@@ -137,9 +182,19 @@ pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
 /// Panics after 20 s.
 pub fn wait_until_executable(program: &Path) {
     let deadline = Instant::now() + Duration::from_secs(20);
-    let run = || Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    let run = || {
+        Command::new(program)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status()
+    };
     while run().is_err_and(|error| error.raw_os_error() == Some(libc::ETXTBSY)) {
-        assert!(Instant::now() < deadline, "{} is still being written", program.display());
+        assert!(
+            Instant::now() < deadline,
+            "{} is still being written",
+            program.display()
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -162,8 +217,12 @@ impl Claim {
         let first = std::process::id().wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
         let claim = (0..u32::from(limit)).find_map(|n| {
             let number = (first.wrapping_add(n) % u32::from(limit)) as u16;
-            let name = SocketAddr::from_abstract_name(format!("optimus-test-{namespace}-{number}")).ok()?;
-            Some(Claim { number, _held: UnixListener::bind_addr(&name).ok()? })
+            let name = SocketAddr::from_abstract_name(format!("optimus-test-{namespace}-{number}"))
+                .ok()?;
+            Some(Claim {
+                number,
+                _held: UnixListener::bind_addr(&name).ok()?,
+            })
         });
         claim.unwrap_or_else(|| panic!("other tests have all {limit} {namespace}"))
     }
@@ -185,6 +244,9 @@ impl Ports {
     /// When other tests use all ports.
     pub fn claim() -> Ports {
         let claim = Claim::new("ports", (Self::ALL.end - Self::ALL.start) / Self::COUNT);
-        Ports { first: Self::ALL.start + claim.number * Self::COUNT, _claim: claim }
+        Ports {
+            first: Self::ALL.start + claim.number * Self::COUNT,
+            _claim: claim,
+        }
     }
 }

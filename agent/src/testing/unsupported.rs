@@ -9,8 +9,8 @@ use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, LogChunk, OtlpSettingsFrame, RepositoryServe, Scrape, ServiceList,
-    VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, LogChunk, OtlpSettingsFrame,
+    RepositoryServe, Scrape, ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::routing::{ProxyReport, TableUpdate};
 use optimus_common::spec::WorkloadSpec;
@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 
 use crate::attach::AttachChannels;
 use crate::link::handler::{
-    AttachHandler, BackupHandler, BuildHandler, LeaseHandler, MetricsHandler, OtlpHandler, PrefetchHandler, RoutingHandler, ServiceHandler,
-    VolumeHandler,
+    AttachHandler, BackupHandler, BuildHandler, LeaseHandler, MetricsHandler, OtlpHandler,
+    PrefetchHandler, RoutingHandler, ServiceHandler, VolumeHandler,
 };
 use crate::logs::LogError;
 use crate::metrics::collector::{QueryResult, Unavailable};
@@ -69,8 +69,15 @@ impl OtlpHandler for Unsupported {
 }
 
 impl AttachHandler for Unsupported {
-    fn attach(&self, _alloc: AllocId, _request: AttachRequest, _channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
-        Box::pin(async { AttachExit::Error("this agent does not support attaching to replicas".to_owned()) })
+    fn attach(
+        &self,
+        _alloc: AllocId,
+        _request: AttachRequest,
+        _channels: AttachChannels,
+    ) -> BoxFuture<'_, AttachExit> {
+        Box::pin(async {
+            AttachExit::Error("this agent does not support attaching to replicas".to_owned())
+        })
     }
 }
 
@@ -89,11 +96,17 @@ impl VolumeHandler for Unsupported {
 impl BackupHandler for Unsupported {
     fn backup(&self, _request: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let failure = BackupFailure::new(FailureKind::Refused, "this agent does not support backups");
+            let failure =
+                BackupFailure::new(FailureKind::Refused, "this agent does not support backups");
             let _ = out.send(BackupEvent::Failed(failure)).await; // the requester may be gone
         })
     }
-    fn serve_repository(&self, _at: RepositoryServe, _reader: FrameReader, _writer: FrameWriter) -> BoxFuture<'_, ()> {
+    fn serve_repository(
+        &self,
+        _at: RepositoryServe,
+        _reader: FrameReader,
+        _writer: FrameWriter,
+    ) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 }
@@ -101,10 +114,18 @@ impl BackupHandler for Unsupported {
 impl BuildHandler for Unsupported {
     fn build(&self, _request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let _ = out.send(BuildUpdate::NodeFailed("this agent does not support builds".to_owned())).await; // the requester may be gone
+            let _ = out
+                .send(BuildUpdate::NodeFailed(
+                    "this agent does not support builds".to_owned(),
+                ))
+                .await; // the requester may be gone
         })
     }
-    fn build_log(&self, request: BuildLogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
+    fn build_log(
+        &self,
+        request: BuildLogRequest,
+        _out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move { Err(LogError::NoSuchBuild(request.build)) })
     }
 }

@@ -50,18 +50,31 @@ impl Cache {
         let dir = root.join("downloaded");
         let mut entries = Vec::new();
         for path in children(&dir) {
-            let record = fs::read(path.join(RECORD)).ok().and_then(|bytes| serde_json::from_slice::<Entry>(&bytes).ok());
-            match record.filter(|entry| entry.program.starts_with(&path) && entry.program.exists()) {
+            let record = fs::read(path.join(RECORD))
+                .ok()
+                .and_then(|bytes| serde_json::from_slice::<Entry>(&bytes).ok());
+            match record.filter(|entry| entry.program.starts_with(&path) && entry.program.exists())
+            {
                 Some(entry) => entries.push(Arc::new(entry)),
                 None => remove(&path),
             }
         }
-        Cache { dir, allocs_dir: allocs_dir.to_owned(), size_max, entries: Mutex::new(entries) }
+        Cache {
+            dir,
+            allocs_dir: allocs_dir.to_owned(),
+            size_max,
+            entries: Mutex::new(entries),
+        }
     }
 
     /// Returns the entries of a tool. They are not evicted while the caller holds them.
     pub fn entries_of(&self, tool: &str) -> Vec<Arc<Entry>> {
-        self.entries.lock().iter().filter(|entry| entry.tool == tool).cloned().collect()
+        self.entries
+            .lock()
+            .iter()
+            .filter(|entry| entry.tool == tool)
+            .cloned()
+            .collect()
     }
 
     /// Returns the directory for a download, which may not exist yet.
@@ -78,15 +91,22 @@ impl Cache {
     /// Adds the download in [`Cache::dir_of`], and evicts the least recently used entries to make space. Blocking.
     pub fn add(&self, tool: &str, version: &str, program: PathBuf) -> Result<Arc<Entry>, String> {
         let dir = self.dir_of(tool, version);
-        let size = seal(&dir).map_err(|error| format!("failed to take ownership of {}: {error}", dir.display()))?;
+        let size = seal(&dir)
+            .map_err(|error| format!("failed to take ownership of {}: {error}", dir.display()))?;
         self.make_space(size)?;
-        let entry = Arc::new(Entry { tool: tool.into(), version: version.into(), program, size });
+        let entry = Arc::new(Entry {
+            tool: tool.into(),
+            version: version.into(),
+            program,
+            size,
+        });
         let write_record = || {
             // After a power loss, a record must not exist without the files that it describes.
             rustix::fs::syncfs(fs::File::open(&dir)?)?;
             fs::write(dir.join(RECORD), serde_json::to_vec(&*entry)?)
         };
-        write_record().map_err(|error: io::Error| format!("failed to write to {}: {error}", dir.display()))?;
+        write_record()
+            .map_err(|error: io::Error| format!("failed to write to {}: {error}", dir.display()))?;
         self.mark_used(&entry);
         self.entries.lock().push(Arc::clone(&entry));
         Ok(entry)
@@ -95,10 +115,18 @@ impl Cache {
     fn make_space(&self, needed: u64) -> Result<(), String> {
         let mut entries = self.entries.lock();
         // A start lists its entries before it releases them, so the references must be counted first.
-        let mut unused: Vec<Arc<Entry>> = entries.iter().filter(|entry| Arc::strong_count(entry) == 1).cloned().collect();
+        let mut unused: Vec<Arc<Entry>> = entries
+            .iter()
+            .filter(|entry| Arc::strong_count(entry) == 1)
+            .cloned()
+            .collect();
         let listed = self.listed_by_runs();
         unused.retain(|entry| !listed.contains(&OsString::from(entry.name())));
-        unused.sort_by_cached_key(|entry| fs::metadata(self.dir.join(entry.name()).join(LAST_USED)).and_then(|file| file.modified()).ok());
+        unused.sort_by_cached_key(|entry| {
+            fs::metadata(self.dir.join(entry.name()).join(LAST_USED))
+                .and_then(|file| file.modified())
+                .ok()
+        });
         let mut total = needed + entries.iter().map(|entry| entry.size).sum::<u64>();
         let mut evicted = Vec::new();
         for entry in unused {
@@ -119,7 +147,8 @@ impl Cache {
             tracing::info!(toolchain = name, "evicting a toolchain from the cache");
             // The record goes first, so that a partly deleted entry is never used.
             let dir = self.dir.join(name);
-            fs::remove_file(dir.join(RECORD)).map_err(|error| format!("failed to delete {}: {error}", dir.display()))?;
+            fs::remove_file(dir.join(RECORD))
+                .map_err(|error| format!("failed to delete {}: {error}", dir.display()))?;
             remove(&dir);
         }
         Ok(())
@@ -127,12 +156,18 @@ impl Cache {
 
     fn listed_by_runs(&self) -> BTreeSet<OsString> {
         let runs = children(&self.allocs_dir).flat_map(|alloc| children(&alloc));
-        runs.flat_map(|run| children(&run.join(IN_USE))).filter_map(|file| file.file_name().map(ToOwned::to_owned)).collect()
+        runs.flat_map(|run| children(&run.join(IN_USE)))
+            .filter_map(|file| file.file_name().map(ToOwned::to_owned))
+            .collect()
     }
 }
 
 fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 /// Deletes a directory, if it exists.
@@ -157,11 +192,19 @@ fn seal(root: &Path) -> io::Result<u64> {
         lchown(&path, Some(uid), Some(gid))?;
         size += data.blocks() * 512;
         if !data.is_symlink() {
-            let mode = if data.is_dir() || data.mode() & 0o111 != 0 { 0o755 } else { 0o644 };
+            let mode = if data.is_dir() || data.mode() & 0o111 != 0 {
+                0o755
+            } else {
+                0o644
+            };
             fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
         }
         if data.is_dir() {
-            pending.extend(fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?);
+            pending.extend(
+                fs::read_dir(&path)?
+                    .map(|entry| Ok(entry?.path()))
+                    .collect::<io::Result<Vec<_>>>()?,
+            );
         }
     }
     Ok(size)
@@ -171,5 +214,7 @@ fn seal(root: &Path) -> io::Result<u64> {
 pub fn create_public_dir(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
     fs::create_dir_all(dir)?;
-    missing.into_iter().try_for_each(|dir| fs::set_permissions(dir, fs::Permissions::from_mode(0o755)))
+    missing
+        .into_iter()
+        .try_for_each(|dir| fs::set_permissions(dir, fs::Permissions::from_mode(0o755)))
 }

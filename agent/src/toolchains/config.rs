@@ -49,28 +49,54 @@ impl Default for ToolchainSection {
 }
 
 fn size<'de, D: serde::Deserializer<'de>>(d: D) -> Result<Bytes, D::Error> {
-    String::deserialize(d)?.parse().map_err(serde::de::Error::custom)
+    String::deserialize(d)?
+        .parse()
+        .map_err(serde::de::Error::custom)
 }
 
 impl ToolchainSection {
     /// Returns an error that names the first invalid value.
     pub fn validate(&self) -> Result<(), String> {
-        if let Some(path) = self.dirs.iter().chain(&self.mise).chain(&self.cache_dir).find(|path| !path.is_absolute()) {
-            return Err(format!("toolchains: {} is not an absolute path", path.display()));
+        if let Some(path) = self
+            .dirs
+            .iter()
+            .chain(&self.mise)
+            .chain(&self.cache_dir)
+            .find(|path| !path.is_absolute())
+        {
+            return Err(format!(
+                "toolchains: {} is not an absolute path",
+                path.display()
+            ));
         }
-        match self.backends.keys().find(|tool| probe::program_of(tool).is_none()) {
+        match self
+            .backends
+            .keys()
+            .find(|tool| probe::program_of(tool).is_none())
+        {
             Some(tool) => Err(format!("toolchains.backends: `{tool}` is not a known tool")),
             None => Ok(()),
         }
     }
 
     pub(super) fn is_fetch_enabled(&self) -> bool {
-        self.fetch.unwrap_or_else(|| !matches!(std::env::var(FETCH_VARIABLE).as_deref(), Ok("false" | "0")))
+        self.fetch.unwrap_or_else(|| {
+            !matches!(std::env::var(FETCH_VARIABLE).as_deref(), Ok("false" | "0"))
+        })
     }
 
     /// Returns the mise backend that provides a tool. The defaults are built into mise, so they need no plugin.
     pub(super) fn backend(&self, tool: &str) -> Option<String> {
-        let default = || if tool == "php" { "conda:php".to_owned() } else { format!("core:{tool}") };
-        self.backends.get(tool).cloned().or_else(|| FETCHABLE.contains(&tool).then(default))
+        let default = || {
+            if tool == "php" {
+                "conda:php".to_owned()
+            } else {
+                format!("core:{tool}")
+            }
+        };
+        self.backends
+            .get(tool)
+            .cloned()
+            .or_else(|| FETCHABLE.contains(&tool).then(default))
     }
 }

@@ -79,19 +79,30 @@ fn is_root() -> bool {
 
 /// Returns whether builds and replicas can see a directory. They have their own `/tmp` and `/var/tmp`.
 fn is_visible_to_workloads(dir: &Path) -> bool {
-    let is_reachable = dir.ancestors().find(|dir| dir.exists()).is_some_and(probe::reachable);
+    let is_reachable = dir
+        .ancestors()
+        .find(|dir| dir.exists())
+        .is_some_and(probe::reachable);
     !is_root() || (is_reachable && !dir.starts_with("/tmp") && !dir.starts_with("/var/tmp"))
 }
 
 impl Toolchains {
     /// Opens the cache. `agent_name` distinguishes the agents of one host. Blocking.
     pub fn open(settings: ToolchainSection, data_dir: &Path, agent_name: &str) -> Arc<Toolchains> {
-        let cache_dir = settings.cache_dir.clone().unwrap_or_else(|| match is_visible_to_workloads(data_dir) {
-            true => data_dir.join("toolchains"),
-            false => Path::new("/var/cache/optimus/toolchains").join(agent_name),
-        });
+        let cache_dir =
+            settings
+                .cache_dir
+                .clone()
+                .unwrap_or_else(|| match is_visible_to_workloads(data_dir) {
+                    true => data_dir.join("toolchains"),
+                    false => Path::new("/var/cache/optimus/toolchains").join(agent_name),
+                });
         Arc::new(Toolchains {
-            cache: Arc::new(Cache::open(&cache_dir, &data_dir.join(crate::data_dir::ALLOCS), settings.cache_size)),
+            cache: Arc::new(Cache::open(
+                &cache_dir,
+                &data_dir.join(crate::data_dir::ALLOCS),
+                settings.cache_size,
+            )),
             settings,
             cache_dir,
             first_scan: OnceCell::new(),
@@ -130,7 +141,10 @@ impl Toolchains {
             if let Some((default, _)) = all.iter().find(|(toolchain, _)| toolchain.is_default) {
                 attributes.insert(format!("toolchain.{tool}"), default.version.clone());
             }
-            let mut versions: Vec<String> = all.into_iter().map(|(toolchain, _)| toolchain.version).collect();
+            let mut versions: Vec<String> = all
+                .into_iter()
+                .map(|(toolchain, _)| toolchain.version)
+                .collect();
             versions.sort_by_key(|version| std::cmp::Reverse(probe::version_parts(version)));
             versions.dedup();
             versions.truncate(VERSIONS_MAX);
@@ -139,8 +153,15 @@ impl Toolchains {
             }
         }
         if self.mise().is_ok() {
-            let fetchable = tools().filter(|tool| self.settings.backend(runtime_of(tool).unwrap_or(tool)).is_some());
-            attributes.insert(FETCHES_ATTRIBUTE.to_owned(), fetchable.collect::<Vec<_>>().join(","));
+            let fetchable = tools().filter(|tool| {
+                self.settings
+                    .backend(runtime_of(tool).unwrap_or(tool))
+                    .is_some()
+            });
+            attributes.insert(
+                FETCHES_ATTRIBUTE.to_owned(),
+                fetchable.collect::<Vec<_>>().join(","),
+            );
         }
         attributes
     }
@@ -148,11 +169,18 @@ impl Toolchains {
     /// Returns whether a toolchain that the spec needs is being downloaded.
     pub fn is_fetching(&self, spec: &WorkloadSpec) -> bool {
         let downloading = self.downloading.lock();
-        downloading.iter().filter_map(Weak::upgrade).any(|required| Requirement::for_run(spec).contains(&required))
+        downloading
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|required| Requirement::for_run(spec).contains(&required))
     }
 
     /// Selects the tools of a build. `log` receives a message before each download.
-    pub async fn for_build(&self, plan: &BuildPlan, log: &(dyn Fn(&str) + Sync)) -> Result<Selection, ToolchainError> {
+    pub async fn for_build(
+        &self,
+        plan: &BuildPlan,
+        log: &(dyn Fn(&str) + Sync),
+    ) -> Result<Selection, ToolchainError> {
         self.select(Requirement::for_build(plan), log).await
     }
 
@@ -162,16 +190,26 @@ impl Toolchains {
         if let Some(plan) = &spec.build {
             self.scan_once().await;
             for mut optional in Requirement::for_build(plan) {
-                optional.preferred = plan.provenance.as_ref().and_then(|made| made.tools.get(&optional.tool).cloned());
-                if required.iter().all(|other| other.tool != optional.tool) && self.best(&optional, |_| true).is_some() {
+                optional.preferred = plan
+                    .provenance
+                    .as_ref()
+                    .and_then(|made| made.tools.get(&optional.tool).cloned());
+                if required.iter().all(|other| other.tool != optional.tool)
+                    && self.best(&optional, |_| true).is_some()
+                {
                     required.push(optional);
                 }
             }
         }
-        self.select(required, &|message| tracing::info!("{message}")).await
+        self.select(required, &|message| tracing::info!("{message}"))
+            .await
     }
 
-    async fn select(&self, mut required: Vec<Requirement>, log: &(dyn Fn(&str) + Sync)) -> Result<Selection, ToolchainError> {
+    async fn select(
+        &self,
+        mut required: Vec<Requirement>,
+        log: &(dyn Fn(&str) + Sync),
+    ) -> Result<Selection, ToolchainError> {
         let mut selection = Selection::default();
         if required.is_empty() {
             return Ok(selection);
@@ -180,39 +218,72 @@ impl Toolchains {
         // A bundled tool that is not installed separately must come with its runtime.
         let mut unmet = Vec::new();
         for (tool, runtime) in BUNDLED {
-            if required.iter().any(|r| r.tool == tool && self.best(r, |_| true).is_none()) {
+            if required
+                .iter()
+                .any(|r| r.tool == tool && self.best(r, |_| true).is_none())
+            {
                 unmet.push((tool, runtime));
                 if required.iter().all(|r| r.tool != runtime) {
-                    required.push(Requirement { tool: runtime.into(), rules: vec![], preferred: None });
+                    required.push(Requirement {
+                        tool: runtime.into(),
+                        rules: vec![],
+                        preferred: None,
+                    });
                 }
             }
         }
         required.sort_by_key(|required| runtime_of(&required.tool).is_some());
-        let links = if is_root() { PathBuf::from(LINKS) } else { self.cache_dir.join("links") };
+        let links = if is_root() {
+            PathBuf::from(LINKS)
+        } else {
+            self.cache_dir.join("links")
+        };
         let deadline = tokio::time::Instant::now() + FETCH_TIMEOUT;
         for required in &required {
             if let Some(bundled) = bundled_with_runtime(required, &selection) {
                 selection.tools.insert(required.tool.clone(), bundled);
                 continue;
             }
-            let must_include: Vec<&str> = unmet.iter().filter(|(_, runtime)| *runtime == required.tool).map(|(tool, _)| *tool).collect();
+            let must_include: Vec<&str> = unmet
+                .iter()
+                .filter(|(_, runtime)| *runtime == required.tool)
+                .map(|(tool, _)| *tool)
+                .collect();
             let is_complete = |toolchain: &Toolchain| {
                 must_include.is_empty()
-                    || (!toolchain.is_default && must_include.iter().all(|tool| toolchain.program.with_file_name(tool).exists()))
+                    || (!toolchain.is_default
+                        && must_include
+                            .iter()
+                            .all(|tool| toolchain.program.with_file_name(tool).exists()))
             };
             let (toolchain, entry) = match self.best(required, is_complete) {
                 Some(found) => found,
                 None => {
-                    let fetched = tokio::time::timeout_at(deadline, Box::pin(self.fetch(required, log))).await;
-                    let timed_out = |_| Err(ToolchainError::Node(format!("timed out after {}s", FETCH_TIMEOUT.as_secs())));
-                    let entry = fetched.unwrap_or_else(timed_out).map_err(|error| error.about(required))?;
+                    let fetched =
+                        tokio::time::timeout_at(deadline, Box::pin(self.fetch(required, log)))
+                            .await;
+                    let timed_out = |_| {
+                        Err(ToolchainError::Node(format!(
+                            "timed out after {}s",
+                            FETCH_TIMEOUT.as_secs()
+                        )))
+                    };
+                    let entry = fetched
+                        .unwrap_or_else(timed_out)
+                        .map_err(|error| error.about(required))?;
                     (toolchain_of(&entry), Some(entry))
                 }
             };
             entry.iter().for_each(|entry| self.cache.mark_used(entry));
             selection.downloaded.extend(entry);
             let added = selection.add(&required.tool, toolchain, &links);
-            added.map_err(|error| ToolchainError::Node(format!("failed to link {} into {}: {error}", required.tool, links.display())))?;
+            added.map_err(|error| {
+                ToolchainError::Node(format!(
+                    "failed to link {} into {}: {error}",
+                    required.tool,
+                    links.display()
+                ))
+            })?;
         }
         Ok(selection)
     }
@@ -220,15 +291,38 @@ impl Toolchains {
     /// Returns the installed and the downloaded versions of a tool.
     fn versions_of(&self, tool: &str) -> Vec<(Toolchain, Option<Arc<Entry>>)> {
         let installed = Arc::clone(&self.installed.lock());
-        let downloaded = self.cache.entries_of(tool).into_iter().map(|entry| (toolchain_of(&entry), Some(entry)));
-        downloaded.chain(installed.get(tool).into_iter().flatten().map(|toolchain| (toolchain.clone(), None))).collect()
+        let downloaded = self
+            .cache
+            .entries_of(tool)
+            .into_iter()
+            .map(|entry| (toolchain_of(&entry), Some(entry)));
+        downloaded
+            .chain(
+                installed
+                    .get(tool)
+                    .into_iter()
+                    .flatten()
+                    .map(|toolchain| (toolchain.clone(), None)),
+            )
+            .collect()
     }
 
     /// Returns the best acceptable version on this node: the preferred one, else the default, else the highest.
-    fn best(&self, required: &Requirement, is_usable: impl Fn(&Toolchain) -> bool) -> Option<(Toolchain, Option<Arc<Entry>>)> {
-        let usable = self.versions_of(&required.tool).into_iter().filter(|(tool, _)| required.accepts(&tool.version) && is_usable(tool));
+    fn best(
+        &self,
+        required: &Requirement,
+        is_usable: impl Fn(&Toolchain) -> bool,
+    ) -> Option<(Toolchain, Option<Arc<Entry>>)> {
+        let usable = self
+            .versions_of(&required.tool)
+            .into_iter()
+            .filter(|(tool, _)| required.accepts(&tool.version) && is_usable(tool));
         usable.max_by_key(|(tool, _)| {
-            (required.preferred.as_ref() == Some(&tool.version), tool.is_default, probe::version_parts(&tool.version))
+            (
+                required.preferred.as_ref() == Some(&tool.version),
+                tool.is_default,
+                probe::version_parts(&tool.version),
+            )
         })
     }
 }
@@ -236,28 +330,47 @@ impl Toolchains {
 impl ToolchainError {
     fn about(self, required: &Requirement) -> ToolchainError {
         match self {
-            ToolchainError::NoSuchVersion(why) => ToolchainError::NoSuchVersion(format!("{required} is not available: {why}")),
-            ToolchainError::Node(why) => ToolchainError::Node(format!("{required} is not available: {why}")),
+            ToolchainError::NoSuchVersion(why) => {
+                ToolchainError::NoSuchVersion(format!("{required} is not available: {why}"))
+            }
+            ToolchainError::Node(why) => {
+                ToolchainError::Node(format!("{required} is not available: {why}"))
+            }
         }
     }
 }
 
 fn toolchain_of(entry: &Entry) -> Toolchain {
-    Toolchain { version: entry.version.clone(), program: entry.program.clone(), is_default: false }
+    Toolchain {
+        version: entry.version.clone(),
+        program: entry.program.clone(),
+        is_default: false,
+    }
 }
 
 fn runtime_of(tool: &str) -> Option<&'static str> {
-    BUNDLED.iter().find(|(bundled, _)| *bundled == tool).map(|(_, runtime)| *runtime)
+    BUNDLED
+        .iter()
+        .find(|(bundled, _)| *bundled == tool)
+        .map(|(_, runtime)| *runtime)
 }
 
 /// Returns the tool from the installation of the selected runtime, where it precedes any other version in `PATH`.
 fn bundled_with_runtime(required: &Requirement, selection: &Selection) -> Option<Toolchain> {
-    let runtime = selection.tools.get(runtime_of(&required.tool)?).filter(|runtime| !runtime.is_default)?;
-    let program = Some(runtime.program.with_file_name(&required.tool)).filter(|program| probe::is_program(program))?;
+    let runtime = selection
+        .tools
+        .get(runtime_of(&required.tool)?)
+        .filter(|runtime| !runtime.is_default)?;
+    let program = Some(runtime.program.with_file_name(&required.tool))
+        .filter(|program| probe::is_program(program))?;
     // Bundler's version is not in a file, so the runtime's version identifies it.
     let version = match probe::package_version(&required.tool, &program) {
         Some(version) => Some(version).filter(|version| required.accepts(version))?,
         None => format!("bundled with {}", runtime.version),
     };
-    Some(Toolchain { version, program, is_default: false })
+    Some(Toolchain {
+        version,
+        program,
+        is_default: false,
+    })
 }

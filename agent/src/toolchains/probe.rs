@@ -51,10 +51,18 @@ pub const KNOWN_TOOLCHAINS: [(&str, &str, VersionSource); 25] = [
     ("ruby", "ruby", VersionSource::Command(&["--version"])),
     ("bundle", "bundle", VersionSource::Command(&["--version"])),
     ("php", "php", VersionSource::Command(&["--version"])),
-    ("composer", "composer", VersionSource::Command(&["--version", "--no-interaction", "--no-plugins"])),
+    (
+        "composer",
+        "composer",
+        VersionSource::Command(&["--version", "--no-interaction", "--no-plugins"]),
+    ),
     ("go", "go", VersionSource::File("VERSION", "go")),
     ("cargo", "cargo", VersionSource::Command(&["--version"])),
-    ("java", "java", VersionSource::File("release", "JAVA_VERSION=")),
+    (
+        "java",
+        "java",
+        VersionSource::File("release", "JAVA_VERSION="),
+    ),
     ("mvn", "mvn", VersionSource::Newest("../lib")),
     ("gradle", "gradle", VersionSource::Newest("../lib")),
     ("dotnet", "dotnet", VersionSource::Newest("sdk")),
@@ -66,23 +74,45 @@ pub const KNOWN_TOOLCHAINS: [(&str, &str, VersionSource); 25] = [
 
 /// Returns the name of a known tool's program.
 pub fn program_of(tool: &str) -> Option<&'static str> {
-    KNOWN_TOOLCHAINS.iter().find(|(name, ..)| *name == tool).map(|(_, program, _)| *program)
+    KNOWN_TOOLCHAINS
+        .iter()
+        .find(|(name, ..)| *name == tool)
+        .map(|(_, program, _)| *program)
 }
 
 /// Returns the numbers of a version, for ordering.
 pub fn version_parts(version: &str) -> Vec<u64> {
-    version.split('.').map(|part| part.parse().unwrap_or(0)).collect()
+    version
+        .split('.')
+        .map(|part| part.parse().unwrap_or(0))
+        .collect()
 }
 
 /// Reads the version of the npm package `name` that a program belongs to.
 pub fn package_version(name: &str, program: &Path) -> Option<String> {
     let of_package = |dir: &Path| {
-        let json: serde_json::Value = serde_json::from_slice(&fs::read(dir.join("package.json")).ok()?).ok()?;
-        (json.get("name")?.as_str()? == name).then(|| parse_version(json.get("version")?.as_str()?))?
+        let json: serde_json::Value =
+            serde_json::from_slice(&fs::read(dir.join("package.json")).ok()?).ok()?;
+        (json.get("name")?.as_str()? == name)
+            .then(|| parse_version(json.get("version")?.as_str()?))?
     };
     // mise replaces the symlink to npm with a script.
-    let beside = || of_package(&program.parent()?.parent()?.join("lib/node_modules").join(name));
-    fs::canonicalize(program).ok()?.ancestors().skip(1).take(4).find_map(of_package).or_else(beside)
+    let beside = || {
+        of_package(
+            &program
+                .parent()?
+                .parent()?
+                .join("lib/node_modules")
+                .join(name),
+        )
+    };
+    fs::canonicalize(program)
+        .ok()?
+        .ancestors()
+        .skip(1)
+        .take(4)
+        .find_map(of_package)
+        .or_else(beside)
 }
 
 pub fn is_program(path: &Path) -> bool {
@@ -91,8 +121,10 @@ pub fn is_program(path: &Path) -> bool {
 
 /// Whether an unprivileged user can run the program, including traversing every directory on its path.
 pub fn reachable(path: &Path) -> bool {
-    let is_accessible =
-        |path: &Path| path.ancestors().all(|part| fs::metadata(part).is_ok_and(|data| data.permissions().mode() & 0o001 != 0));
+    let is_accessible = |path: &Path| {
+        path.ancestors()
+            .all(|part| fs::metadata(part).is_ok_and(|data| data.permissions().mode() & 0o001 != 0))
+    };
     is_accessible(path) && fs::canonicalize(path).is_ok_and(|real| is_accessible(&real))
 }
 
@@ -102,11 +134,14 @@ pub async fn resolve_shim(path: &Path, program: &str) -> Option<PathBuf> {
     let manager = match fs::canonicalize(path).ok()?.file_name()?.to_str()? {
         "rustup" => dir.join("rustup"),
         "mise" => fs::canonicalize(path).ok()?,
-        _ if dir.ends_with("asdf/shims") || dir.ends_with(".asdf/shims") => dir.parent()?.join("bin/asdf"),
+        _ if dir.ends_with("asdf/shims") || dir.ends_with(".asdf/shims") => {
+            dir.parent()?.join("bin/asdf")
+        }
         _ => return Some(path.to_owned()),
     };
     let output = program_output(&manager, &["which", program]).await?;
-    Some(PathBuf::from(output.lines().next()?.trim())).filter(|path| path.is_absolute() && is_program(path))
+    Some(PathBuf::from(output.lines().next()?.trim()))
+        .filter(|path| path.is_absolute() && is_program(path))
 }
 
 pub async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Option<String> {
@@ -120,7 +155,9 @@ pub async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Opt
         },
         VersionSource::File(file, prefix) => {
             let text = fs::read_to_string(dir.parent()?.join(file)).ok()?;
-            text.lines().find_map(|line| line.strip_prefix(prefix))?.to_owned()
+            text.lines()
+                .find_map(|line| line.strip_prefix(prefix))?
+                .to_owned()
         }
         VersionSource::Newest(subdir) => {
             // A name such as `8.0.404` or `gradle-core-8.10.jar`. A symlink may hide the number.
@@ -129,12 +166,19 @@ pub async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Opt
                 let name = path.file_name()?.to_str()?;
                 // The directory holds many other libraries besides the core one.
                 let own = match *subdir {
-                    "../lib" => ["gradle-core-", "maven-core-", "maven3-core-"].into_iter().find_map(|core| name.strip_prefix(core))?,
+                    "../lib" => ["gradle-core-", "maven-core-", "maven3-core-"]
+                        .into_iter()
+                        .find_map(|core| name.strip_prefix(core))?,
                     _ => name,
                 };
-                own.starts_with(|c: char| c.is_ascii_digit()).then(|| parse_version(own))?
+                own.starts_with(|c: char| c.is_ascii_digit())
+                    .then(|| parse_version(own))?
             };
-            match fs::read_dir(dir.join(subdir)).ok().and_then(|names| names.filter_map(own).max_by_key(|version| version_parts(version))) {
+            match fs::read_dir(dir.join(subdir)).ok().and_then(|names| {
+                names
+                    .filter_map(own)
+                    .max_by_key(|version| version_parts(version))
+            }) {
                 Some(version) => version,
                 None => program_output(path, &["--version"]).await?,
             }
@@ -148,10 +192,21 @@ pub fn parse_version(text: &str) -> Option<String> {
     // Maven prints terminal escape sequences, such as `ESC[1m`, even to a pipe.
     let mut pieces = text.split('\x1b');
     let first = pieces.next().unwrap_or_default().to_owned();
-    let text = pieces.fold(first, |text, piece| text + piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, rest)| rest));
+    let text = pieces.fold(first, |text, piece| {
+        text + piece
+            .split_once(|c: char| c.is_ascii_alphabetic())
+            .map_or("", |(_, rest)| rest)
+    });
     let in_word = |at: usize| text[..at].ends_with(|c: char| c.is_ascii_alphabetic() && c != 'v');
-    let start = text.char_indices().find(|(at, c)| c.is_ascii_digit() && !in_word(*at))?.0;
-    let version: String = text[start..].chars().take_while(|c| c.is_ascii_digit() || *c == '.').take(VERSION_MAX).collect();
+    let start = text
+        .char_indices()
+        .find(|(at, c)| c.is_ascii_digit() && !in_word(*at))?
+        .0;
+    let version: String = text[start..]
+        .chars()
+        .take_while(|c| c.is_ascii_digit() || *c == '.')
+        .take(VERSION_MAX)
+        .collect();
     Some(version.trim_end_matches('.').to_owned())
 }
 
@@ -162,7 +217,10 @@ async fn program_output(program: &Path, arguments: &[&str]) -> Option<String> {
         .args(arguments)
         .env_clear()
         // A script such as `bundle` needs the interpreter beside it.
-        .env("PATH", format!("{DEFAULT_PATH}:{}", program.parent()?.display()))
+        .env(
+            "PATH",
+            format!("{DEFAULT_PATH}:{}", program.parent()?.display()),
+        )
         .current_dir("/")
         .stdin(Stdio::null())
         .stderr(Stdio::null())
@@ -170,6 +228,12 @@ async fn program_output(program: &Path, arguments: &[&str]) -> Option<String> {
     if let Some(home) = std::env::var_os("HOME") {
         command.env("HOME", home);
     }
-    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output()).await.ok()?.ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output())
+        .await
+        .ok()?
+        .ok()?;
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -31,14 +31,23 @@ impl Selection {
             create_public_dir(&dir)?;
             for name in [name, tool] {
                 match std::os::unix::fs::symlink(&toolchain.program, dir.join(name)) {
-                    Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                    Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                        return Err(error);
+                    }
                     _ => {}
                 }
             }
             self.dirs.insert(0, dir);
         } else if !is_system_dir {
             // The directory of a default version may also hold the default version of another tool.
-            self.dirs.insert(if toolchain.is_default { self.dirs.len() } else { 0 }, dir.to_owned());
+            self.dirs.insert(
+                if toolchain.is_default {
+                    self.dirs.len()
+                } else {
+                    0
+                },
+                dir.to_owned(),
+            );
         }
         self.tools.insert(tool.to_owned(), toolchain);
         Ok(())
@@ -46,17 +55,30 @@ impl Selection {
 
     /// Returns `PATH`: the directories `own` of the source in `dir`, then the tools, then `usual`.
     pub fn path(&self, own: &[String], dir: &Path, usual: &str) -> String {
-        let first = own.iter().map(|relative| dir.join(relative)).chain(self.dirs.iter().cloned());
-        first.map(|dir| dir.display().to_string()).chain([usual.to_owned()]).collect::<Vec<_>>().join(":")
+        let first = own
+            .iter()
+            .map(|relative| dir.join(relative))
+            .chain(self.dirs.iter().cloned());
+        first
+            .map(|dir| dir.display().to_string())
+            .chain([usual.to_owned()])
+            .collect::<Vec<_>>()
+            .join(":")
     }
 
     pub fn versions(&self) -> BTreeMap<String, String> {
-        self.tools.iter().map(|(name, tool)| (name.clone(), tool.version.clone())).collect()
+        self.tools
+            .iter()
+            .map(|(name, tool)| (name.clone(), tool.version.clone()))
+            .collect()
     }
 
     /// Returns the part of a build cache's key that identifies the tools. It includes their paths, which caches record.
     pub fn cache_key(&self) -> String {
-        self.tools.iter().map(|(name, tool)| format!("{name} {} {}\n", tool.version, tool.program.display())).collect()
+        self.tools
+            .iter()
+            .map(|(name, tool)| format!("{name} {} {}\n", tool.version, tool.program.display()))
+            .collect()
     }
 
     /// Protects the tools from eviction while the run exists, and adapts its copy of the artifact in `app`. Blocking.
@@ -65,8 +87,12 @@ impl Selection {
             fs::create_dir_all(run_dir.join(IN_USE))?;
             fs::write(run_dir.join(IN_USE).join(entry.name()), "")?;
         }
-        let (Some(plan), Some(python)) = (&spec.build, self.tools.get("python")) else { return Ok(()) };
+        let (Some(plan), Some(python)) = (&spec.build, self.tools.get("python")) else {
+            return Ok(());
+        };
         let dir = Path::new(spec.dir.as_deref().unwrap_or_default());
-        plan.path.iter().try_for_each(|bin| venv::relink(app, &dir.join(bin), &python.program))
+        plan.path
+            .iter()
+            .try_for_each(|bin| venv::relink(app, &dir.join(bin), &python.program))
     }
 }

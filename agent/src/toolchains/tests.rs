@@ -9,12 +9,27 @@ use optimus_common::spec::build::{AtRun, Tool};
 use super::*;
 
 async fn find_in(dirs: &[PathBuf], require_world_access: bool) -> Installed {
-    search::find(&SearchPath { default: dirs.to_vec(), other: vec![] }, require_world_access).await
+    search::find(
+        &SearchPath {
+            default: dirs.to_vec(),
+            other: vec![],
+        },
+        require_world_access,
+    )
+    .await
 }
 
 fn plan(tool: &str, range: &str) -> BuildPlan {
-    let tool = Tool { name: tool.into(), version: Some(range.into()), why: String::new(), at_run: AtRun::No };
-    BuildPlan { tools: vec![tool], ..BuildPlan::default() }
+    let tool = Tool {
+        name: tool.into(),
+        version: Some(range.into()),
+        why: String::new(),
+        at_run: AtRun::No,
+    };
+    BuildPlan {
+        tools: vec![tool],
+        ..BuildPlan::default()
+    }
 }
 
 fn program(path: &Path, text: &str) {
@@ -32,18 +47,37 @@ async fn toolchains_are_found_with_their_versions() {
     program(&bin.join("python3"), "#!/bin/sh\necho Python 3.11.7\n");
     program(&bin.join("cargo"), "#!/bin/sh\nexit 1\n");
     program(&dir.path().join("jdk/bin/java"), "");
-    fs::write(dir.path().join("jdk/release"), "IMPLEMENTOR=\"x\"\nJAVA_VERSION=\"17.0.9\"\n").unwrap();
+    fs::write(
+        dir.path().join("jdk/release"),
+        "IMPLEMENTOR=\"x\"\nJAVA_VERSION=\"17.0.9\"\n",
+    )
+    .unwrap();
     std::os::unix::fs::symlink("../jdk/bin/java", bin.join("java")).unwrap();
     program(&dir.path().join("npm/bin/npm-cli.js"), "");
-    fs::write(dir.path().join("npm/package.json"), "{\"name\": \"npm\", \"version\": \"10.2.4\"}").unwrap();
+    fs::write(
+        dir.path().join("npm/package.json"),
+        "{\"name\": \"npm\", \"version\": \"10.2.4\"}",
+    )
+    .unwrap();
     std::os::unix::fs::symlink("../npm/bin/npm-cli.js", bin.join("npm")).unwrap();
     fs::create_dir_all(bin.join("sdk/8.0.404")).unwrap();
     fs::create_dir_all(bin.join("sdk/10.0.100")).unwrap();
     program(&bin.join("dotnet"), "");
 
     let found = find_in(&[dir.path().join("none"), bin.clone()], true).await;
-    let versions_found: Vec<String> = found.iter().map(|(name, all)| format!("{name} {}", all[0].version)).collect();
-    assert_eq!(versions_found, ["dotnet 10.0.100", "java 17.0.9", "npm 10.2.4", "python 3.11.7"]);
+    let versions_found: Vec<String> = found
+        .iter()
+        .map(|(name, all)| format!("{name} {}", all[0].version))
+        .collect();
+    assert_eq!(
+        versions_found,
+        [
+            "dotnet 10.0.100",
+            "java 17.0.9",
+            "npm 10.2.4",
+            "python 3.11.7"
+        ]
+    );
 
     // A toolchain in a directory that other users cannot enter is ignored.
     fs::set_permissions(&bin, fs::Permissions::from_mode(0o700)).unwrap();
@@ -55,8 +89,15 @@ async fn version_manager_shims_are_resolved() {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let real = dir.path().join("real");
-    let which = format!("#!/bin/sh\n[ \"$1\" = which ] && echo {}/$2\n", real.display());
-    for (name, output) in [("node", "v20.11.1"), ("python3", "Python 3.12.1"), ("cargo", "cargo 1.85.0")] {
+    let which = format!(
+        "#!/bin/sh\n[ \"$1\" = which ] && echo {}/$2\n",
+        real.display()
+    );
+    for (name, output) in [
+        ("node", "v20.11.1"),
+        ("python3", "Python 3.12.1"),
+        ("cargo", "cargo 1.85.0"),
+    ] {
         program(&real.join(name), &format!("#!/bin/sh\necho {output}\n"));
     }
     let mise = dir.path().join("mise/shims");
@@ -71,9 +112,18 @@ async fn version_manager_shims_are_resolved() {
     std::os::unix::fs::symlink("rustup", rustup.join("cargo")).unwrap();
 
     let found = find_in(&[mise, asdf, rustup], true).await;
-    let versions_found: Vec<String> = found.iter().map(|(name, all)| format!("{name} {}", all[0].version)).collect();
-    assert_eq!(versions_found, ["cargo 1.85.0", "node 20.11.1", "python 3.12.1"]);
-    assert!(found.values().all(|all| all[0].program.starts_with(&real)), "shims must resolve to the real program");
+    let versions_found: Vec<String> = found
+        .iter()
+        .map(|(name, all)| format!("{name} {}", all[0].version))
+        .collect();
+    assert_eq!(
+        versions_found,
+        ["cargo 1.85.0", "node 20.11.1", "python 3.12.1"]
+    );
+    assert!(
+        found.values().all(|all| all[0].program.starts_with(&real)),
+        "shims must resolve to the real program"
+    );
 }
 
 #[test]
@@ -90,7 +140,11 @@ fn version_is_parsed_from_program_output() {
         ("PHP 8.2.7 (cli)", "8.2.7"),
         ("Apache Maven 3.8.7 (b89d)", "3.8.7"),
     ] {
-        assert_eq!(probe::parse_version(text).as_deref(), Some(version), "{text}");
+        assert_eq!(
+            probe::parse_version(text).as_deref(),
+            Some(version),
+            "{text}"
+        );
     }
 }
 
@@ -104,15 +158,42 @@ async fn versions_side_by_side_are_reported_and_selected() {
     program(&bin.join("python3.12"), "#!/bin/sh\necho Python 3.12.4\n");
     program(&bin.join("python3.12-config"), "#!/bin/sh\necho 9.9\n");
     program(&pyenv.join("python3"), "#!/bin/sh\necho Python 3.14.0\n");
-    let toolchains = Toolchains::open(ToolchainSection { fetch: Some(false), ..Default::default() }, dir.path(), "unit-test");
-    let found = search::find(&SearchPath { default: vec![bin.clone()], other: vec![pyenv.clone()] }, false).await;
+    let toolchains = Toolchains::open(
+        ToolchainSection {
+            fetch: Some(false),
+            ..Default::default()
+        },
+        dir.path(),
+        "unit-test",
+    );
+    let found = search::find(
+        &SearchPath {
+            default: vec![bin.clone()],
+            other: vec![pyenv.clone()],
+        },
+        false,
+    )
+    .await;
     *toolchains.installed.lock() = Arc::new(found);
     toolchains.first_scan.set(()).unwrap();
 
-    let attributes: Vec<String> = toolchains.attributes().iter().map(|(name, value)| format!("{name} = {value}")).collect();
-    assert_eq!(attributes, ["toolchain.python = 3.11.2", "toolchain.python.versions = 3.14.0,3.12.4,3.11.2"]);
+    let attributes: Vec<String> = toolchains
+        .attributes()
+        .iter()
+        .map(|(name, value)| format!("{name} = {value}"))
+        .collect();
+    assert_eq!(
+        attributes,
+        [
+            "toolchain.python = 3.11.2",
+            "toolchain.python.versions = 3.14.0,3.12.4,3.11.2"
+        ]
+    );
     let best = |range: &str, preferred: Option<&str>| {
-        let required = Requirement { preferred: preferred.map(str::to_owned), ..Requirement::for_build(&plan("python", range)).remove(0) };
+        let required = Requirement {
+            preferred: preferred.map(str::to_owned),
+            ..Requirement::for_build(&plan("python", range)).remove(0)
+        };
         toolchains.best(&required, |_| true).unwrap().0
     };
     assert_eq!(best(">= 3.9", None).version, "3.11.2");
@@ -120,25 +201,54 @@ async fn versions_side_by_side_are_reported_and_selected() {
     assert_eq!(best(">= 3.9", Some("3.12.4")).version, "3.12.4");
 
     let mut selection = Selection::default();
-    selection.add("python", best(">= 3.12, < 3.13", None), &dir.path().join("links")).unwrap();
-    let first = std::env::split_paths(&selection.path(&[], dir.path(), DEFAULT_PATH)).next().unwrap();
-    assert_eq!(fs::read_link(first.join("python3")).unwrap(), bin.join("python3.12"));
+    selection
+        .add(
+            "python",
+            best(">= 3.12, < 3.13", None),
+            &dir.path().join("links"),
+        )
+        .unwrap();
+    let first = std::env::split_paths(&selection.path(&[], dir.path(), DEFAULT_PATH))
+        .next()
+        .unwrap();
+    assert_eq!(
+        fs::read_link(first.join("python3")).unwrap(),
+        bin.join("python3.12")
+    );
 
-    let error = toolchains.for_build(&plan("python", ">= 4"), &|_| {}).await.unwrap_err().to_string();
-    assert!(error.starts_with("python >= 4 is not available") && error.contains("downloads are turned off"), "{error}");
+    let error = toolchains
+        .for_build(&plan("python", ">= 4"), &|_| {})
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.starts_with("python >= 4 is not available")
+            && error.contains("downloads are turned off"),
+        "{error}"
+    );
 }
 
 #[test]
 fn missing_mise_is_reported_with_its_installation_instructions() {
     let dir = tempfile::tempdir().unwrap();
-    let settings = ToolchainSection { fetch: Some(true), mise: Some(dir.path().join("mise")), ..Default::default() };
-    assert!(Toolchains::open(settings, dir.path(), "unit-test").mise().unwrap_err().contains("installing-mise"));
+    let settings = ToolchainSection {
+        fetch: Some(true),
+        mise: Some(dir.path().join("mise")),
+        ..Default::default()
+    };
+    assert!(
+        Toolchains::open(settings, dir.path(), "unit-test")
+            .mise()
+            .unwrap_err()
+            .contains("installing-mise")
+    );
 }
 
 #[test]
 fn final_releases_with_long_term_support_are_downloaded_first() {
     let listed = "20.9.0\n20.10.0\n22.1.0\n23.0.0\n24.0.0-rc.1\n../25\n";
-    let best = |range: &str| mise::best_release(listed, &Requirement::for_build(&plan("node", range))[0]);
+    let best =
+        |range: &str| mise::best_release(listed, &Requirement::for_build(&plan("node", range))[0]);
     assert_eq!(best(">= 18").as_deref(), Some("22.1.0"));
     assert_eq!(best("< 22").as_deref(), Some("20.10.0"));
     assert_eq!(best(">= 23").as_deref(), Some("23.0.0"));
@@ -148,7 +258,10 @@ fn final_releases_with_long_term_support_are_downloaded_first() {
 #[test]
 fn mise_errors_name_the_cause_without_credentials() {
     let messages = "mise node download\nmise ERROR no reply from https://ci:secret@mirror.example/x\nmise ERROR Run with --verbose\n";
-    assert_eq!(mise::cause(messages), "no reply from https://mirror.example/x");
+    assert_eq!(
+        mise::cause(messages),
+        "no reply from https://mirror.example/x"
+    );
 }
 
 #[test]
@@ -159,22 +272,44 @@ fn cache_evicts_only_unused_toolchains() {
     let add = |cache: &Cache, version: &str| {
         let program = cache.dir_of("node", version).join("node");
         fs::create_dir_all(program.parent().unwrap()).unwrap();
-        fs::write(&program, (0..1_000_000).map(|_| rand::random::<u8>()).collect::<Vec<_>>()).unwrap();
+        fs::write(
+            &program,
+            (0..1_000_000)
+                .map(|_| rand::random::<u8>())
+                .collect::<Vec<_>>(),
+        )
+        .unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o4777)).unwrap();
         cache.add("node", version, program)
     };
-    let versions = |cache: &Cache| cache.entries_of("node").iter().map(|entry| entry.version.clone()).collect::<Vec<_>>();
+    let versions = |cache: &Cache| {
+        cache
+            .entries_of("node")
+            .iter()
+            .map(|entry| entry.version.clone())
+            .collect::<Vec<_>>()
+    };
     let cache = open();
     let listed = add(&cache, "18").unwrap();
-    assert_eq!(fs::metadata(&listed.program).unwrap().permissions().mode() & 0o7777, 0o755);
+    assert_eq!(
+        fs::metadata(&listed.program).unwrap().permissions().mode() & 0o7777,
+        0o755
+    );
     fs::create_dir_all(allocs.join("a/1").join(IN_USE).join(listed.name())).unwrap();
     drop(listed);
     let held = add(&cache, "20").unwrap();
-    assert!(add(&cache, "22").unwrap_err().contains("toolchains.cache_size"));
+    assert!(
+        add(&cache, "22")
+            .unwrap_err()
+            .contains("toolchains.cache_size")
+    );
     drop(held);
 
     let cache = open();
-    assert!(!cache.dir_of("node", "22").exists(), "an incomplete entry must be deleted");
+    assert!(
+        !cache.dir_of("node", "22").exists(),
+        "an incomplete entry must be deleted"
+    );
     add(&cache, "22").unwrap();
     assert_eq!(versions(&cache), ["18", "22"]);
     assert!(!cache.dir_of("node", "20").exists());
@@ -190,12 +325,22 @@ fn virtual_environment_is_linked_to_the_local_interpreter() {
     fs::create_dir_all(venv.join("bin")).unwrap();
     symlink("/elsewhere/python3", venv.join("bin/python3")).unwrap();
     symlink("python3", venv.join("bin/python")).unwrap();
-    fs::write(venv.join("pyvenv.cfg"), "home = /elsewhere\nversion = 3.12.1\n").unwrap();
+    fs::write(
+        venv.join("pyvenv.cfg"),
+        "home = /elsewhere\nversion = 3.12.1\n",
+    )
+    .unwrap();
     symlink(".venv", root.join("linked")).unwrap();
 
     venv::relink(&root, Path::new("linked/bin"), &python).unwrap();
-    assert!(!venv.join("bin/python").exists(), "a symlinked directory must be left alone");
+    assert!(
+        !venv.join("bin/python").exists(),
+        "a symlinked directory must be left alone"
+    );
     venv::relink(&root, Path::new(".venv/bin"), &python).unwrap();
     assert_eq!(fs::canonicalize(venv.join("bin/python")).unwrap(), python);
-    assert_eq!(fs::read_to_string(venv.join("pyvenv.cfg")).unwrap(), format!("home = {}/local\nversion = 3.12.1\n", root.display()));
+    assert_eq!(
+        fs::read_to_string(venv.join("pyvenv.cfg")).unwrap(),
+        format!("home = {}/local\nversion = 3.12.1\n", root.display())
+    );
 }

@@ -17,20 +17,37 @@ const CONFIG_SIZE_MAX: u64 = 16 << 10;
 ///
 /// The files come from a user's build and the agent is root, so no symlink below `root` is followed.
 pub fn relink(root: &Path, bin: &Path, python: &Path) -> io::Result<()> {
-    let Some(parent) = bin.parent() else { return Ok(()) };
-    let (Some(venv), Some(bin)) = (open_dir(root, parent), open_dir(root, bin)) else { return Ok(()) };
+    let Some(parent) = bin.parent() else {
+        return Ok(());
+    };
+    let (Some(venv), Some(bin)) = (open_dir(root, parent), open_dir(root, bin)) else {
+        return Ok(());
+    };
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let Ok(mut config) = rustix::fs::openat(&venv, CONFIG, flags, Mode::empty()).map(File::from) else { return Ok(()) };
+    let Ok(mut config) = rustix::fs::openat(&venv, CONFIG, flags, Mode::empty()).map(File::from)
+    else {
+        return Ok(());
+    };
     let mut text = String::new();
-    if !config.metadata()?.is_file() || (&mut config).take(CONFIG_SIZE_MAX).read_to_string(&mut text).is_err() {
+    if !config.metadata()?.is_file()
+        || (&mut config)
+            .take(CONFIG_SIZE_MAX)
+            .read_to_string(&mut text)
+            .is_err()
+    {
         return Ok(());
     }
     let python = fs::canonicalize(python)?;
     let mut is_relinked = false;
     for entry in fs::read_dir(path_of(&bin))? {
         let link = entry?.path();
-        let is_python = link.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("python"));
-        let is_stale = |target: PathBuf| target.is_absolute() && fs::canonicalize(target).ok().as_ref() != Some(&python);
+        let is_python = link
+            .file_name()
+            .and_then(|name| name.to_str())
+            .is_some_and(|name| name.starts_with("python"));
+        let is_stale = |target: PathBuf| {
+            target.is_absolute() && fs::canonicalize(target).ok().as_ref() != Some(&python)
+        };
         if is_python && fs::read_link(&link).is_ok_and(is_stale) {
             fs::remove_file(&link)?;
             std::os::unix::fs::symlink(&python, &link)?;
@@ -41,9 +58,14 @@ pub fn relink(root: &Path, bin: &Path, python: &Path) -> io::Result<()> {
         return Ok(());
     }
     let home = python.parent().unwrap_or(&python).display();
-    let is_path =
-        |line: &&str| line.split_once('=').is_some_and(|(key, _)| matches!(key.trim(), "home" | "executable" | "base-executable"));
-    let text = text.lines().filter(|line| !is_path(line)).fold(format!("home = {home}\n"), |text, line| text + line + "\n");
+    let is_path = |line: &&str| {
+        line.split_once('=')
+            .is_some_and(|(key, _)| matches!(key.trim(), "home" | "executable" | "base-executable"))
+    };
+    let text = text
+        .lines()
+        .filter(|line| !is_path(line))
+        .fold(format!("home = {home}\n"), |text, line| text + line + "\n");
     // The file is replaced, because it may be a hard link into a cache.
     let path = path_of(&venv).join(CONFIG);
     fs::remove_file(&path)?;
@@ -55,7 +77,13 @@ pub fn relink(root: &Path, bin: &Path, python: &Path) -> io::Result<()> {
 fn open_dir(root: &Path, relative: &Path) -> Option<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let root = rustix::fs::open(root, flags, Mode::empty()).ok()?;
-    relative.iter().try_fold(root, |dir, name| if name == ".." { None } else { rustix::fs::openat(dir, name, flags, Mode::empty()).ok() })
+    relative.iter().try_fold(root, |dir, name| {
+        if name == ".." {
+            None
+        } else {
+            rustix::fs::openat(dir, name, flags, Mode::empty()).ok()
+        }
+    })
 }
 
 fn path_of(dir: &OwnedFd) -> PathBuf {

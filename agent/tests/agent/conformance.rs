@@ -16,7 +16,12 @@ use crate::support::{Node, shell, until};
 
 #[test]
 fn process_driver_conforms() {
-    Suite { node: &mut Node::new(), spec: shell, reports_oom: true }.run();
+    Suite {
+        node: &mut Node::new(),
+        spec: shell,
+        reports_oom: true,
+    }
+    .run();
 }
 
 #[test]
@@ -27,11 +32,19 @@ fn oom_kill_of_a_child_process_is_reported_once() {
     spec.resources.memory_request = Bytes::mib(64);
     let alloc = desired(1, &spec);
     node.add_desired([alloc.clone()]);
-    let status = node.until(alloc.id, "out of memory", |s| s.child_oom_kills.is_some() || s.last_exit.is_some());
+    let status = node.until(alloc.id, "out of memory", |s| {
+        s.child_oom_kills.is_some() || s.last_exit.is_some()
+    });
     match &status.last_exit {
         // On cgroup v2, the kernel kills the whole replica.
-        Some(exit) => assert!(exit.oom.is_some() && status.child_oom_kills.is_none(), "{status:?}"),
-        None => assert_eq!((status.phase, status.child_oom_kills), (Phase::Running, Some(1))),
+        Some(exit) => assert!(
+            exit.oom.is_some() && status.child_oom_kills.is_none(),
+            "{status:?}"
+        ),
+        None => assert_eq!(
+            (status.phase, status.child_oom_kills),
+            (Phase::Running, Some(1))
+        ),
     }
     node.drop_all();
 }
@@ -54,7 +67,10 @@ impl Suite<'_> {
         self.volume_outlives_its_replica();
 
         let mut spec = (self.spec)("exec busybox httpd -f -p $PORT -h /");
-        spec.ports = vec![Port { name: "http".parse().unwrap(), fixed: None }];
+        spec.ports = vec![Port {
+            name: "http".parse().unwrap(),
+            fixed: None,
+        }];
         spec.health.readiness = Some(probe(Check::Tcp));
         spec.stop.grace = Span::millis(100);
         let id = self.start_server(&spec);
@@ -74,22 +90,32 @@ impl Suite<'_> {
     }
 
     fn start_server(&mut self, spec: &WorkloadSpec) -> AllocId {
-        let alloc = DesiredAlloc { ports: vec![("http".to_owned(), self.node.ports.0)], ..desired(100, spec) };
+        let alloc = DesiredAlloc {
+            ports: vec![("http".to_owned(), self.node.ports.0)],
+            ..desired(100, spec)
+        };
         self.node.add_desired([alloc.clone()]);
         alloc.id
     }
 
     fn output_and_exit_code_are_reported(&mut self) {
-        let id = self.start(1, &(self.spec)("echo err >&2; echo out of $OPTIMUS_WORKLOAD; exit 3"));
+        let id = self.start(
+            1,
+            &(self.spec)("echo err >&2; echo out of $OPTIMUS_WORKLOAD; exit 3"),
+        );
         let mut status = self.node.until(id, "ended", |s| s.last_exit.is_some());
         status.last_lines.sort();
         assert_eq!(status.last_lines, ["err", "out of web"]);
-        assert_eq!(status.last_exit.map(|exit| (exit.code, exit.oom)), Some((Some(3), None)));
+        assert_eq!(
+            status.last_exit.map(|exit| (exit.code, exit.oom)),
+            Some((Some(3), None))
+        );
         self.node.drop_all();
     }
 
     fn oom_kill_is_reported_with_limit_and_peak(&mut self) {
-        let mut spec = (self.spec)("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
+        let mut spec =
+            (self.spec)("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
         spec.resources.memory_limit = Bytes::mib(64);
         spec.resources.memory_request = Bytes::mib(64);
         let id = self.start(2, &spec);
@@ -97,8 +123,18 @@ impl Suite<'_> {
         let exit = status.last_exit.as_ref().unwrap();
         assert_eq!(status.last_lines, ["eating"]);
         if self.reports_oom {
-            assert!(exit.oom.is_some_and(|oom| oom.limit == Bytes::mib(64) && oom.peak > Bytes::mib(48) && oom.kills > 0), "{status:?}");
-            self.node.until(id, "out of memory", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::OutOfMemory { .. })));
+            assert!(
+                exit.oom.is_some_and(|oom| oom.limit == Bytes::mib(64)
+                    && oom.peak > Bytes::mib(48)
+                    && oom.kills > 0),
+                "{status:?}"
+            );
+            self.node.until(id, "out of memory", |s| {
+                matches!(
+                    s.reason.as_ref().map(Reason::root_cause),
+                    Some(Reason::OutOfMemory { .. })
+                )
+            });
         } else {
             assert_eq!(exit.code, Some(137));
         }
@@ -106,7 +142,8 @@ impl Suite<'_> {
     }
 
     fn stop_sends_the_signal_and_kills_after_the_grace_period(&mut self) {
-        let mut graceful = (self.spec)("trap 'echo bye; exit 7' USR1; echo up; while :; do sleep 0.05; done");
+        let mut graceful =
+            (self.spec)("trap 'echo bye; exit 7' USR1; echo up; while :; do sleep 0.05; done");
         graceful.stop.signal = "USR1".into();
         graceful.stop.grace = Span::secs(90);
         let mut stubborn = (self.spec)("trap '' TERM; echo up; while :; do sleep 0.05; done");
@@ -116,55 +153,120 @@ impl Suite<'_> {
             self.node.logged(id, "up");
             self.node.stop(id);
         }
-        let [graceful, stubborn] = ids.map(|id| self.node.until(id, "stopped", |s| s.phase == Phase::Stopped).last_exit.unwrap());
+        let [graceful, stubborn] = ids.map(|id| {
+            self.node
+                .until(id, "stopped", |s| s.phase == Phase::Stopped)
+                .last_exit
+                .unwrap()
+        });
         assert_eq!(graceful.code, Some(7));
         self.node.logged(ids[0], "bye");
         // Engines report a fatal signal as an exit status.
-        assert!(stubborn.signal == Some(libc::SIGKILL) || stubborn.code == Some(128 + libc::SIGKILL), "{stubborn:?}");
+        assert!(
+            stubborn.signal == Some(libc::SIGKILL) || stubborn.code == Some(128 + libc::SIGKILL),
+            "{stubborn:?}"
+        );
         self.node.drop_all();
     }
 
     fn volume_outlives_its_replica(&mut self) {
         let path = self.node.dir.path().join("mounted").display().to_string();
-        let mut spec = (self.spec)(&format!("printf x >> {path}/runs; echo $(cat $OPTIMUS_VOLUME_DATA/runs); exec sleep 1000"));
+        let mut spec = (self.spec)(&format!(
+            "printf x >> {path}/runs; echo $(cat $OPTIMUS_VOLUME_DATA/runs); exec sleep 1000"
+        ));
         spec.placement.volumes = vec!["data".parse().unwrap()];
-        spec.placement.mounts = vec![VolumeMount { volume: "data".parse().unwrap(), path }];
+        spec.placement.mounts = vec![VolumeMount {
+            volume: "data".parse().unwrap(),
+            path,
+        }];
         spec.stop.grace = Span::millis(100);
         for (n, expected) in [(5, "x"), (6, "xx")] {
             let id = self.start(n, &spec);
             self.node.logged(id, expected);
             self.node.stop(id);
-            self.node.until(id, "stopped", |s| s.phase == Phase::Stopped);
+            self.node
+                .until(id, "stopped", |s| s.phase == Phase::Stopped);
         }
-        assert_eq!(std::fs::read_to_string(self.node.config.data_dir.join("volumes/p/dev/data/runs")).unwrap(), "xx");
+        assert_eq!(
+            std::fs::read_to_string(self.node.config.data_dir.join("volumes/p/dev/data/runs"))
+                .unwrap(),
+            "xx"
+        );
         self.node.drop_all();
     }
 
     fn exec_has_input_output_environment_and_exit_code(&self, id: AllocId) {
-        let argv = ["/bin/sh", "-c", "cat; echo $PORT; exit 3"].map(str::to_owned).to_vec();
-        let (end, output) = self.node.attach(id, AttachRequest::Exec { argv, terminal: None }, b"hello\n");
-        assert_eq!((end, String::from_utf8(output).unwrap()), (AttachExit::Code(3), format!("hello\n{}\n", self.node.ports.0)));
+        let argv = ["/bin/sh", "-c", "cat; echo $PORT; exit 3"]
+            .map(str::to_owned)
+            .to_vec();
+        let (end, output) = self.node.attach(
+            id,
+            AttachRequest::Exec {
+                argv,
+                terminal: None,
+            },
+            b"hello\n",
+        );
+        assert_eq!(
+            (end, String::from_utf8(output).unwrap()),
+            (
+                AttachExit::Code(3),
+                format!("hello\n{}\n", self.node.ports.0)
+            )
+        );
     }
 
     fn limits_are_set_and_can_be_changed(&mut self, ready: &AllocStatus, mut spec: WorkloadSpec) {
         let group = cgroup_of(ready.pid.unwrap()).unwrap();
-        for (cpu, memory) in [(spec.resources.cpu.0, spec.resources.memory_limit), (1500, Bytes::mib(256)), (100, Bytes::mib(64))] {
+        for (cpu, memory) in [
+            (spec.resources.cpu.0, spec.resources.memory_limit),
+            (1500, Bytes::mib(256)),
+            (100, Bytes::mib(64)),
+        ] {
             spec.resources.cpu = Millicores(cpu);
             spec.resources.memory_limit = memory;
             self.start_server(&spec);
-            let status = self.node.until(ready.id, "resized", |s| s.limits == Some(spec.resources) && s.reason.is_none());
+            let status = self.node.until(ready.id, "resized", |s| {
+                s.limits == Some(spec.resources) && s.reason.is_none()
+            });
             assert_eq!((status.pid, status.restarts), (ready.pid, 0));
             let limits = group.read_back();
-            assert_eq!((limits.cpu_millicores, limits.memory_limit, limits.pids), (Some(cpu), Some(memory.0), Some(spec.resources.pids)));
+            assert_eq!(
+                (limits.cpu_millicores, limits.memory_limit, limits.pids),
+                (Some(cpu), Some(memory.0), Some(spec.resources.pids))
+            );
         }
     }
 
     fn usage_is_sampled(&self, id: AllocId) {
-        let newest = || self.node.handlers().metrics.readings().into_iter().find(|(subject, _)| *subject == Subject::Alloc(id));
+        let newest = || {
+            self.node
+                .handlers()
+                .metrics
+                .readings()
+                .into_iter()
+                .find(|(subject, _)| *subject == Subject::Alloc(id))
+        };
         let stats = until("the replica has metrics", newest).1.stats;
-        let ResourceStats { cpu_usec, throttled_usec, memory, oom_kills, pids, fds, .. } = stats;
-        assert!([cpu_usec, memory, pids, fds].iter().all(|value| *value > Some(0)), "{stats:?}");
-        assert!(throttled_usec.is_some() && oom_kills == Some(0), "{stats:?}");
+        let ResourceStats {
+            cpu_usec,
+            throttled_usec,
+            memory,
+            oom_kills,
+            pids,
+            fds,
+            ..
+        } = stats;
+        assert!(
+            [cpu_usec, memory, pids, fds]
+                .iter()
+                .all(|value| *value > Some(0)),
+            "{stats:?}"
+        );
+        assert!(
+            throttled_usec.is_some() && oom_kills == Some(0),
+            "{stats:?}"
+        );
     }
 
     fn replica_survives_an_agent_restart(&mut self, before: &AllocStatus) {
@@ -173,8 +275,21 @@ impl Suite<'_> {
         let after = self.node.ready(before.id);
         assert_eq!((after.pid, after.restarts), (before.pid, 0));
         // The stored status is reported before the driver has reattached to the replica.
-        let exec = || self.node.attach(before.id, AttachRequest::Exec { argv: vec!["true".into()], terminal: None }, b"").0;
-        until("the driver has reattached", || (exec() == AttachExit::Code(0)).then_some(()));
+        let exec = || {
+            self.node
+                .attach(
+                    before.id,
+                    AttachRequest::Exec {
+                        argv: vec!["true".into()],
+                        terminal: None,
+                    },
+                    b"",
+                )
+                .0
+        };
+        until("the driver has reattached", || {
+            (exec() == AttachExit::Code(0)).then_some(())
+        });
         self.exec_has_input_output_environment_and_exit_code(before.id);
     }
 }

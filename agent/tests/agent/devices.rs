@@ -22,7 +22,13 @@ use crate::support::{Node, shell, until};
 fn make_node(path: &Path, minor: u32) {
     let name = std::ffi::CString::new(path.to_str().unwrap()).unwrap();
     // SAFETY: a path and numbers.
-    let made = unsafe { libc::mknod(name.as_ptr(), libc::S_IFCHR | 0o666, libc::makedev(1, minor)) };
+    let made = unsafe {
+        libc::mknod(
+            name.as_ptr(),
+            libc::S_IFCHR | 0o666,
+            libc::makedev(1, minor),
+        )
+    };
     assert_eq!(made, 0, "{}", std::io::Error::last_os_error());
 }
 
@@ -39,14 +45,21 @@ fn node_with_devices() -> (Node, PathBuf) {
         let groups = serde_json::json!([{"vendor": "acme", "type": "fpga", "name": "x1", "ids": ["a", "b"], "paths": paths}]);
         let groups_file = dir.join("groups.json");
         fs::write(&groups_file, groups.to_string()).unwrap();
-        fs::write(config.data_dir.join("node.toml"), format!("devices = [[\"cat\", {groups_file:?}]]\n")).unwrap();
+        fs::write(
+            config.data_dir.join("node.toml"),
+            format!("devices = [[\"cat\", {groups_file:?}]]\n"),
+        )
+        .unwrap();
     });
     (node, dir)
 }
 
 fn with_device(id: &str, spec: WorkloadSpec) -> WorkloadSpec {
     let mut spec = spec;
-    spec.placement.assigned_devices = vec![AssignedDevice { kind: "acme/fpga/x1".into(), id: id.into() }];
+    spec.placement.assigned_devices = vec![AssignedDevice {
+        kind: "acme/fpga/x1".into(),
+        id: id.into(),
+    }];
     spec
 }
 
@@ -54,9 +67,16 @@ fn with_device(id: &str, spec: WorkloadSpec) -> WorkloadSpec {
 fn opener(dir: &Path) -> WorkloadSpec {
     let opens = |name: &str| {
         let path = dir.join(name);
-        format!("if (exec 3<{p}) 2>/dev/null; then echo {name} opens; else echo {name} refused; fi", p = path.display())
+        format!(
+            "if (exec 3<{p}) 2>/dev/null; then echo {name} opens; else echo {name} refused; fi",
+            p = path.display()
+        )
     };
-    shell(&format!("{}; {}; echo told $OPTIMUS_DEVICE_FPGA; exec sleep 600", opens("acme0"), opens("acme1")))
+    shell(&format!(
+        "{}; {}; echo told $OPTIMUS_DEVICE_FPGA; exec sleep 600",
+        opens("acme0"),
+        opens("acme1")
+    ))
 }
 
 #[test]
@@ -69,20 +89,52 @@ fn only_the_assigned_allocation_can_open_a_device() {
     let without = desired(3, &opener(&dir));
     node.add_desired([with_a.clone(), with_b.clone(), without.clone()]);
     for (alloc, wanted) in [
-        (&with_a, vec!["acme0 opens".to_owned(), "acme1 refused".into(), format!("told {}", dir.join("acme0").display())]),
-        (&with_b, vec!["acme0 refused".into(), "acme1 opens".into(), format!("told {}", dir.join("acme1").display())]),
-        (&without, vec!["acme0 refused".into(), "acme1 refused".into(), "told".into()]),
+        (
+            &with_a,
+            vec![
+                "acme0 opens".to_owned(),
+                "acme1 refused".into(),
+                format!("told {}", dir.join("acme0").display()),
+            ],
+        ),
+        (
+            &with_b,
+            vec![
+                "acme0 refused".into(),
+                "acme1 opens".into(),
+                format!("told {}", dir.join("acme1").display()),
+            ],
+        ),
+        (
+            &without,
+            vec![
+                "acme0 refused".into(),
+                "acme1 refused".into(),
+                "told".into(),
+            ],
+        ),
     ] {
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-        let output = until("the workload has logged all three lines", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 3));
-        assert_eq!(output.iter().map(|line| line.trim().to_owned()).collect::<Vec<_>>(), wanted);
+        let output = until("the workload has logged all three lines", || {
+            Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 3)
+        });
+        assert_eq!(
+            output
+                .iter()
+                .map(|line| line.trim().to_owned())
+                .collect::<Vec<_>>(),
+            wanted
+        );
     }
 }
 
 #[test]
 fn device_access_is_unchanged_after_agent_restart() {
     let (mut node, dir) = node_with_devices();
-    let line = format!("while sleep 0.05; do (exec 3<{}) 2>/dev/null && echo opens || echo refused; done", dir.join("acme1").display());
+    let line = format!(
+        "while sleep 0.05; do (exec 3<{}) 2>/dev/null && echo opens || echo refused; done",
+        dir.join("acme1").display()
+    );
     let alloc = desired(1, &with_device("a", shell(&line)));
     node.add_desired([alloc.clone()]);
     node.until(alloc.id, "running", |s| s.phase == Phase::Running);
@@ -100,26 +152,50 @@ fn missing_device_fails_the_start_with_its_name() {
     let (mut node, dir) = node_with_devices();
     let alloc = desired(1, &with_device("z", opener(&dir)));
     node.add_desired([alloc.clone()]);
-    let status =
-        node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
-    assert!(status.reason.unwrap().to_string().contains("acme/fpga/x1 z"));
+    let status = node.until(alloc.id, "refused", |s| {
+        s.reason
+            .as_ref()
+            .is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. }))
+    });
+    assert!(
+        status
+            .reason
+            .unwrap()
+            .to_string()
+            .contains("acme/fpga/x1 z")
+    );
 }
 
 /// Tests the v2 mechanism on any v2 tree of this host, including a hybrid one.
 #[test]
 fn v2_device_program_denies_only_listed_devices() {
     let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from);
-    let root = roots.into_iter().find(|root| root.join("cgroup.procs").exists() && root.join("cgroup.controllers").exists());
-    let group = root.expect("this test needs a cgroup v2 hierarchy").join(format!("optimus-test-devices-{}", std::process::id()));
+    let root = roots.into_iter().find(|root| {
+        root.join("cgroup.procs").exists() && root.join("cgroup.controllers").exists()
+    });
+    let group = root
+        .expect("this test needs a cgroup v2 hierarchy")
+        .join(format!("optimus-test-devices-{}", std::process::id()));
     fs::create_dir(&group).unwrap();
     let files = tempfile::tempdir().unwrap();
     make_node(&files.path().join("full"), 7);
     make_node(&files.path().join("zero"), 5);
-    let attached = attach(&group, &[DeviceNode { block: false, major: 1, minor: 7 }]);
+    let attached = attach(
+        &group,
+        &[DeviceNode {
+            block: false,
+            major: 1,
+            minor: 7,
+        }],
+    );
     let opens = |name: &str| {
         let procs = std::ffi::CString::new(group.join("cgroup.procs").to_str().unwrap()).unwrap();
         let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg("exec 3<\"$0\"").arg(files.path().join(name)).stderr(std::process::Stdio::null());
+        command
+            .arg("-c")
+            .arg("exec 3<\"$0\"")
+            .arg(files.path().join(name))
+            .stderr(std::process::Stdio::null());
         // SAFETY: plain system calls on memory made before the fork.
         unsafe {
             command.pre_exec(move || {
@@ -139,6 +215,9 @@ fn v2_device_program_denies_only_listed_devices() {
     assert_eq!(results, (Some(false), Some(true)));
     // Processes outside the cgroup are unaffected.
     let mut one = [1u8];
-    fs::File::open(files.path().join("full")).unwrap().read_exact(&mut one).unwrap();
+    fs::File::open(files.path().join("full"))
+        .unwrap()
+        .read_exact(&mut one)
+        .unwrap();
     assert_eq!(one, [0]);
 }

@@ -10,7 +10,9 @@ pub const AGENT_ENV: &str = "OPTIMUS_TEST_AGENT";
 static BEFORE_MAIN: extern "C" fn() = before_main;
 
 extern "C" fn before_main() {
-    let Ok(name) = std::env::var(AGENT_ENV) else { return };
+    let Ok(name) = std::env::var(AGENT_ENV) else {
+        return;
+    };
     // SAFETY: plain signal(2). The standard library would do this only when it calls `main`.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
     match name.as_str() {

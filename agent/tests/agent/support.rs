@@ -14,7 +14,9 @@ use optimus_agent::testing::{Ports, env_ahead, test_env};
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::env::Env;
-use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, Phase, StreamChunk};
+use optimus_common::protocol::{
+    AllocStatus, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, Phase, StreamChunk,
+};
 use optimus_common::spec::{CommandLine, WorkloadSpec};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -43,9 +45,21 @@ pub struct Node {
 
 /// Returns the runner of this build, unless `OPTIMUS_RUNNER` names another, as it does in the cgroup v2 guest.
 pub fn runner() -> PathBuf {
-    let built = || std::env::current_exe().unwrap().parent().unwrap().parent().unwrap().join("optimus-runner");
+    let built = || {
+        std::env::current_exe()
+            .unwrap()
+            .parent()
+            .unwrap()
+            .parent()
+            .unwrap()
+            .join("optimus-runner")
+    };
     let runner = std::env::var_os("OPTIMUS_RUNNER").map_or_else(built, PathBuf::from);
-    assert!(runner.exists(), "{} is missing: build the workspace first", runner.display());
+    assert!(
+        runner.exists(),
+        "{} is missing: build the workspace first",
+        runner.display()
+    );
     runner
 }
 
@@ -107,13 +121,19 @@ impl Node {
     }
 
     pub fn start(&mut self) {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         let config = self.config.clone();
         // The agent and its ledger block only for a bounded time, so retry until the crashed agent releases its lock.
-        let agent = until("the agent starts", || match runtime.block_on(Agent::start(config.clone(), env_ahead(self.ahead.clone()))) {
-            Ok(agent) => Some(agent),
-            Err(AgentError::InUse(_)) => None,
-            Err(error) => panic!("{error:?}"),
+        let agent = until("the agent starts", || {
+            match runtime.block_on(Agent::start(config.clone(), env_ahead(self.ahead.clone()))) {
+                Ok(agent) => Some(agent),
+                Err(AgentError::InUse(_)) => None,
+                Err(error) => panic!("{error:?}"),
+            }
         });
         self.agent = Some(agent);
         self.runtime = Some(runtime);
@@ -134,7 +154,11 @@ impl Node {
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.runtime.as_ref().unwrap().block_on(async { tokio::time::timeout(DEADLINE, future).await.expect("the operation timed out") })
+        self.runtime.as_ref().unwrap().block_on(async {
+            tokio::time::timeout(DEADLINE, future)
+                .await
+                .expect("the operation timed out")
+        })
     }
     pub fn agent(&self) -> &Agent {
         self.agent.as_ref().unwrap()
@@ -158,12 +182,21 @@ impl Node {
     }
     fn send_desired_set(&mut self) {
         self.generation += 1;
-        let set = DesiredSetFrame { generation: self.generation, allocs: self.allocs.values().cloned().collect() };
-        self.block_on(async { self.handlers().allocs.accept(set).await }).unwrap();
+        let set = DesiredSetFrame {
+            generation: self.generation,
+            allocs: self.allocs.values().cloned().collect(),
+        };
+        self.block_on(async { self.handlers().allocs.accept(set).await })
+            .unwrap();
     }
 
     /// Waits until the reported status of an allocation satisfies `good`.
-    pub fn until(&mut self, id: AllocId, description: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
+    pub fn until(
+        &mut self,
+        id: AllocId,
+        description: &str,
+        good: impl Fn(&AllocStatus) -> bool,
+    ) -> AllocStatus {
         let deadline = Instant::now() + DEADLINE;
         let handlers = self.handlers();
         let mut report = handlers.allocs.full_report();
@@ -172,10 +205,17 @@ impl Node {
             for status in report.statuses.drain(..) {
                 let status: AllocStatus = status.decode().unwrap();
                 if status.id == id {
-                    history.push(format!("{:?} {:?}", status.phase, status.reason.as_ref().map(ToString::to_string)));
+                    history.push(format!(
+                        "{:?} {:?}",
+                        status.phase,
+                        status.reason.as_ref().map(ToString::to_string)
+                    ));
                 }
                 let older = self.statuses.insert(status.id, status.clone());
-                assert!(older.is_none_or(|o| o.seq <= status.seq), "status sequence numbers must never decrease");
+                assert!(
+                    older.is_none_or(|o| o.seq <= status.seq),
+                    "status sequence numbers must never decrease"
+                );
             }
             if let Some(status) = self.statuses.get(&id).filter(|s| good(s)) {
                 return status.clone();
@@ -187,7 +227,12 @@ impl Node {
                 .as_ref()
                 .unwrap()
                 .block_on(async { tokio::time::timeout(remaining, next).await })
-                .unwrap_or_else(|_| panic!("not {description}: {:#?}, after {history:#?}", self.statuses.get(&id)));
+                .unwrap_or_else(|_| {
+                    panic!(
+                        "not {description}: {:#?}, after {history:#?}",
+                        self.statuses.get(&id)
+                    )
+                });
         }
     }
     pub fn ready(&mut self, id: AllocId) -> AllocStatus {
@@ -198,7 +243,13 @@ impl Node {
         let (out, mut lines) = mpsc::channel::<LogChunk>(16);
         let handlers = self.handlers();
         self.block_on(async move {
-            let request = LogRequest { alloc, since: None, tail, follow: false, grep: None };
+            let request = LogRequest {
+                alloc,
+                since: None,
+                tail,
+                follow: false,
+                grep: None,
+            };
             let read = handlers.logs.logs(request, out);
             let gather = async {
                 let mut texts = vec![];
@@ -215,18 +266,33 @@ impl Node {
 
     /// Waits until an allocation has logged this line.
     pub fn logged(&self, alloc: AllocId, line: &str) {
-        until(&format!("{alloc} logs {line:?}"), || self.logs(alloc, None).iter().any(|logged| logged == line).then_some(()));
+        until(&format!("{alloc} logs {line:?}"), || {
+            self.logs(alloc, None)
+                .iter()
+                .any(|logged| logged == line)
+                .then_some(())
+        });
     }
 
     /// Runs an attach request with this input. Returns its result and output.
-    pub fn attach(&self, alloc: AllocId, request: AttachRequest, input: &[u8]) -> (AttachExit, Vec<u8>) {
+    pub fn attach(
+        &self,
+        alloc: AllocId,
+        request: AttachRequest,
+        input: &[u8],
+    ) -> (AttachExit, Vec<u8>) {
         let (input_tx, from_client) = mpsc::channel(16);
         let (to_client, mut output_rx) = mpsc::channel::<StreamChunk>(16);
         let handlers = self.handlers();
         self.block_on(async move {
             let send_input = async {
                 for chunk in input.chunks(STREAM_CHUNK_MAX).chain([&[][..]]) {
-                    let _ = input_tx.send(StreamChunk { channel: channel::INPUT, bytes: chunk.to_vec() }).await; // the session may have ended
+                    let _ = input_tx
+                        .send(StreamChunk {
+                            channel: channel::INPUT,
+                            bytes: chunk.to_vec(),
+                        })
+                        .await; // the session may have ended
                 }
             };
             let gather = async {
@@ -236,8 +302,18 @@ impl Node {
                 }
                 output
             };
-            let (end, output, ()) =
-                tokio::join!(handlers.attach.attach(alloc, request, AttachChannels { from_client, to_client }), gather, send_input);
+            let (end, output, ()) = tokio::join!(
+                handlers.attach.attach(
+                    alloc,
+                    request,
+                    AttachChannels {
+                        from_client,
+                        to_client
+                    }
+                ),
+                gather,
+                send_input
+            );
             (end, output)
         })
     }
@@ -251,7 +327,13 @@ impl Node {
     pub fn cgroups(&self) -> Vec<PathBuf> {
         let mut found = vec![];
         let mut roots = vec![PathBuf::from("/sys/fs/cgroup")];
-        roots.extend(fs::read_dir("/sys/fs/cgroup").into_iter().flatten().filter_map(Result::ok).map(|e| e.path()));
+        roots.extend(
+            fs::read_dir("/sys/fs/cgroup")
+                .into_iter()
+                .flatten()
+                .filter_map(Result::ok)
+                .map(|e| e.path()),
+        );
         for root in roots {
             walk(&root.join(&self.owner), &mut found);
         }
@@ -261,10 +343,14 @@ impl Node {
     /// Processes whose private tmp is in a run directory of this allocation: the workload and all its children.
     pub fn processes(&self, id: AllocId) -> Vec<i32> {
         let runs = self.config.data_dir.join("allocs").join(id.to_string());
-        let all = procfs::process::all_processes().unwrap().filter_map(Result::ok);
+        let all = procfs::process::all_processes()
+            .unwrap()
+            .filter_map(Result::ok);
         let matching = all.filter(|p| {
             let environ = p.environ().unwrap_or_default();
-            environ.get(std::ffi::OsStr::new("TMPDIR")).is_some_and(|tmp| Path::new(tmp).starts_with(&runs))
+            environ
+                .get(std::ffi::OsStr::new("TMPDIR"))
+                .is_some_and(|tmp| Path::new(tmp).starts_with(&runs))
         });
         matching.map(|p| p.pid()).collect()
     }
@@ -291,8 +377,15 @@ impl Drop for Node {
 
 /// Counts the cgroups under `owner` in all hierarchies.
 pub fn count_cgroups(owner: &str) -> usize {
-    let trees = fs::read_dir("/sys/fs/cgroup").unwrap().filter_map(Result::ok).map(|e| e.path()).chain(["/sys/fs/cgroup".into()]);
-    let groups = trees.filter_map(|tree| fs::read_dir(tree.join(owner)).ok()).flatten().filter_map(Result::ok);
+    let trees = fs::read_dir("/sys/fs/cgroup")
+        .unwrap()
+        .filter_map(Result::ok)
+        .map(|e| e.path())
+        .chain(["/sys/fs/cgroup".into()]);
+    let groups = trees
+        .filter_map(|tree| fs::read_dir(tree.join(owner)).ok())
+        .flatten()
+        .filter_map(Result::ok);
     groups.filter(|e| e.path().is_dir()).count()
 }
 
@@ -302,7 +395,9 @@ pub struct CleanUp(pub String);
 impl Drop for CleanUp {
     fn drop(&mut self) {
         for owner in [self.0.clone(), format!("{}-containers", self.0)] {
-            let Ok(root) = optimus_agent::isolation::CgroupRoot::open(&owner) else { continue };
+            let Ok(root) = optimus_agent::isolation::CgroupRoot::open(&owner) else {
+                continue;
+            };
             // A process that an agent was starting when it died may appear late.
             let sweep = || {
                 root.sweep(&Default::default());
@@ -322,7 +417,11 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
         return;
     }
     found.push(dir.to_owned());
-    for entry in fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok) {
+    for entry in fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .filter_map(Result::ok)
+    {
         if entry.path().is_dir() {
             walk(&entry.path(), found);
         }
@@ -343,5 +442,8 @@ pub fn until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
 
 /// Returns a service spec that runs this shell line.
 pub fn shell(line: &str) -> WorkloadSpec {
-    WorkloadSpec { run: CommandLine::Shell(line.into()), ..optimus_agent::testing::spec(&[]) }
+    WorkloadSpec {
+        run: CommandLine::Shell(line.into()),
+        ..optimus_agent::testing::spec(&[])
+    }
 }

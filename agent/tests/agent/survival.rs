@@ -28,7 +28,8 @@ pub fn agent_process() {
         data_dir: Path::new(&dir).join("agent"),
         runner: runner(),
         ports: (port, port),
-        allow_unenforced: env::var_os("OPTIMUS_TEST_STRICT").is_none() && !rustix::process::geteuid().is_root(),
+        allow_unenforced: env::var_os("OPTIMUS_TEST_STRICT").is_none()
+            && !rustix::process::geteuid().is_root(),
         workload_user: None,
         address: "127.0.0.1".into(),
         name: None,
@@ -39,19 +40,34 @@ pub fn agent_process() {
         proxy: None,
     };
     let mut spec = shell("echo up; exec busybox httpd -f -p $PORT -h /");
-    spec.health.readiness = Some(probe(Check::Http { path: "/proc/version".into() }));
-    let alloc = DesiredAlloc { ports: vec![("http".into(), port)], ..desired(ALLOC, &spec) };
+    spec.health.readiness = Some(probe(Check::Http {
+        path: "/proc/version".into(),
+    }));
+    let alloc = DesiredAlloc {
+        ports: vec![("http".into(), port)],
+        ..desired(ALLOC, &spec)
+    };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let agent = crate::support::agent(config).await;
         let handlers = agent.handlers();
-        handlers.allocs.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
+        handlers
+            .allocs
+            .accept(DesiredSetFrame {
+                generation: 1,
+                allocs: vec![alloc],
+            })
+            .await
+            .unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {
             let mut report = handlers.allocs.full_report();
             loop {
                 for status in &report.statuses {
-                    println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
+                    println!(
+                        "status {}",
+                        serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap()
+                    );
                 }
                 report = handlers.allocs.next_report().await;
             }
@@ -73,11 +89,23 @@ impl Process {
     fn start(dir: &Path, owner: &str, port: u16, uid: Option<u32>) -> Self {
         Process::start_with(dir, owner, port, uid, &[])
     }
-    fn start_with(dir: &Path, owner: &str, port: u16, uid: Option<u32>, env: &[(&str, &str)]) -> Self {
+    fn start_with(
+        dir: &Path,
+        owner: &str,
+        port: u16,
+        uid: Option<u32>,
+        env: &[(&str, &str)],
+    ) -> Self {
         let mut command = Command::new(env::current_exe().unwrap());
         command.env(AGENT_ENV, "survival");
-        command.env("OPTIMUS_TEST_DIR", dir).env("OPTIMUS_TEST_OWNER", owner).env("OPTIMUS_TEST_PORT", port.to_string());
-        command.envs(env.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .env("OPTIMUS_TEST_DIR", dir)
+            .env("OPTIMUS_TEST_OWNER", owner)
+            .env("OPTIMUS_TEST_PORT", port.to_string());
+        command
+            .envs(env.iter().copied())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         if let Some(uid) = uid {
             command.uid(uid).gid(uid);
         }
@@ -91,7 +119,9 @@ impl Process {
     /// Reads statuses until one satisfies `good`. The test harness kills a test that hangs.
     fn until(&mut self, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         for line in &mut self.lines {
-            let Some(json) = line.unwrap().strip_prefix("status ").map(str::to_owned) else { continue };
+            let Some(json) = line.unwrap().strip_prefix("status ").map(str::to_owned) else {
+                continue;
+            };
             let status: AllocStatus = serde_json::from_str(&json).unwrap();
             if good(&status) {
                 return status;
@@ -114,9 +144,14 @@ impl Process {
 }
 
 fn logs(dir: &Path) -> String {
-    let alloc = dir.join("agent/allocs").join(desired(ALLOC, &shell("")).id.to_string());
+    let alloc = dir
+        .join("agent/allocs")
+        .join(desired(ALLOC, &shell("")).id.to_string());
     let segments = optimus_agent::logs::segments::list(&alloc).unwrap();
-    segments.iter().map(|s| fs::read_to_string(&s.path).unwrap()).collect()
+    segments
+        .iter()
+        .map(|s| fs::read_to_string(&s.path).unwrap())
+        .collect()
 }
 
 #[test]
@@ -134,15 +169,26 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
     }
     let mut last = Process::start(dir.path(), &owner, port, None);
     let status = last.ready();
-    let count_starts = || logs(dir.path()).lines().filter(|l| l.ends_with(" up")).count();
-    until("the workload has logged its start", || (count_starts() > 0).then_some(())); // the runner may write the log line after the run is ready
+    let count_starts = || {
+        logs(dir.path())
+            .lines()
+            .filter(|l| l.ends_with(" up"))
+            .count()
+    };
+    until("the workload has logged its start", || {
+        (count_starts() > 0).then_some(())
+    }); // the runner may write the log line after the run is ready
     assert_eq!(count_starts(), 1, "started more than once: {status:?}");
     last.kill();
     let mut restarted = Process::start(dir.path(), &owner, port, None);
     assert_eq!(restarted.ready().pid, status.pid);
     restarted.stop();
     let pid = status.pid.unwrap();
-    until("the workload is gone", || optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
+    until("the workload is gone", || {
+        optimus_runner::start_time(pid)
+            .is_none_or(|(_, state)| state == 'Z')
+            .then_some(())
+    });
 }
 
 #[test]
@@ -155,13 +201,21 @@ fn unprivileged_agent_runs_workloads_and_reports_unenforced_limits() {
     let mut process = Process::start(dir.path(), &owner, ports.first, Some(NOBODY));
     let status = process.ready();
     for limit in ["cpu", "memory", "pids"] {
-        assert!(status.unenforced.iter().any(|u| u.starts_with(limit)), "{limit}: {:?}", status.unenforced);
+        assert!(
+            status.unenforced.iter().any(|u| u.starts_with(limit)),
+            "{limit}: {:?}",
+            status.unenforced
+        );
     }
     let workload = procfs::process::Process::new(status.pid.unwrap() as i32).unwrap();
     assert_eq!(workload.uid().unwrap(), NOBODY);
     process.stop();
     let pid = status.pid.unwrap();
-    until("the workload is gone", || optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
+    until("the workload is gone", || {
+        optimus_runner::start_time(pid)
+            .is_none_or(|(_, state)| state == 'Z')
+            .then_some(())
+    });
 }
 
 #[test]
@@ -171,9 +225,24 @@ fn unenforceable_limits_prevent_start_unless_allowed() {
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let owner = format!("optimus-test-{}-strict", std::process::id());
     let ports = Ports::claim();
-    let mut process = Process::start_with(dir.path(), &owner, ports.first, Some(NOBODY), &[("OPTIMUS_TEST_STRICT", "1")]);
-    let refused = process.until(|s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::LimitNotEnforceable { .. })));
-    assert_eq!((refused.pid, refused.started_at), (None, None), "{refused:?}");
+    let mut process = Process::start_with(
+        dir.path(),
+        &owner,
+        ports.first,
+        Some(NOBODY),
+        &[("OPTIMUS_TEST_STRICT", "1")],
+    );
+    let refused = process.until(|s| {
+        matches!(
+            s.reason.as_ref().map(Reason::root_cause),
+            Some(Reason::LimitNotEnforceable { .. })
+        )
+    });
+    assert_eq!(
+        (refused.pid, refused.started_at),
+        (None, None),
+        "{refused:?}"
+    );
     assert_eq!(logs(dir.path()), "");
     process.stop();
 }

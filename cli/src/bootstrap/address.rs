@@ -27,14 +27,25 @@ impl FromStr for ApiAddress {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let candidates = [text.to_owned(), format!("{text}:{DEFAULT_PORT}"), format!("[{text}]:{DEFAULT_PORT}")];
-        let parts = candidates.iter().find(|candidate| is_host_port(candidate)).and_then(|full| full.rsplit_once(':'));
-        let (host, port) = parts.with_context(|| format!("`{text}` is not an address of the form HOST or HOST:PORT"))?;
+        let candidates = [
+            text.to_owned(),
+            format!("{text}:{DEFAULT_PORT}"),
+            format!("[{text}]:{DEFAULT_PORT}"),
+        ];
+        let parts = candidates
+            .iter()
+            .find(|candidate| is_host_port(candidate))
+            .and_then(|full| full.rsplit_once(':'));
+        let (host, port) = parts
+            .with_context(|| format!("`{text}` is not an address of the form HOST or HOST:PORT"))?;
         let host = match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
             Ok(ip) => format!("[{ip}]"),
             Err(_) => host.to_ascii_lowercase(),
         };
-        Ok(ApiAddress { host, port: port.parse()? })
+        Ok(ApiAddress {
+            host,
+            port: port.parse()?,
+        })
     }
 }
 
@@ -64,7 +75,16 @@ mod tests {
 
     #[test]
     fn malformed_addresses_are_rejected() {
-        for bad in ["", "https://server", "server:0", "server:99999", "server:", "a,b", "user@server", "server/path"] {
+        for bad in [
+            "",
+            "https://server",
+            "server:0",
+            "server:99999",
+            "server:",
+            "a,b",
+            "user@server",
+            "server/path",
+        ] {
             assert!(bad.parse::<ApiAddress>().is_err(), "{bad}");
         }
     }

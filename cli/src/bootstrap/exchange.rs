@@ -63,7 +63,11 @@ impl Exchange {
             .timeout(REQUEST_TIMEOUT)
             .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")))
             .build();
-        Ok(Exchange { client: client.context("failed to create an HTTP client")?, addresses, env: HostEnv::new() })
+        Ok(Exchange {
+            client: client.context("failed to create an HTTP client")?,
+            addresses,
+            env: HostEnv::new(),
+        })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -77,7 +81,10 @@ impl Exchange {
         join_all(names.iter().map(|name| resolve(name))).await;
         let deadline = Instant::now() + PROBE_TIME;
         while !self.is_empty() && Instant::now() < deadline {
-            if join_all(self.addresses.iter().map(|address| self.is_server(address))).await.contains(&true) {
+            if join_all(self.addresses.iter().map(|address| self.is_server(address)))
+                .await
+                .contains(&true)
+            {
                 return true;
             }
             tokio::time::sleep(RETRY_MIN).await;
@@ -88,7 +95,9 @@ impl Exchange {
     /// A load balancer without backends may send its own error page, so only the API's own errors count.
     async fn is_server(&self, address: &ApiAddress) -> bool {
         let response = send(self.client.get(format!("https://{address}/healthz"))).await;
-        response.is_ok_and(|(status, body)| status.is_success() || serde_json::from_slice::<Problem>(&body).is_ok())
+        response.is_ok_and(|(status, body)| {
+            status.is_success() || serde_json::from_slice::<Problem>(&body).is_ok()
+        })
     }
 
     /// Requests a token from each address in turn until one grants it. Refusals are retried too, because they are not
@@ -99,7 +108,10 @@ impl Exchange {
             for address in &self.addresses {
                 match self.request_token(address, role, secret).await {
                     Ok(token) => return token,
-                    Err(error) => tracing::warn!("waiting to join: {address}: {}", escape_control(&error.to_string())),
+                    Err(error) => tracing::warn!(
+                        "waiting to join: {address}: {}",
+                        escape_control(&error.to_string())
+                    ),
                 }
             }
             tokio::time::sleep(delay).await;
@@ -107,24 +119,43 @@ impl Exchange {
         }
     }
 
-    async fn request_token(&self, address: &ApiAddress, role: Role, secret: &JoinSecret) -> anyhow::Result<String> {
+    async fn request_token(
+        &self,
+        address: &ApiAddress,
+        role: Role,
+        secret: &JoinSecret,
+    ) -> anyhow::Result<String> {
         let request = secret.request(role, self.env.clock.now(), &*self.env.entropy);
-        let (status, body) = send(self.client.post(format!("https://{address}{}", join_secret::PATH)).json(&request)).await?;
+        let (status, body) = send(
+            self.client
+                .post(format!("https://{address}{}", join_secret::PATH))
+                .json(&request),
+        )
+        .await?;
         if !status.is_success() {
             match serde_json::from_slice::<Problem>(&body) {
-                Ok(Problem { detail, hint: Some(hint), .. }) => bail!("{detail}; {hint}"),
+                Ok(Problem {
+                    detail,
+                    hint: Some(hint),
+                    ..
+                }) => bail!("{detail}; {hint}"),
                 Ok(Problem { detail, .. }) => bail!("{detail}"),
-                Err(_) => bail!("the response has status {status} and is not from an Optimus server"),
+                Err(_) => {
+                    bail!("the response has status {status} and is not from an Optimus server")
+                }
             }
         }
-        let token = serde_json::from_slice(&body).ok().and_then(|response| secret.open(&request, &response));
+        let token = serde_json::from_slice(&body)
+            .ok()
+            .and_then(|response| secret.open(&request, &response));
         token.context("the response is not from a server that knows the secret")
     }
 }
 
 /// Sends a request and reads a response of at most [`RESPONSE_MAX`] bytes.
 async fn send(request: RequestBuilder) -> anyhow::Result<(StatusCode, Vec<u8>)> {
-    let unreachable = |error: reqwest::Error| anyhow::anyhow!("no response: {}", root_cause(&error));
+    let unreachable =
+        |error: reqwest::Error| anyhow::anyhow!("no response: {}", root_cause(&error));
     let mut response = request.send().await.map_err(unreachable)?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {

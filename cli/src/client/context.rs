@@ -78,15 +78,22 @@ impl Context {
     /// socket tells the two clusters apart.
     pub fn local_socket(&self) -> Option<&Path> {
         let socket = self.socket.as_deref()?;
-        let token_matches = || fs::read_to_string(socket.with_file_name(TOKEN_FILE)).is_ok_and(|token| token.trim_end() == self.token);
-        ((self.token.is_empty() || token_matches()) && UnixStream::connect(socket).is_ok()).then_some(socket)
+        let token_matches = || {
+            fs::read_to_string(socket.with_file_name(TOKEN_FILE))
+                .is_ok_and(|token| token.trim_end() == self.token)
+        };
+        ((self.token.is_empty() || token_matches()) && UnixStream::connect(socket).is_ok())
+            .then_some(socket)
     }
 }
 
 impl std::fmt::Debug for Context {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The token stays out of logs.
-        f.debug_struct("Context").field("url", &self.url).field("project", &self.project).finish_non_exhaustive()
+        f.debug_struct("Context")
+            .field("url", &self.url)
+            .field("project", &self.project)
+            .finish_non_exhaustive()
     }
 }
 
@@ -95,7 +102,9 @@ impl std::fmt::Debug for Context {
 pub enum ContextError {
     #[error("cannot locate the contexts directory: neither XDG_CONFIG_HOME nor HOME is set")]
     NoHome,
-    #[error("`{0}` is not a valid context name; use up to 63 of a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit")]
+    #[error(
+        "`{0}` is not a valid context name; use up to 63 of a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit"
+    )]
     Name(String),
     #[error("failed to {what} {}", path.display())]
     Io {
@@ -160,7 +169,11 @@ pub fn remove_context(name: &str, next: Option<&str>) -> Result<(), ContextError
 
 fn remove_file(path: &Path) -> Result<(), ContextError> {
     match fs::remove_file(path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(ContextError::Io { what: "remove", path: path.to_owned(), source }),
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(ContextError::Io {
+            what: "remove",
+            path: path.to_owned(),
+            source,
+        }),
         _ => Ok(()),
     }
 }
@@ -174,17 +187,27 @@ impl ContextStore {
     pub fn open() -> Result<Self, ContextError> {
         // Without HOME, as in a system service, `home_dir` reads the user database.
         let home = || std::env::home_dir().filter(|home| home.is_absolute());
-        let config = absolute_env("XDG_CONFIG_HOME").or_else(|| home().map(|home| home.join(".config")));
-        Ok(ContextStore { root: config.ok_or(ContextError::NoHome)?.join("optimus") })
+        let config =
+            absolute_env("XDG_CONFIG_HOME").or_else(|| home().map(|home| home.join(".config")));
+        Ok(ContextStore {
+            root: config.ok_or(ContextError::NoHome)?.join("optimus"),
+        })
     }
 
     pub fn path(&self, name: &str) -> Result<PathBuf, ContextError> {
-        Ok(self.root.join("contexts").join(format!("{}.json", check_name(name)?)))
+        Ok(self
+            .root
+            .join("contexts")
+            .join(format!("{}.json", check_name(name)?)))
     }
 
     pub fn write(&self, name: &str, context: &Context) -> Result<PathBuf, ContextError> {
         let path = self.path(name)?;
-        let text = serde_json::to_vec_pretty(context).map_err(|source| ContextError::Malformed { path: path.clone(), source })?;
+        let text =
+            serde_json::to_vec_pretty(context).map_err(|source| ContextError::Malformed {
+                path: path.clone(),
+                source,
+            })?;
         write_private(&path, &text)?;
         Ok(path)
     }
@@ -193,11 +216,23 @@ impl ContextStore {
     ///
     /// # Errors
     /// Fails if a file cannot be written. Unreadable files are skipped.
-    pub fn update_ca(&self, matches: impl Fn(&Context) -> bool, ca_pem: &str) -> Result<(), ContextError> {
+    pub fn update_ca(
+        &self,
+        matches: impl Fn(&Context) -> bool,
+        ca_pem: &str,
+    ) -> Result<(), ContextError> {
         for name in self.names() {
-            let Ok(context) = self.read(&name) else { continue };
+            let Ok(context) = self.read(&name) else {
+                continue;
+            };
             if !ca_pem.is_empty() && context.ca_pem != ca_pem && matches(&context) {
-                self.write(&name, &Context { ca_pem: ca_pem.to_owned(), ..context })?;
+                self.write(
+                    &name,
+                    &Context {
+                        ca_pem: ca_pem.to_owned(),
+                        ..context
+                    },
+                )?;
             }
         }
         Ok(())
@@ -205,22 +240,49 @@ impl ContextStore {
 
     pub fn read(&self, name: &str) -> Result<Context, ContextError> {
         let path = self.path(name)?;
-        let file = fs::File::open(&path).map_err(|source| ContextError::Io { what: "open", path: path.clone(), source })?;
-        let mode =
-            file.metadata().map_err(|source| ContextError::Io { what: "read", path: path.clone(), source })?.permissions().mode() & 0o777;
+        let file = fs::File::open(&path).map_err(|source| ContextError::Io {
+            what: "open",
+            path: path.clone(),
+            source,
+        })?;
+        let mode = file
+            .metadata()
+            .map_err(|source| ContextError::Io {
+                what: "read",
+                path: path.clone(),
+                source,
+            })?
+            .permissions()
+            .mode()
+            & 0o777;
         if mode & 0o077 != 0 {
             return Err(ContextError::InsecureMode { path, mode });
         }
         let mut text = String::new();
-        file.take(FILE_MAX).read_to_string(&mut text).map_err(|source| ContextError::Io { what: "read", path: path.clone(), source })?;
+        file.take(FILE_MAX)
+            .read_to_string(&mut text)
+            .map_err(|source| ContextError::Io {
+                what: "read",
+                path: path.clone(),
+                source,
+            })?;
         serde_json::from_str(&text).map_err(|source| ContextError::Malformed { path, source })
     }
 
     /// Opens the lock file of a context. Only the holder of the lock may refresh the session.
     pub fn lock_file(&self, name: &str) -> Result<fs::File, ContextError> {
         let path = self.path(name)?.with_extension("lock");
-        let opened = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
-        opened.map_err(|source| ContextError::Io { what: "open", path, source })
+        let opened = fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&path);
+        opened.map_err(|source| ContextError::Io {
+            what: "open",
+            path,
+            source,
+        })
     }
 
     pub fn current(&self) -> Result<Option<String>, ContextError> {
@@ -228,20 +290,36 @@ impl ContextStore {
         match read_bounded(&path) {
             Ok(text) => Ok(Some(text.trim().to_owned()).filter(|name| check_name(name).is_ok())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(ContextError::Io { what: "read", path, source }),
+            Err(source) => Err(ContextError::Io {
+                what: "read",
+                path,
+                source,
+            }),
         }
     }
 
     fn set_current(&self, name: &str) -> Result<(), ContextError> {
-        write_private(&self.root.join("current"), format!("{}\n", check_name(name)?).as_bytes())
+        write_private(
+            &self.root.join("current"),
+            format!("{}\n", check_name(name)?).as_bytes(),
+        )
     }
 
     /// Returns the names of all contexts, sorted.
     pub fn names(&self) -> Vec<String> {
-        let Ok(entries) = fs::read_dir(self.root.join("contexts")) else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(self.root.join("contexts")) else {
+            return Vec::new();
+        };
         let mut names: Vec<String> = entries
             .take(CONTEXTS_MAX)
-            .filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_suffix(".json").map(str::to_owned))
+            .filter_map(|entry| {
+                entry
+                    .ok()?
+                    .file_name()
+                    .to_str()?
+                    .strip_suffix(".json")
+                    .map(str::to_owned)
+            })
             .filter(|name| check_name(name).is_ok())
             .collect();
         names.sort();
@@ -252,12 +330,18 @@ impl ContextStore {
 fn check_name(name: &str) -> Result<&str, ContextError> {
     let is_allowed = |c: char| matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' | '.');
     let valid_start = name.starts_with(|c: char| c.is_ascii_alphanumeric());
-    if valid_start && name.len() <= 63 && name.chars().all(is_allowed) { Ok(name) } else { Err(ContextError::Name(name.to_owned())) }
+    if valid_start && name.len() <= 63 && name.chars().all(is_allowed) {
+        Ok(name)
+    } else {
+        Err(ContextError::Name(name.to_owned()))
+    }
 }
 
 fn read_bounded(path: &Path) -> io::Result<String> {
     let mut text = String::new();
-    fs::File::open(path)?.take(FILE_MAX).read_to_string(&mut text)?;
+    fs::File::open(path)?
+        .take(FILE_MAX)
+        .read_to_string(&mut text)?;
     Ok(text)
 }
 
@@ -265,13 +349,26 @@ fn read_bounded(path: &Path) -> io::Result<String> {
 fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
     let fail = |operation: &'static str, path: &Path| {
         let path = path.to_owned();
-        move |source| ContextError::Io { what: operation, path, source }
+        move |source| ContextError::Io {
+            what: operation,
+            path,
+            source,
+        }
     };
     let folder = path.parent().unwrap_or(Path::new("/"));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(fail("create", folder))?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)
+        .map_err(fail("create", folder))?;
     let temp_path = path.with_extension(format!("tmp{}", std::process::id()));
     let written = (|| {
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
+        let mut file = fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temp_path)?;
         file.set_permissions(fs::Permissions::from_mode(0o600))?;
         file.write_all(bytes)?;
         file.sync_all()?;
@@ -282,7 +379,11 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
     written.map_err(|source| {
         // Best effort: the partial file is useless but harmless.
         let _ = fs::remove_file(&temp_path);
-        ContextError::Io { what: "write", path: path.to_owned(), source }
+        ContextError::Io {
+            what: "write",
+            path: path.to_owned(),
+            source,
+        }
     })
 }
 
@@ -307,7 +408,12 @@ impl Overrides {
     }
 
     fn is_empty(&self) -> bool {
-        let Overrides { context, url, token, ca_file } = self;
+        let Overrides {
+            context,
+            url,
+            token,
+            ca_file,
+        } = self;
         context.is_none() && url.is_none() && token.is_none() && ca_file.is_none()
     }
 }
@@ -322,8 +428,12 @@ pub fn load(flag: Option<&str>) -> Result<Context, Failure> {
     match ContextStore::open() {
         Ok(store) => resolve(&store, flag, env),
         Err(error) => {
-            let local = (flag.is_none() && env.is_empty()).then(local_server_context).flatten();
-            local.ok_or_else(|| Failure::from(anyhow::Error::from(error)).context("cannot load contexts"))
+            let local = (flag.is_none() && env.is_empty())
+                .then(local_server_context)
+                .flatten();
+            local.ok_or_else(|| {
+                Failure::from(anyhow::Error::from(error)).context("cannot load contexts")
+            })
         }
     }
 }
@@ -332,13 +442,22 @@ pub fn load(flag: Option<&str>) -> Result<Context, Failure> {
 ///
 /// # Errors
 /// Exit code 4 if no credential is found, or 3 if the named context does not exist.
-pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Result<Context, Failure> {
+pub fn resolve(
+    store: &ContextStore,
+    flag: Option<&str>,
+    env: Overrides,
+) -> Result<Context, Failure> {
     let headline = "cannot determine which server to use";
     if let Some(name) = flag {
         return read_named(store, name, headline);
     }
     if let (Some(url), Some(token), Some(ca_file)) = (&env.url, &env.token, &env.ca_file) {
-        return Ok(Context { url: url.clone(), token: token.clone(), ca_pem: read_ca(ca_file)?, ..Context::default() });
+        return Ok(Context {
+            url: url.clone(),
+            token: token.clone(),
+            ca_pem: read_ca(ca_file)?,
+            ..Context::default()
+        });
     }
     let names = store.names();
     if names.is_empty()
@@ -347,7 +466,13 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
     {
         return Ok(context);
     }
-    let name = match (env.context, store.current().map_err(|error| context_failure(error, headline))?, names.as_slice()) {
+    let name = match (
+        env.context,
+        store
+            .current()
+            .map_err(|error| context_failure(error, headline))?,
+        names.as_slice(),
+    ) {
         (Some(name), _, _) | (None, Some(name), _) => name,
         (None, None, [only]) => only.clone(),
         (None, None, names) => {
@@ -357,7 +482,9 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
                     .because("no context exists: this user has not started or logged in to a cluster on this machine")
                     .hint("start a cluster with `optimus dev`, or see `optimus help credentials`")
             } else {
-                failure.because(format!("multiple contexts exist: {}", names.join(", "))).hint("select one with `--context NAME`")
+                failure
+                    .because(format!("multiple contexts exist: {}", names.join(", ")))
+                    .hint("select one with `--context NAME`")
             });
         }
     };
@@ -384,13 +511,24 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
 
 /// Returns a context for the server on this host, if its socket is at the default path and accepts connections.
 fn local_server_context() -> Option<Context> {
-    let dirs = data_dir("server", true).into_iter().chain([system_data_dir("server")]);
-    let socket = dirs.map(|dir| dir.join(SOCKET_FILE)).find(|socket| UnixStream::connect(socket).is_ok())?;
-    Some(Context { url: "https://localhost:7600".to_owned(), socket: Some(socket), ..Context::default() })
+    let dirs = data_dir("server", true)
+        .into_iter()
+        .chain([system_data_dir("server")]);
+    let socket = dirs
+        .map(|dir| dir.join(SOCKET_FILE))
+        .find(|socket| UnixStream::connect(socket).is_ok())?;
+    Some(Context {
+        url: "https://localhost:7600".to_owned(),
+        socket: Some(socket),
+        ..Context::default()
+    })
 }
 
 fn read_named(store: &ContextStore, name: &str, headline: &str) -> Result<Context, Failure> {
-    let named = |context| Context { name: Some(name.to_owned()), ..context };
+    let named = |context| Context {
+        name: Some(name.to_owned()),
+        ..context
+    };
     store.read(name).map(named).map_err(|error| {
         let missing = matches!(&error, ContextError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
         if !missing {
@@ -413,14 +551,17 @@ fn read_named(store: &ContextStore, name: &str, headline: &str) -> Result<Contex
 /// Fails if the file cannot be read.
 pub fn read_ca(path: &Path) -> Result<String, Failure> {
     read_bounded(path).map_err(|error| {
-        Failure::new(Exit::Denied, "cannot read the CA named by OPTIMUS_CA_FILE").because(format!("{}: {error}", path.display()))
+        Failure::new(Exit::Denied, "cannot read the CA named by OPTIMUS_CA_FILE")
+            .because(format!("{}: {error}", path.display()))
     })
 }
 
 fn context_failure(error: ContextError, headline: &str) -> Failure {
     let hint = match &error {
         ContextError::InsecureMode { path, .. } => Some(format!("chmod 600 {}", path.display())),
-        ContextError::Malformed { .. } => Some("restart `optimus server` or `optimus dev` to recreate the file".to_owned()),
+        ContextError::Malformed { .. } => {
+            Some("restart `optimus server` or `optimus dev` to recreate the file".to_owned())
+        }
         _ => None,
     };
     let mut failure = Failure::from(anyhow::Error::from(error)).context(headline);
@@ -441,17 +582,28 @@ mod tests {
     }
 
     fn context(url: &str) -> Context {
-        Context { url: url.into(), ca_pem: "ca".into(), token: "t".into(), ..Context::default() }
+        Context {
+            url: url.into(),
+            ca_pem: "ca".into(),
+            token: "t".into(),
+            ..Context::default()
+        }
     }
 
     #[test]
     fn context_round_trips_and_is_private() {
         let (_dir, store) = store();
         let path = store.write("dev", &context("https://a")).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         assert_eq!(store.read("dev").unwrap(), context("https://a"));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(store.read("dev"), Err(ContextError::InsecureMode { .. })));
+        assert!(matches!(
+            store.read("dev"),
+            Err(ContextError::InsecureMode { .. })
+        ));
         for bad in ["", "../x", ".hidden", "a/b", &"a".repeat(64)] {
             assert!(store.write(bad, &context("https://a")).is_err(), "{bad}");
         }
@@ -461,24 +613,64 @@ mod tests {
     fn flag_beats_environment_beats_current() {
         let (_dir, store) = store();
         for name in ["a", "b", "c"] {
-            store.write(name, &context(&format!("https://{name}"))).unwrap();
+            store
+                .write(name, &context(&format!("https://{name}")))
+                .unwrap();
         }
-        let env = |name: Option<&str>| Overrides { context: name.map(str::to_owned), ..Overrides::default() };
-        assert_eq!(resolve(&store, None, env(None)).unwrap_err().exit, Exit::Denied);
+        let env = |name: Option<&str>| Overrides {
+            context: name.map(str::to_owned),
+            ..Overrides::default()
+        };
+        assert_eq!(
+            resolve(&store, None, env(None)).unwrap_err().exit,
+            Exit::Denied
+        );
         store.set_current("a").unwrap();
         assert_eq!(resolve(&store, None, env(None)).unwrap().url, "https://a");
-        assert_eq!(resolve(&store, None, env(Some("b"))).unwrap().url, "https://b");
-        let url = Overrides { url: Some("https://z".into()), ..env(Some("b")) };
+        assert_eq!(
+            resolve(&store, None, env(Some("b"))).unwrap().url,
+            "https://b"
+        );
+        let url = Overrides {
+            url: Some("https://z".into()),
+            ..env(Some("b"))
+        };
         assert_eq!(resolve(&store, Some("c"), url).unwrap().url, "https://c");
-        let url = Overrides { url: Some("https://z".into()), ..env(None) };
+        let url = Overrides {
+            url: Some("https://z".into()),
+            ..env(None)
+        };
         assert_eq!(resolve(&store, None, url).unwrap().url, "https://z");
         // An explicit URL or token disables the local root socket.
-        store.write("a", &Context { socket: Some("/a/socket".into()), ..context("https://a") }).unwrap();
+        store
+            .write(
+                "a",
+                &Context {
+                    socket: Some("/a/socket".into()),
+                    ..context("https://a")
+                },
+            )
+            .unwrap();
         assert!(resolve(&store, None, env(None)).unwrap().socket.is_some());
-        for overrides in [Overrides { url: Some("https://z".into()), ..env(None) }, Overrides { token: Some("x".into()), ..env(None) }] {
+        for overrides in [
+            Overrides {
+                url: Some("https://z".into()),
+                ..env(None)
+            },
+            Overrides {
+                token: Some("x".into()),
+                ..env(None)
+            },
+        ] {
             assert_eq!(resolve(&store, None, overrides).unwrap().socket, None);
         }
-        assert_eq!(resolve(&store, Some("bb"), env(None)).unwrap_err().hint.unwrap(), "did you mean `--context b`?");
+        assert_eq!(
+            resolve(&store, Some("bb"), env(None))
+                .unwrap_err()
+                .hint
+                .unwrap(),
+            "did you mean `--context b`?"
+        );
     }
 
     #[test]
@@ -487,7 +679,10 @@ mod tests {
         let socket = dir.path().join(SOCKET_FILE);
         let token = dir.path().join(TOKEN_FILE);
         let _server = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-        let copied = Context { socket: Some(socket.clone()), ..context("https://a") };
+        let copied = Context {
+            socket: Some(socket.clone()),
+            ..context("https://a")
+        };
         fs::write(&token, "another\n").unwrap();
         assert_eq!(copied.local_socket(), None);
         fs::write(&token, "t\n").unwrap();
@@ -500,9 +695,15 @@ mod tests {
         store.write("a", &context("https://a")).unwrap();
         let ca = dir.path().join("ca.pem");
         fs::write(&ca, "other").unwrap();
-        let env = || Overrides { ca_file: Some(ca.clone()), ..Overrides::default() };
+        let env = || Overrides {
+            ca_file: Some(ca.clone()),
+            ..Overrides::default()
+        };
         assert_eq!(resolve(&store, None, env()).unwrap_err().exit, Exit::Denied);
-        let all = Overrides { token: Some("x".into()), ..env() };
+        let all = Overrides {
+            token: Some("x".into()),
+            ..env()
+        };
         assert_eq!(resolve(&store, None, all).unwrap().ca_pem, "other");
     }
 }

@@ -52,7 +52,9 @@ pub async fn until_finished(
     let (states, result) = follow(session, deployments, index, timeout).await;
     // The live lines have been erased, so print the last state in their place.
     if session.terminal.stderr_tty {
-        states.values().for_each(|progress| session.terminal.note(&headline(&progress.deployment)));
+        states
+            .values()
+            .for_each(|progress| session.terminal.note(&headline(&progress.deployment)));
     }
     result.map(|()| states)
 }
@@ -72,13 +74,27 @@ pub async fn follow(
     let mut states = BTreeMap::new();
     let mut builds = BTreeSet::new();
     for deployment in deployments {
-        if let Some(build) = deployment.build.filter(|build| !deployment.phase.is_final() && builds.insert(*build)) {
+        if let Some(build) = deployment
+            .build
+            .filter(|build| !deployment.phase.is_final() && builds.insert(*build))
+        {
             watchers.spawn(watch_build(session.client.clone(), build, sender.clone()));
         }
         if !deployment.is_settled() {
-            watchers.spawn(watch(session.client.clone(), deployment.clone(), index, sender.clone()));
+            watchers.spawn(watch(
+                session.client.clone(),
+                deployment.clone(),
+                index,
+                sender.clone(),
+            ));
         }
-        states.insert(deployment.id, Progress { deployment, replicas: Vec::new() });
+        states.insert(
+            deployment.id,
+            Progress {
+                deployment,
+                replicas: Vec::new(),
+            },
+        );
     }
     drop(sender);
     view.show(&states, now());
@@ -138,22 +154,37 @@ async fn sleep_until(deadline: Option<Instant>) {
 
 /// Returns a hint with the command that resumes following.
 fn resume_hint(states: &BTreeMap<DeploymentId, Progress>) -> String {
-    let ids: Vec<String> =
-        states.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| short_id(progress.deployment.id)).collect();
-    format!("resume following with `optimus deploy --resume {}`", ids.join(","))
+    let ids: Vec<String> = states
+        .values()
+        .filter(|progress| !progress.deployment.phase.is_final())
+        .map(|progress| short_id(progress.deployment.id))
+        .collect();
+    format!(
+        "resume following with `optimus deploy --resume {}`",
+        ids.join(",")
+    )
 }
 
 fn unfinished(states: &BTreeMap<DeploymentId, Progress>) -> String {
-    let headlines: Vec<String> =
-        states.values().filter(|progress| !progress.deployment.phase.is_final()).map(Progress::status_line).collect();
+    let headlines: Vec<String> = states
+        .values()
+        .filter(|progress| !progress.deployment.phase.is_final())
+        .map(Progress::status_line)
+        .collect();
     headlines.join("; ")
 }
 
 /// Returns the new replica list plus the failed replicas that have dropped out of it, since they may explain a failure.
 fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation> {
     for replica in old {
-        if replica.reason.is_some() && !replica.ready && !new.iter().any(|other| other.id == replica.id) {
-            new.push(Allocation { desired_run: false, ..replica });
+        if replica.reason.is_some()
+            && !replica.ready
+            && !new.iter().any(|other| other.id == replica.id)
+        {
+            new.push(Allocation {
+                desired_run: false,
+                ..replica
+            });
         }
     }
     new
@@ -186,7 +217,10 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
     let mut index = 0;
     let mut shown = 0;
     loop {
-        let build = match client.long_poll::<Build>(&path, index, "cannot follow the build").await {
+        let build = match client
+            .long_poll::<Build>(&path, index, "cannot follow the build")
+            .await
+        {
             Ok(response) => {
                 index = response.index.unwrap_or(index);
                 response.value
@@ -198,13 +232,24 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
             }
         };
         if build.node.is_some()
-            && let Ok(mut lines) = client.stream(&format!("{path}/logs"), &[("follow", "true".into())], "cannot follow the build").await
+            && let Ok(mut lines) = client
+                .stream(
+                    &format!("{path}/logs"),
+                    &[("follow", "true".into())],
+                    "cannot follow the build",
+                )
+                .await
         {
             let mut received = 0;
             while let Ok(Some(record)) = lines.next::<LogRecord>().await {
                 received += 1;
                 // A reopened stream starts from the beginning, so skip the lines already shown.
-                if received > shown && updates.send(Update::BuildOutput(record.text)).await.is_err() {
+                if received > shown
+                    && updates
+                        .send(Update::BuildOutput(record.text))
+                        .await
+                        .is_err()
+                {
                     return;
                 }
             }
@@ -217,26 +262,44 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
     }
 }
 
-async fn send_replicas(client: &Client, path: &str, id: DeploymentId, updates: &mpsc::Sender<Update>) -> Result<(), Failure> {
-    let replicas: Page<Allocation> = client.list(path, &[("all", "true".into())], "cannot list the replicas").await?;
+async fn send_replicas(
+    client: &Client,
+    path: &str,
+    id: DeploymentId,
+    updates: &mpsc::Sender<Update>,
+) -> Result<(), Failure> {
+    let replicas: Page<Allocation> = client
+        .list(path, &[("all", "true".into())], "cannot list the replicas")
+        .await?;
     // The receiver is gone only once following has stopped.
     let _ = updates.send(Update::Replicas(id, replicas.items)).await;
     Ok(())
 }
 
 /// Sends the changes of a deployment until it has settled, and returns that last state without sending it.
-async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, updates: &mpsc::Sender<Update>) -> Option<Deployment> {
+async fn watch_deployment(
+    client: &Client,
+    id: DeploymentId,
+    mut index: u64,
+    updates: &mpsc::Sender<Update>,
+) -> Option<Deployment> {
     let path = format!("/v1/deployments/{id}");
     let mut unreachable_since: Option<Instant> = None;
     loop {
         let sent_at = Instant::now();
-        match client.long_poll::<Deployment>(&path, index, "cannot follow the deployment").await {
+        match client
+            .long_poll::<Deployment>(&path, index, "cannot follow the deployment")
+            .await
+        {
             Ok(response) => {
                 unreachable_since = None;
                 if response.value.is_settled() {
                     return Some(response.value);
                 }
-                updates.send(Update::Deployment(Box::new(response.value))).await.ok()?;
+                updates
+                    .send(Update::Deployment(Box::new(response.value)))
+                    .await
+                    .ok()?;
                 // An immediate response without a change means that the server does not hold long polls.
                 let changed = response.index.is_some_and(|at| at > index);
                 index = response.index.unwrap_or(index).max(index);
@@ -251,7 +314,9 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
                     return None;
                 }
                 if since == sent_at {
-                    let _ = updates.send(Update::Unreachable(failure.causes.join(": "))).await;
+                    let _ = updates
+                        .send(Update::Unreachable(failure.causes.join(": ")))
+                        .await;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -260,17 +325,40 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
 }
 
 /// Builds the error for a deployment that ended unsuccessfully. Returns `None` otherwise.
-pub async fn deployment_failure(client: &Client, progress: &Progress, request_id: Option<&str>) -> Option<Failure> {
-    let Deployment { key, phase, reason, from_release, release, .. } = &progress.deployment;
+pub async fn deployment_failure(
+    client: &Client,
+    progress: &Progress,
+    request_id: Option<&str>,
+) -> Option<Failure> {
+    let Deployment {
+        key,
+        phase,
+        reason,
+        from_release,
+        release,
+        ..
+    } = &progress.deployment;
     let (exit, message) = match (phase, from_release) {
         (DeploymentPhase::Succeeded, _) => return None,
         (phase, _) if phase.is_forward() => return None,
-        (DeploymentPhase::Superseded, _) => (Exit::Conflict, format!("deployment of {key} release {release} was superseded")),
-        (DeploymentPhase::Cancelled, _) => (Exit::Conflict, format!("deployment of {key} release {release} was cancelled")),
-        (DeploymentPhase::RolledBack | DeploymentPhase::RollingBack, Some(from)) => {
-            (Exit::DeploymentFailed, format!("deployment of {key} release {release} failed and was rolled back to release {from}"))
-        }
-        (_, _) => (Exit::DeploymentFailed, format!("deployment of {key} release {release} failed")),
+        (DeploymentPhase::Superseded, _) => (
+            Exit::Conflict,
+            format!("deployment of {key} release {release} was superseded"),
+        ),
+        (DeploymentPhase::Cancelled, _) => (
+            Exit::Conflict,
+            format!("deployment of {key} release {release} was cancelled"),
+        ),
+        (DeploymentPhase::RolledBack | DeploymentPhase::RollingBack, Some(from)) => (
+            Exit::DeploymentFailed,
+            format!(
+                "deployment of {key} release {release} failed and was rolled back to release {from}"
+            ),
+        ),
+        (_, _) => (
+            Exit::DeploymentFailed,
+            format!("deployment of {key} release {release} failed"),
+        ),
     };
     let mut failure = Failure::new(exit, message);
     failure.request_id = request_id.map(str::to_owned);
@@ -282,33 +370,53 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
         }
         None => failure.code = Some(code::DEADLINE_EXCEEDED.code.to_owned()),
     }
-    if let Some(Reason::BuildFailed { last_lines, .. }) = reason.as_ref().map(|reason| &reason.detail)
+    if let Some(Reason::BuildFailed { last_lines, .. }) =
+        reason.as_ref().map(|reason| &reason.detail)
         && !last_lines.is_empty()
     {
         failure.detail.push("last lines of the build log:".into());
-        failure.detail.extend(last_lines.iter().map(|line| format!("  {}", clean_line(line, Paint(false)))));
+        failure.detail.extend(
+            last_lines
+                .iter()
+                .map(|line| format!("  {}", clean_line(line, Paint(false)))),
+        );
         return Some(failure);
     }
     if exit == Exit::DeploymentFailed
         && let Some(replica) = failing_replica(progress)
     {
-        if let Some(reason) = replica
-            .reason
-            .as_ref()
-            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|cause| cause.contains(&reason_text(reason))))
-        {
-            failure.causes.push(format!("{}: {}", replica.name, reason_text(reason)));
+        if let Some(reason) = replica.reason.as_ref().filter(|reason| {
+            !reason.detail.is_benign()
+                && !failure
+                    .causes
+                    .iter()
+                    .any(|cause| cause.contains(&reason_text(reason)))
+        }) {
+            failure
+                .causes
+                .push(format!("{}: {}", replica.name, reason_text(reason)));
         }
         let lines = last_lines(client, replica, *phase).await;
         if lines.is_empty() {
-            failure.detail.push(format!("{} has no log output", replica.name));
+            failure
+                .detail
+                .push(format!("{} has no log output", replica.name));
         } else {
-            failure.detail.push(format!("last lines of {}:", replica.name));
-            failure.detail.extend(lines.iter().map(|line| format!("  {} | {}", replica.name, clean_line(line, Paint(false)))));
+            failure
+                .detail
+                .push(format!("last lines of {}:", replica.name));
+            failure.detail.extend(
+                lines
+                    .iter()
+                    .map(|line| format!("  {} | {}", replica.name, clean_line(line, Paint(false)))),
+            );
         }
         let rolled_back = from_release.is_some() && *phase != DeploymentPhase::Failed;
         if !rolled_back {
-            failure.detail.push(format!("for details, run: optimus explain {}/{}/{}", key.project, key.environment, replica.name));
+            failure.detail.push(format!(
+                "for details, run: optimus explain {}/{}/{}",
+                key.project, key.environment, replica.name
+            ));
         }
     }
     Some(failure)
@@ -316,12 +424,24 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
 
 /// Returns the replica that caused the failure: the one named in the reason, or else the first that is not ready.
 fn failing_replica(progress: &Progress) -> Option<&Allocation> {
-    let named = match progress.deployment.reason.as_ref().map(|reason| &reason.detail) {
-        Some(Reason::DeadlinePassed { replica: Some(replica), .. }) => progress.new_replicas().find(|other| other.name == *replica),
+    let named = match progress
+        .deployment
+        .reason
+        .as_ref()
+        .map(|reason| &reason.detail)
+    {
+        Some(Reason::DeadlinePassed {
+            replica: Some(replica),
+            ..
+        }) => progress.new_replicas().find(|other| other.name == *replica),
         _ => None,
     };
     named
-        .or_else(|| progress.new_replicas().find(|replica| !replica.ready && replica.reason.is_some()))
+        .or_else(|| {
+            progress
+                .new_replicas()
+                .find(|replica| !replica.ready && replica.reason.is_some())
+        })
         .or_else(|| progress.new_replicas().find(|replica| !replica.ready))
 }
 
@@ -329,16 +449,31 @@ fn failing_replica(progress: &Progress) -> Option<&Allocation> {
 async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhase) -> Vec<String> {
     let mut lines = replica.last_lines.clone();
     // After a rollback the name refers to the old release's replica again, so its log is not fetched.
-    if lines.is_empty() && phase == DeploymentPhase::Failed && Name::new(replica.name.as_str()).is_ok() {
-        let fetched = tokio::time::timeout(LAST_LINES_TIMEOUT, fetch_log_tail(client, replica)).await;
-        lines = fetched.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
+    if lines.is_empty()
+        && phase == DeploymentPhase::Failed
+        && Name::new(replica.name.as_str()).is_ok()
+    {
+        let fetched =
+            tokio::time::timeout(LAST_LINES_TIMEOUT, fetch_log_tail(client, replica)).await;
+        lines = fetched
+            .unwrap_or_else(|_| Ok(Vec::new()))
+            .unwrap_or_default();
     }
     lines.split_off(lines.len().saturating_sub(LAST_LINES_MAX))
 }
 
 async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<String>, Failure> {
-    let query = [("copy", replica.name.clone()), ("tail", LAST_LINES_MAX.to_string())];
-    let mut stream = client.stream(&format!("{}/logs", target::path(&replica.key)), &query, "cannot read the logs").await?;
+    let query = [
+        ("copy", replica.name.clone()),
+        ("tail", LAST_LINES_MAX.to_string()),
+    ];
+    let mut stream = client
+        .stream(
+            &format!("{}/logs", target::path(&replica.key)),
+            &query,
+            "cannot read the logs",
+        )
+        .await?;
     let mut lines = Vec::new();
     while let Some(record) = stream.next::<LogRecord>().await? {
         lines.push(record.text);

@@ -91,7 +91,8 @@ impl Client {
     /// Exit code 2 if the URL or the CA certificate is invalid.
     pub fn new(context: &Context) -> Result<Self, Failure> {
         let bad = invalid_context;
-        let base = Url::parse(&context.url).map_err(|error| bad(format!("`{}` is not a URL: {error}", context.url)))?;
+        let base = Url::parse(&context.url)
+            .map_err(|error| bad(format!("`{}` is not a URL: {error}", context.url)))?;
         if base.scheme() != "https" || base.cannot_be_a_base() {
             return Err(bad(format!("`{}` is not an https:// URL", context.url)));
         }
@@ -103,7 +104,12 @@ impl Client {
         // Without a usable socket (the user is not root, or the server has stopped), use the server's address.
         let local = context.local_socket().map(Path::to_path_buf);
         let http = match &local {
-            Some(socket) => build_http_client(|builder| builder.https_only(false).tls_certs_only([]).unix_socket(socket.as_path()))?,
+            Some(socket) => build_http_client(|builder| {
+                builder
+                    .https_only(false)
+                    .tls_certs_only([])
+                    .unix_socket(socket.as_path())
+            })?,
             None => http_client(context)?,
         };
         Ok(Client {
@@ -130,7 +136,8 @@ impl Client {
 
     /// Returns whether this client was created from `context`.
     pub fn matches_context(&self, context: &Context) -> bool {
-        let same_credential = self.token == context.token || (self.refresher.is_some() && context.login.is_some());
+        let same_credential =
+            self.token == context.token || (self.refresher.is_some() && context.login.is_some());
         same_credential && Url::parse(&context.url).is_ok_and(|url| url == self.base)
     }
 
@@ -161,21 +168,46 @@ impl Client {
 
     /// Like [`Client::get`], but falls back to a stale read if no leader is found within [`CONSISTENT_READ_TIMEOUT`].
     /// The returned client then keeps using stale reads. Only for paths that accept `consistency`.
-    pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, error_headline: &str) -> Result<(Client, ApiResponse<T>), Failure> {
-        let no_leader_error = match tokio::time::timeout(CONSISTENT_READ_TIMEOUT, self.get(path, &[], error_headline)).await {
+    pub async fn get_or_stale<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        error_headline: &str,
+    ) -> Result<(Client, ApiResponse<T>), Failure> {
+        let no_leader_error = match tokio::time::timeout(
+            CONSISTENT_READ_TIMEOUT,
+            self.get(path, &[], error_headline),
+        )
+        .await
+        {
             Ok(Ok(response)) => return Ok((self.clone(), response)),
-            Ok(Err(failure)) if failure.code.as_deref() != Some(code::NO_LEADER.code) => return Err(failure),
+            Ok(Err(failure)) if failure.code.as_deref() != Some(code::NO_LEADER.code) => {
+                return Err(failure);
+            }
             Ok(Err(failure)) => Some(failure),
             Err(_) => None,
         };
-        let stale = Client { stale: true, ..self.clone() };
-        let response = stale.get(path, &[], error_headline).await.map_err(|failure| no_leader_error.unwrap_or(failure))?;
+        let stale = Client {
+            stale: true,
+            ..self.clone()
+        };
+        let response = stale
+            .get(path, &[], error_headline)
+            .await
+            .map_err(|failure| no_leader_error.unwrap_or(failure))?;
         Ok((stale, response))
     }
 
     /// Sends a long poll. The server responds on the first change after `index`, or after [`LONG_POLL`].
-    pub async fn long_poll<T: DeserializeOwned>(&self, path: &str, index: u64, error_headline: &str) -> Result<ApiResponse<T>, Failure> {
-        let query = [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL.as_secs()))];
+    pub async fn long_poll<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        index: u64,
+        error_headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        let query = [
+            ("index", index.to_string()),
+            ("wait", format!("{}s", LONG_POLL.as_secs())),
+        ];
         let timeout = LONG_POLL + LONG_POLL_SLACK;
         self.send_json(ApiRequest {
             method: Method::GET,
@@ -206,7 +238,9 @@ impl Client {
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
+        let body = serde_json::to_vec(body).map_err(|error| {
+            Failure::new(Exit::Failed, error_headline).because(error.to_string())
+        })?;
         self.send_json(ApiRequest {
             method: Method::POST,
             path,
@@ -236,7 +270,8 @@ impl Client {
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        self.update(Method::PUT, path, query, body, error_headline).await
+        self.update(Method::PUT, path, query, body, error_headline)
+            .await
     }
 
     pub async fn patch<T: DeserializeOwned>(
@@ -245,7 +280,8 @@ impl Client {
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        self.update(Method::PATCH, path, &[], body, error_headline).await
+        self.update(Method::PATCH, path, &[], body, error_headline)
+            .await
     }
 
     async fn update<T: DeserializeOwned>(
@@ -256,7 +292,9 @@ impl Client {
         body: &impl Serialize,
         error_headline: &str,
     ) -> Result<ApiResponse<T>, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
+        let body = serde_json::to_vec(body).map_err(|error| {
+            Failure::new(Exit::Failed, error_headline).because(error.to_string())
+        })?;
         self.send_json(ApiRequest {
             method,
             path,
@@ -291,7 +329,11 @@ impl Client {
         .await
     }
 
-    pub async fn delete<T: DeserializeOwned>(&self, path: &str, error_headline: &str) -> Result<ApiResponse<T>, Failure> {
+    pub async fn delete<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        error_headline: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
         self.delete_query(path, &[], error_headline).await
     }
 
@@ -331,7 +373,12 @@ impl Client {
     }
 
     /// Fetches all pages of a collection and merges them into one.
-    pub async fn list<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], error_headline: &str) -> Result<Page<T>, Failure> {
+    pub async fn list<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        error_headline: &str,
+    ) -> Result<Page<T>, Failure> {
         let mut query: Vec<(&str, String)> = query.to_vec();
         query.push(("page_size", PAGE_MAX.to_string()));
         let mut notice = WaitNotice::start();
@@ -342,7 +389,10 @@ impl Client {
                     .because(format!("the list has more than {LIST_MAX} items"))
                     .hint("filter with --project and --env"));
             }
-            notice.report(&format!("fetching {path}: {} items so far", merged.items.len()));
+            notice.report(&format!(
+                "fetching {path}: {} items so far",
+                merged.items.len()
+            ));
             query.retain(|(name, _)| *name != "page_token");
             query.push(("page_token", token));
             let next: Page<T> = self.get(path, &query, error_headline).await?.value;
@@ -356,7 +406,12 @@ impl Client {
     }
 
     /// Opens a stream of JSON lines.
-    pub async fn stream(&self, path: &str, query: &[(&str, String)], error_headline: &str) -> Result<JsonLines, Failure> {
+    pub async fn stream(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        error_headline: &str,
+    ) -> Result<JsonLines, Failure> {
         let spec = ApiRequest {
             method: Method::GET,
             path,
@@ -368,7 +423,13 @@ impl Client {
             headline: error_headline,
         };
         let response = self.send(&spec, &mut WaitNotice::start()).await?;
-        Ok(JsonLines { response, buffer: Vec::new(), scanned: 0, ended: false, headline: error_headline.to_owned() })
+        Ok(JsonLines {
+            response,
+            buffer: Vec::new(),
+            scanned: 0,
+            ended: false,
+            headline: error_headline.to_owned(),
+        })
     }
 
     /// Sends a `POST` and passes the chunks of the response to `sink`. Returns the state index of the response. After
@@ -380,7 +441,9 @@ impl Client {
         error_headline: &str,
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<Option<u64>, Failure> {
-        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
+        let body = serde_json::to_vec(body).map_err(|error| {
+            Failure::new(Exit::Failed, error_headline).because(error.to_string())
+        })?;
         let spec = ApiRequest {
             method: Method::POST,
             path,
@@ -394,15 +457,40 @@ impl Client {
         let mut notice = WaitNotice::start();
         let mut response = self.send(&spec, &mut notice).await?;
         let downloading = format!("downloading from {}", self.url());
-        let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
+        let index = response
+            .headers()
+            .get("optimus-index")
+            .and_then(|v| v.to_str().ok())
+            .and_then(|v| v.parse().ok());
         loop {
-            let stream_error =
-                |reason: String| Failure::new(Exit::Unreachable, error_headline).because(reason).with_code(&code::UNREACHABLE);
-            match notice.during(&downloading, tokio::time::timeout(STREAM_IDLE_TIMEOUT, response.chunk())).await {
-                Err(_) => return Err(stream_error(format!("no data from the server for {}s", STREAM_IDLE_TIMEOUT.as_secs()))),
-                Ok(Err(error)) => return Err(stream_error(format!("the response was interrupted: {}", root_cause(&error)))),
+            let stream_error = |reason: String| {
+                Failure::new(Exit::Unreachable, error_headline)
+                    .because(reason)
+                    .with_code(&code::UNREACHABLE)
+            };
+            match notice
+                .during(
+                    &downloading,
+                    tokio::time::timeout(STREAM_IDLE_TIMEOUT, response.chunk()),
+                )
+                .await
+            {
+                Err(_) => {
+                    return Err(stream_error(format!(
+                        "no data from the server for {}s",
+                        STREAM_IDLE_TIMEOUT.as_secs()
+                    )));
+                }
+                Ok(Err(error)) => {
+                    return Err(stream_error(format!(
+                        "the response was interrupted: {}",
+                        root_cause(&error)
+                    )));
+                }
                 Ok(Ok(Some(chunk))) => {
-                    sink(&chunk).map_err(|error| Failure::new(Exit::Failed, error_headline).because(error.to_string()))?;
+                    sink(&chunk).map_err(|error| {
+                        Failure::new(Exit::Failed, error_headline).because(error.to_string())
+                    })?;
                 }
                 Ok(Ok(None)) => return Ok(index),
             }
@@ -423,38 +511,68 @@ impl Client {
         let mut url = self.url_for(path, &[]);
         url.set_query((!query.is_empty()).then_some(query));
         let waiting = waiting_for(self.url(), &method, path);
-        let mut request = self.http.request(method, url).bearer_auth(self.token().await?);
+        let mut request = self
+            .http
+            .request(method, url)
+            .bearer_auth(self.token().await?);
         if let Some(body) = body {
-            request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+            request = request
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(body);
         }
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let sent = WaitNotice::start().during(&waiting, tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send())).await;
+        let sent = WaitNotice::start()
+            .during(
+                &waiting,
+                tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send()),
+            )
+            .await;
         let mut response = match sent {
             Ok(Ok(response)) if response.status().is_success() => response,
             Ok(Ok(response)) => return Err(error_from_response(response, error_headline).await),
             Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
-            Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(error_headline)),
-            Err(_) => return Err(unreachable(self.url(), "the request timed out".into()).context(error_headline)),
+            Ok(Err(error)) => {
+                return Err(unreachable(self.url(), root_cause(&error)).context(error_headline));
+            }
+            Err(_) => {
+                return Err(
+                    unreachable(self.url(), "the request timed out".into()).context(error_headline)
+                );
+            }
         };
-        let stream_error = |error: reqwest::Error| unreachable(self.url(), root_cause(&error)).context(error_headline);
+        let stream_error = |error: reqwest::Error| {
+            unreachable(self.url(), root_cause(&error)).context(error_headline)
+        };
         while let Some(chunk) = response.chunk().await.map_err(stream_error)? {
             sink(&chunk)?;
         }
         Ok(())
     }
 
-    async fn send_json<T: DeserializeOwned>(&self, spec: ApiRequest<'_>) -> Result<ApiResponse<T>, Failure> {
+    async fn send_json<T: DeserializeOwned>(
+        &self,
+        spec: ApiRequest<'_>,
+    ) -> Result<ApiResponse<T>, Failure> {
         let mut notice = WaitNotice::start();
         let response = self.send(&spec, &mut notice).await?;
-        let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let text = |name: &str| {
+            response
+                .headers()
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .map(str::to_owned)
+        };
         let index = text("optimus-index").and_then(|value| value.parse().ok());
         let staleness = text("optimus-staleness");
         let request_id = text("x-request-id");
         let waiting = waiting_for(self.url(), &spec.method, spec.path);
         let body = notice
-            .during(&waiting, Box::pin(tokio::time::timeout(spec.timeout, read_body(response))))
+            .during(
+                &waiting,
+                Box::pin(tokio::time::timeout(spec.timeout, read_body(response))),
+            )
             .await
             .map_err(|_| self.timeout_error(&spec))?
             .map_err(|reason| Failure::new(Exit::Failed, spec.headline).because(reason))?;
@@ -463,11 +581,20 @@ impl Client {
                 .because(format!("unexpected response from the server: {error}"))
                 .hint("run `optimus version` to compare the client and server versions")
         })?;
-        Ok(ApiResponse { value, index, staleness, request_id })
+        Ok(ApiResponse {
+            value,
+            index,
+            staleness,
+            request_id,
+        })
     }
 
     /// Sends a request, retrying transient failures. An error response is converted to a [`Failure`].
-    async fn send(&self, spec: &ApiRequest<'_>, notice: &mut WaitNotice) -> Result<Response, Failure> {
+    async fn send(
+        &self,
+        spec: &ApiRequest<'_>,
+        notice: &mut WaitNotice,
+    ) -> Result<Response, Failure> {
         let waiting = waiting_for(self.url(), &spec.method, spec.path);
         let started = Instant::now();
         let key = uuid::Uuid::now_v7().to_string();
@@ -478,7 +605,15 @@ impl Client {
             let may_retry = tries < ATTEMPTS_MAX && started.elapsed() < RETRY_BUDGET;
             // This timeout covers only the headers; bodies and streams have their own.
             let token = self.token().await?;
-            let sent = notice.during(&waiting, tokio::time::timeout(spec.timeout, self.build_request(spec, &key, &token).send())).await;
+            let sent = notice
+                .during(
+                    &waiting,
+                    tokio::time::timeout(
+                        spec.timeout,
+                        self.build_request(spec, &key, &token).send(),
+                    ),
+                )
+                .await;
             let (delay, cause) = match sent {
                 Err(_) => return Err(self.timeout_error(spec)),
                 Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
@@ -486,26 +621,42 @@ impl Client {
                     tracing::debug!(%error, "request failed; retrying");
                     (Duration::from_millis(100) * tries, root_cause(&error))
                 }
-                Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(spec.headline)),
+                Ok(Err(error)) => {
+                    return Err(unreachable(self.url(), root_cause(&error)).context(spec.headline));
+                }
                 Ok(Ok(response)) if response.status().is_success() => return Ok(response),
                 // The key that signed the token may have been replaced early, so refresh the token once.
-                Ok(Ok(response)) if response.status() == StatusCode::UNAUTHORIZED && self.refresher.is_some() && !renewed => {
+                Ok(Ok(response))
+                    if response.status() == StatusCode::UNAUTHORIZED
+                        && self.refresher.is_some()
+                        && !renewed =>
+                {
                     renewed = true;
                     if let Some(renewal) = &self.refresher {
-                        renewal.refresh_rejected(&self.http, &self.base, &token).await?;
+                        renewal
+                            .refresh_rejected(&self.http, &self.base, &token)
+                            .await?;
                     }
                     continue;
                 }
                 Ok(Ok(response)) => {
                     let status = response.status();
-                    let retryable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+                    let retryable = matches!(
+                        status,
+                        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
+                    );
                     match retry_after(&response).filter(|_| retryable && may_retry) {
                         Some(delay) => (delay, format!("the server returned {status}")),
                         None => return Err(error_from_response(response, spec.headline).await),
                     }
                 }
             };
-            notice.during(&format!("retrying {} {}: {cause}", spec.method, spec.path), tokio::time::sleep(delay)).await;
+            notice
+                .during(
+                    &format!("retrying {} {}: {cause}", spec.method, spec.path),
+                    tokio::time::sleep(delay),
+                )
+                .await;
         }
     }
 
@@ -539,37 +690,76 @@ impl Client {
     ) -> Result<(ReplicaSender, ReplicaReceiver), Failure> {
         let url = self.url_for(path, query);
         let token = self.token().await?;
-        let opened = Box::pin(socket::open(&url, &self.ca_pem, &token, self.local_socket.as_deref()));
+        let opened = Box::pin(socket::open(
+            &url,
+            &self.ca_pem,
+            &token,
+            self.local_socket.as_deref(),
+        ));
         let waiting = format!("waiting for {} to connect to the replica", self.url());
-        match WaitNotice::start().during(&waiting, tokio::time::timeout(REQUEST_TIMEOUT, opened)).await {
+        match WaitNotice::start()
+            .during(&waiting, tokio::time::timeout(REQUEST_TIMEOUT, opened))
+            .await
+        {
             Ok(Ok(socket)) => Ok(socket),
-            Ok(Err(socket::OpenError::Refused { status, request_id, body })) => {
-                Err(error_from_status(status, request_id, &body, error_headline))
+            Ok(Err(socket::OpenError::Refused {
+                status,
+                request_id,
+                body,
+            })) => Err(error_from_status(status, request_id, &body, error_headline)),
+            Ok(Err(socket::OpenError::Broken(reason))) => {
+                Err(unreachable(self.url(), reason).context(error_headline))
             }
-            Ok(Err(socket::OpenError::Broken(reason))) => Err(unreachable(self.url(), reason).context(error_headline)),
-            Err(_) => Err(unreachable(self.url(), format!("no response within {}s", REQUEST_TIMEOUT.as_secs())).context(error_headline)),
+            Err(_) => Err(unreachable(
+                self.url(),
+                format!("no response within {}s", REQUEST_TIMEOUT.as_secs()),
+            )
+            .context(error_headline)),
         }
     }
 
-    fn build_request(&self, spec: &ApiRequest<'_>, key: &str, token: &str) -> reqwest::RequestBuilder {
+    fn build_request(
+        &self,
+        spec: &ApiRequest<'_>,
+        key: &str,
+        token: &str,
+    ) -> reqwest::RequestBuilder {
         let mut url = self.url_for(spec.path, spec.query);
         if self.stale && spec.method == Method::GET {
             url.query_pairs_mut().append_pair("consistency", "stale");
         }
-        let accept = if spec.ndjson { "application/x-ndjson" } else { "application/json" };
-        let mut request = self.http.request(spec.method.clone(), url).bearer_auth(token).header(header::ACCEPT, accept);
+        let accept = if spec.ndjson {
+            "application/x-ndjson"
+        } else {
+            "application/json"
+        };
+        let mut request = self
+            .http
+            .request(spec.method.clone(), url)
+            .bearer_auth(token)
+            .header(header::ACCEPT, accept);
         if spec.method != Method::GET {
             request = request.header("idempotency-key", key);
         }
         if let Some(body) = &spec.body {
-            let kind = if spec.raw_body { "application/octet-stream" } else { "application/json" };
-            request = request.header(header::CONTENT_TYPE, kind).body(body.clone());
+            let kind = if spec.raw_body {
+                "application/octet-stream"
+            } else {
+                "application/json"
+            };
+            request = request
+                .header(header::CONTENT_TYPE, kind)
+                .body(body.clone());
         }
         request
     }
 
     fn timeout_error(&self, spec: &ApiRequest<'_>) -> Failure {
-        unreachable(self.url(), format!("no response within {}s", spec.timeout.as_secs())).context(spec.headline)
+        unreachable(
+            self.url(),
+            format!("no response within {}s", spec.timeout.as_secs()),
+        )
+        .context(spec.headline)
     }
 
     fn connect_error(&self, error: &reqwest::Error) -> Failure {
@@ -590,7 +780,9 @@ fn waiting_for(server: &str, method: &Method, path: &str) -> String {
 }
 
 fn invalid_context(reason: String) -> Failure {
-    Failure::usage("cannot use the server's address").because(reason).hint("see `optimus help credentials`")
+    Failure::usage("cannot use the server's address")
+        .because(reason)
+        .hint("see `optimus help credentials`")
 }
 
 /// Builds an HTTP client that trusts only the context's CA.
@@ -598,10 +790,17 @@ fn invalid_context(reason: String) -> Failure {
 /// # Errors
 /// Exit code 2 if the CA certificate is invalid.
 pub fn http_client(context: &Context) -> Result<reqwest::Client, Failure> {
-    let certificates = reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes())
-        .map_err(|error| invalid_context(format!("the CA certificate cannot be read: {}", root_cause(&error))))?;
+    let certificates =
+        reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes()).map_err(|error| {
+            invalid_context(format!(
+                "the CA certificate cannot be read: {}",
+                root_cause(&error)
+            ))
+        })?;
     if certificates.is_empty() {
-        return Err(invalid_context("the CA file contains no certificate".into()));
+        return Err(invalid_context(
+            "the CA file contains no certificate".into(),
+        ));
     }
     build_http_client(|builder| builder.tls_certs_only(certificates))
 }
@@ -612,16 +811,27 @@ pub fn http_client(context: &Context) -> Result<reqwest::Client, Failure> {
 /// Exit code 2 if the fingerprint is not a SHA-256 hash.
 pub fn pinned_http_client(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
     let text: String = ca_sha256.chars().filter(|c| *c != ':').collect();
-    let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect::<Option<Vec<u8>>>();
+    let bytes = (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok())
+        .collect::<Option<Vec<u8>>>();
     let hash: [u8; 32] = bytes
         .and_then(|bytes| bytes.try_into().ok())
-        .ok_or_else(|| invalid_context(format!("`{}` is not a SHA-256 fingerprint (64 hex digits)", escape_control(&text))))?;
+        .ok_or_else(|| {
+            invalid_context(format!(
+                "`{}` is not a SHA-256 fingerprint (64 hex digits)",
+                escape_control(&text)
+            ))
+        })?;
     let clock = optimus_host::env::HostEnv::new().clock;
-    let config = tls::pinned_client(hash, b"http/1.1", &clock).map_err(|error| invalid_context(root_cause(&error)))?;
+    let config = tls::pinned_client(hash, b"http/1.1", &clock)
+        .map_err(|error| invalid_context(root_cause(&error)))?;
     build_http_client(|builder| builder.tls_backend_preconfigured(config))
 }
 
-fn build_http_client(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder) -> Result<reqwest::Client, Failure> {
+fn build_http_client(
+    trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder,
+) -> Result<reqwest::Client, Failure> {
     let builder = reqwest::Client::builder()
         .https_only(true)
         // A web proxy is not a route to the cluster, and must not see the token.
@@ -630,7 +840,9 @@ fn build_http_client(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::Clie
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_keepalive(Duration::from_secs(15))
         .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
-    trust(builder).build().map_err(|error| invalid_context(root_cause(&error)))
+    trust(builder)
+        .build()
+        .map_err(|error| invalid_context(root_cause(&error)))
 }
 
 /// Returns the SHA-256 of the first certificate in `pem`, in hex.
@@ -639,8 +851,15 @@ fn ca_sha256(pem: &str) -> Option<String> {
     let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
     let (body, _) = rest.split_once("-----END CERTIFICATE-----")?;
     let text: String = body.split_whitespace().collect();
-    let der = base64::engine::general_purpose::STANDARD.decode(text).ok()?;
-    Some(tls::sha256(&der).iter().map(|byte| format!("{byte:02x}")).collect())
+    let der = base64::engine::general_purpose::STANDARD
+        .decode(text)
+        .ok()?;
+    Some(
+        tls::sha256(&der)
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect(),
+    )
 }
 
 /// Exchanges a password or a refresh token for new tokens. Safe to retry.
@@ -661,23 +880,44 @@ pub async fn log_in(
     let mut tries = 0;
     let response = loop {
         tries += 1;
-        let sent = notice.during(&waiting, http.post(url.clone()).json(request).timeout(REQUEST_TIMEOUT).send()).await;
+        let sent = notice
+            .during(
+                &waiting,
+                http.post(url.clone())
+                    .json(request)
+                    .timeout(REQUEST_TIMEOUT)
+                    .send(),
+            )
+            .await;
         let delay = match sent {
-            Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < ATTEMPTS_MAX => retry_after(&response),
+            Ok(response)
+                if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < ATTEMPTS_MAX =>
+            {
+                retry_after(&response)
+            }
             Ok(response) => break response,
             Err(error) if error.is_connect() || tries == ATTEMPTS_MAX => {
                 return Err(unreachable(address, root_cause(&error)).context(error_headline));
             }
             Err(_) => None,
         };
-        notice.during(&waiting, tokio::time::sleep(delay.unwrap_or(Duration::from_millis(100) * tries))).await;
+        notice
+            .during(
+                &waiting,
+                tokio::time::sleep(delay.unwrap_or(Duration::from_millis(100) * tries)),
+            )
+            .await;
     };
     if !response.status().is_success() {
         return Err(error_from_response(response, error_headline).await);
     }
-    let body = read_body(response).await.map_err(|reason| Failure::new(Exit::Failed, error_headline).because(reason))?;
-    serde_json::from_slice(&body)
-        .map_err(|error| Failure::new(Exit::Failed, error_headline).because(format!("unexpected response from the server: {error}")))
+    let body = read_body(response)
+        .await
+        .map_err(|reason| Failure::new(Exit::Failed, error_headline).because(reason))?;
+    serde_json::from_slice(&body).map_err(|error| {
+        Failure::new(Exit::Failed, error_headline)
+            .because(format!("unexpected response from the server: {error}"))
+    })
 }
 
 /// Returns the message of the innermost error, which is more specific than its wrappers.
@@ -698,9 +938,16 @@ fn retry_after(response: &Response) -> Option<Duration> {
 
 async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| format!("the response was interrupted: {}", root_cause(&error)))? {
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(|error| format!("the response was interrupted: {}", root_cause(&error)))?
+    {
         if body.len() + chunk.len() > BODY_MAX {
-            return Err(format!("the response is larger than {} MiB", BODY_MAX >> 20));
+            return Err(format!(
+                "the response is larger than {} MiB",
+                BODY_MAX >> 20
+            ));
         }
         body.extend_from_slice(&chunk);
     }
@@ -709,12 +956,25 @@ async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
 
 async fn error_from_response(response: Response, error_headline: &str) -> Failure {
     let status = response.status();
-    let request_id = response.headers().get("x-request-id").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
-    let body = tokio::time::timeout(REQUEST_TIMEOUT, read_body(response)).await.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
+    let request_id = response
+        .headers()
+        .get("x-request-id")
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+        .to_owned();
+    let body = tokio::time::timeout(REQUEST_TIMEOUT, read_body(response))
+        .await
+        .unwrap_or_else(|_| Ok(Vec::new()))
+        .unwrap_or_default();
     error_from_status(status, request_id, &body, error_headline)
 }
 
-fn error_from_status(status: StatusCode, request_id: String, body: &[u8], error_headline: &str) -> Failure {
+fn error_from_status(
+    status: StatusCode,
+    request_id: String,
+    body: &[u8],
+    error_headline: &str,
+) -> Failure {
     if let Ok(problem) = serde_json::from_slice::<Problem>(body) {
         return Failure::from_problem(problem, error_headline);
     }
@@ -729,7 +989,9 @@ fn error_from_status(status: StatusCode, request_id: String, body: &[u8], error_
     let problem = Problem {
         title: format!("the server returned {status} with no details"),
         status: status.as_u16(),
-        code: error_code.map(|code| code.code.to_owned()).unwrap_or_default(),
+        code: error_code
+            .map(|code| code.code.to_owned())
+            .unwrap_or_default(),
         request_id,
         ..Problem::default()
     };
@@ -760,20 +1022,32 @@ impl JsonLines {
                     // The server may end a stream with a problem document.
                     Err(error) => Err(match serde_json::from_slice::<Problem>(&line) {
                         Ok(problem) => Failure::from_problem(problem, self.headline.clone()),
-                        Err(_) => {
-                            Failure::new(Exit::Failed, self.headline.clone()).because(format!("unexpected line in the stream: {error}"))
-                        }
+                        Err(_) => Failure::new(Exit::Failed, self.headline.clone())
+                            .because(format!("unexpected line in the stream: {error}")),
                     }),
                 };
             }
             if self.ended {
                 return Ok(None);
             }
-            let stream_error =
-                |reason: String| Failure::new(Exit::Unreachable, self.headline.clone()).because(reason).with_code(&code::UNREACHABLE);
+            let stream_error = |reason: String| {
+                Failure::new(Exit::Unreachable, self.headline.clone())
+                    .because(reason)
+                    .with_code(&code::UNREACHABLE)
+            };
             match tokio::time::timeout(STREAM_IDLE_TIMEOUT, self.response.chunk()).await {
-                Err(_) => return Err(stream_error(format!("no data on the stream for {}s", STREAM_IDLE_TIMEOUT.as_secs()))),
-                Ok(Err(error)) => return Err(stream_error(format!("the stream was interrupted: {}", root_cause(&error)))),
+                Err(_) => {
+                    return Err(stream_error(format!(
+                        "no data on the stream for {}s",
+                        STREAM_IDLE_TIMEOUT.as_secs()
+                    )));
+                }
+                Ok(Err(error)) => {
+                    return Err(stream_error(format!(
+                        "the stream was interrupted: {}",
+                        root_cause(&error)
+                    )));
+                }
                 Ok(Ok(Some(chunk))) => self.buffer.extend_from_slice(&chunk),
                 Ok(Ok(None)) => {
                     self.ended = true;
@@ -791,8 +1065,11 @@ impl JsonLines {
                 Ok(Some(std::mem::replace(&mut self.buffer, rest)))
             }
             None if self.buffer.len() > LINE_MAX => {
-                Err(Failure::new(Exit::Failed, self.headline.clone())
-                    .because(format!("a line of the stream is longer than {LINE_MAX} bytes")))
+                Err(
+                    Failure::new(Exit::Failed, self.headline.clone()).because(format!(
+                        "a line of the stream is longer than {LINE_MAX} bytes"
+                    )),
+                )
             }
             None => {
                 self.scanned = self.buffer.len();

@@ -13,13 +13,32 @@ use crate::ui::error::{Failure, escape_control};
 ///
 /// # Errors
 /// Fails if the cluster rejects a secret.
-pub async fn store(session: &Session, spec: &ProjectSpec, secrets: &BTreeMap<String, ImportedSecret>) -> Result<(), Failure> {
+pub async fn store(
+    session: &Session,
+    spec: &ProjectSpec,
+    secrets: &BTreeMap<String, ImportedSecret>,
+) -> Result<(), Failure> {
     for (name, ImportedSecret { value, origin }) in secrets {
         let Some(value) = value.clone() else { continue };
-        let path = format!("/v1/projects/{}/envs/{}/secrets/{name}", spec.project, spec.environment);
-        let request = SecretRequest { value, restart: false };
-        if session.client.put::<SecretResponse>(&path, &request, &format!("cannot set secret {name}")).await?.value.changed {
-            session.terminal.note(&format!("stored secret {name} from {}", escape_control(origin)));
+        let path = format!(
+            "/v1/projects/{}/envs/{}/secrets/{name}",
+            spec.project, spec.environment
+        );
+        let request = SecretRequest {
+            value,
+            restart: false,
+        };
+        if session
+            .client
+            .put::<SecretResponse>(&path, &request, &format!("cannot set secret {name}"))
+            .await?
+            .value
+            .changed
+        {
+            session.terminal.note(&format!(
+                "stored secret {name} from {}",
+                escape_control(origin)
+            ));
         }
     }
     Ok(())

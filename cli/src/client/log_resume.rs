@@ -38,18 +38,32 @@ impl LogResume {
     pub fn new(now: Timestamp, since: Option<&str>, tail: Option<u32>) -> Self {
         let since = since.and_then(|text| match text.parse::<Span>() {
             Ok(span) => Some(now - span),
-            Err(_) => u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok().map(Timestamp),
+            Err(_) => u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond())
+                .ok()
+                .map(Timestamp),
         });
-        let floor = since.max((tail == Some(0)).then_some(now)).unwrap_or(Timestamp(0));
+        let floor = since
+            .max((tail == Some(0)).then_some(now))
+            .unwrap_or(Timestamp(0));
         // Without a tail, all lines from the floor on are still to come.
         let began = if tail.is_some() { now } else { floor };
-        LogResume { began, floor, newest: None, replicas: BTreeMap::new() }
+        LogResume {
+            began,
+            floor,
+            newest: None,
+            replicas: BTreeMap::new(),
+        }
     }
 
     /// Prepares for a new stream and returns the time at which it must start.
     pub fn resume(&mut self) -> Timestamp {
-        self.replicas.values_mut().for_each(|replica| replica.cursor.resume());
-        let missing = self.replicas.values().filter_map(|replica| replica.missing_since);
+        self.replicas
+            .values_mut()
+            .for_each(|replica| replica.cursor.resume());
+        let missing = self
+            .replicas
+            .values()
+            .filter_map(|replica| replica.missing_since);
         (missing.fold(self.newest.unwrap_or(self.began), Timestamp::min) - OVERLAP).max(self.floor)
     }
 
@@ -58,20 +72,29 @@ impl LogResume {
         let key = (record.copy.clone(), record.allocation);
         if self.replicas.len() >= REPLICAS_MAX
             && !self.replicas.contains_key(&key)
-            && let Some(oldest) = self.replicas.iter().min_by_key(|(_, replica)| replica.cursor.at()).map(|(key, _)| key.clone())
+            && let Some(oldest) = self
+                .replicas
+                .iter()
+                .min_by_key(|(_, replica)| replica.cursor.at())
+                .map(|(key, _)| key.clone())
         {
             self.replicas.remove(&oldest);
         }
         let replica = self.replicas.entry(key).or_default();
         if record.stream == NOTICE_STREAM {
-            replica.missing_since.get_or_insert(self.newest.unwrap_or(self.began));
+            replica
+                .missing_since
+                .get_or_insert(self.newest.unwrap_or(self.began));
             return true;
         }
         let is_new = replica.cursor.advance(record.at, &record.text);
         if is_new {
             self.newest = self.newest.max(Some(record.at));
             // The replica is catching up until it reaches the others.
-            replica.missing_since = replica.missing_since.and(Some(record.at)).filter(|at| Some(*at + OVERLAP) < self.newest);
+            replica.missing_since = replica
+                .missing_since
+                .and(Some(record.at))
+                .filter(|at| Some(*at + OVERLAP) < self.newest);
         }
         is_new
     }
@@ -85,22 +108,39 @@ mod tests {
 
     fn line(replica: u128, at: u64, text: &str) -> LogRecord {
         let allocation = Some(AllocId(uuid::Uuid::from_u128(replica)));
-        LogRecord { at: Timestamp(at), copy: "web-0".into(), stream: "stdout".into(), text: text.into(), allocation }
+        LogRecord {
+            at: Timestamp(at),
+            copy: "web-0".into(),
+            stream: "stdout".into(),
+            text: text.into(),
+            allocation,
+        }
     }
 
     #[test]
     fn lines_of_a_slower_replica_are_neither_lost_nor_repeated() {
         let mut resume = LogResume::new(Timestamp(HOUR), None, Some(100));
-        let log = [line(1, HOUR, "a"), line(2, HOUR + 9, "a"), line(1, HOUR + 1, "b"), line(2, HOUR + 10, "b")];
+        let log = [
+            line(1, HOUR, "a"),
+            line(2, HOUR + 9, "a"),
+            line(1, HOUR + 1, "b"),
+            line(2, HOUR + 10, "b"),
+        ];
         assert!(log[..2].iter().all(|record| resume.is_new(record)));
         assert!(resume.resume() <= Timestamp(HOUR));
-        assert_eq!(log.each_ref().map(|record| resume.is_new(record)), [false, false, true, true]);
+        assert_eq!(
+            log.each_ref().map(|record| resume.is_new(record)),
+            [false, false, true, true]
+        );
     }
 
     #[test]
     fn stream_resumes_where_an_unreachable_replica_stopped() {
         let mut resume = LogResume::new(Timestamp(HOUR), None, Some(100));
-        resume.is_new(&LogRecord { stream: NOTICE_STREAM.into(), ..line(1, HOUR, "logs not available") });
+        resume.is_new(&LogRecord {
+            stream: NOTICE_STREAM.into(),
+            ..line(1, HOUR, "logs not available")
+        });
         resume.is_new(&line(2, 2 * HOUR, "a"));
         assert_eq!(resume.resume(), Timestamp(HOUR) - OVERLAP);
         resume.is_new(&line(1, 2 * HOUR, "back"));
@@ -109,7 +149,13 @@ mod tests {
 
     #[test]
     fn stream_never_resumes_before_the_requested_lines() {
-        assert_eq!(LogResume::new(Timestamp(HOUR), None, Some(0)).resume(), Timestamp(HOUR));
-        assert_eq!(LogResume::new(Timestamp(2 * HOUR), Some("1h"), None).resume(), Timestamp(HOUR));
+        assert_eq!(
+            LogResume::new(Timestamp(HOUR), None, Some(0)).resume(),
+            Timestamp(HOUR)
+        );
+        assert_eq!(
+            LogResume::new(Timestamp(2 * HOUR), Some("1h"), None).resume(),
+            Timestamp(HOUR)
+        );
     }
 }

@@ -30,24 +30,50 @@ pub struct Session {
 
 impl Session {
     /// Loads the context. Sends no request.
-    pub fn open(global: &GlobalArgs, scope: &ScopeArgs, terminal: Terminal) -> Result<Self, Failure> {
+    pub fn open(
+        global: &GlobalArgs,
+        scope: &ScopeArgs,
+        terminal: Terminal,
+    ) -> Result<Self, Failure> {
         let context = context::load(global.context.as_deref())?;
         Session::from_context(context, scope.scope(), terminal)
     }
 
     /// Creates a session from an existing context, such as the one `optimus dev` has just created.
-    pub fn from_context(context: Context, scope: Scope, terminal: Terminal) -> Result<Self, Failure> {
+    pub fn from_context(
+        context: Context,
+        scope: Scope,
+        terminal: Terminal,
+    ) -> Result<Self, Failure> {
         let client = Client::new(&context)?;
-        let defaults = project::current_dir_scope().or(&Scope { project: context.project, environment: context.environment });
-        Ok(Session { terminal, client, scope, defaults })
+        let defaults = project::current_dir_scope().or(&Scope {
+            project: context.project,
+            environment: context.environment,
+        });
+        Ok(Session {
+            terminal,
+            client,
+            scope,
+            defaults,
+        })
     }
 
     /// Fetches the cluster status for a read-only command. Without a leader, the session switches to stale reads and
     /// prints a warning, because an outage is when users most need to inspect the cluster.
-    pub async fn with_stale_fallback(self, headline: &str) -> Result<(Self, ClusterStatus), Failure> {
-        let (client, response) = self.client.get_or_stale::<ClusterStatus>("/v1/status", headline).await?;
+    pub async fn with_stale_fallback(
+        self,
+        headline: &str,
+    ) -> Result<(Self, ClusterStatus), Failure> {
+        let (client, response) = self
+            .client
+            .get_or_stale::<ClusterStatus>("/v1/status", headline)
+            .await?;
         if let Some(age) = response.staleness {
-            let when = if age == "unknown" { "age unknown".to_owned() } else { format!("{age} old") };
+            let when = if age == "unknown" {
+                "age unknown".to_owned()
+            } else {
+                format!("{age} old")
+            };
             let paint = self.terminal.stderr_paint();
             self.terminal.note(&format!(
                 "{} the cluster has no leader and is read-only; showing cached state from {} ({when}). Run `optimus cluster` to see which servers are down",
@@ -63,7 +89,10 @@ impl Session {
         let page_of_one = ("page_size", "1".to_owned());
         let with_driver = ("filter", "drivers : \"container\"".to_owned());
         let has_nodes = |query: Vec<(&'static str, String)>| async move {
-            let nodes = self.client.get::<Page<Value>>("/v1/nodes", &query, "cannot check for container support").await;
+            let nodes = self
+                .client
+                .get::<Page<Value>>("/v1/nodes", &query, "cannot check for container support")
+                .await;
             nodes.map(|nodes| !nodes.value.items.is_empty())
         };
         match has_nodes(vec![page_of_one.clone(), with_driver]).await {
@@ -76,7 +105,8 @@ impl Session {
     /// Stores the CA certificates that the cluster reports, so that this machine still trusts it after a CA rotation.
     pub fn save_ca_bundle(&self, ca_pem: &str) {
         if let Ok(store) = ContextStore::open()
-            && let Err(error) = store.update_ca(|context| self.client.matches_context(context), ca_pem)
+            && let Err(error) =
+                store.update_ca(|context| self.client.matches_context(context), ca_pem)
         {
             tracing::warn!(%error, "the cluster's CA certificates could not be stored");
         }
@@ -85,18 +115,25 @@ impl Session {
     /// Resolves `text` to the API path and name of a replica. For a workload, picks the first ready replica, or else
     /// the first running one.
     pub async fn resolve_replica(&self, text: &str) -> Result<(String, String), Failure> {
-        let target::ResolvedTarget { key, replica } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
+        let target::ResolvedTarget { key, replica } =
+            target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
         let name = match replica {
             Some(replica) => replica.to_string(),
             None => {
                 let path = format!("{}/allocations", target::path(&key));
-                let replicas = self.client.list::<Allocation>(&path, &[], "cannot list replicas").await?.items;
+                let replicas = self
+                    .client
+                    .list::<Allocation>(&path, &[], "cannot list replicas")
+                    .await?
+                    .items;
                 let running = replicas
                     .into_iter()
                     .filter(|replica| replica.phase == Phase::Running)
                     .min_by_key(|replica| (!replica.ready, replica.index));
-                let not_running =
-                    || Failure::new(Exit::Conflict, format!("no replica of {key} is running")).hint(format!("optimus explain {key}"));
+                let not_running = || {
+                    Failure::new(Exit::Conflict, format!("no replica of {key} is running"))
+                        .hint(format!("optimus explain {key}"))
+                };
                 running.ok_or_else(not_running)?.name
             }
         };
@@ -111,9 +148,14 @@ impl Session {
         message: &str,
         request_id: Option<&str>,
     ) -> Result<(), Failure> {
-        let ActionResponse { index, deployment, changed } = response;
+        let ActionResponse {
+            index,
+            deployment,
+            changed,
+        } = response;
         if !changed {
-            self.terminal.note("nothing to do: already in the requested state");
+            self.terminal
+                .note("nothing to do: already in the requested state");
         }
         let Some((deployment, limit)) = deployment.zip(wait.limit()) else {
             self.terminal.note(message);
@@ -121,7 +163,9 @@ impl Session {
         };
         let ended = follow::until_finished(self, vec![deployment], index, Some(limit)).await?;
         for progress in ended.values() {
-            if let Some(failure) = follow::deployment_failure(&self.client, progress, request_id).await {
+            if let Some(failure) =
+                follow::deployment_failure(&self.client, progress, request_id).await
+            {
                 return Err(failure);
             }
         }
@@ -130,24 +174,50 @@ impl Session {
     }
 
     /// Waits until no replica of the workload is running.
-    pub async fn wait_until_gone(&self, path: &str, limit: Duration, resume: &str) -> Result<(), Failure> {
+    pub async fn wait_until_gone(
+        &self,
+        path: &str,
+        limit: Duration,
+        resume: &str,
+    ) -> Result<(), Failure> {
         let pending = |replicas: &[Allocation]| {
             // Ignore replicas on unreachable nodes: waiting for them would never end.
-            let running = || replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current);
-            blocking_replica(running()).map(|blocker| format!("{} still running; {blocker}", running().count()))
+            let running = || {
+                replicas
+                    .iter()
+                    .filter(|replica| !replica.phase.is_terminal() && replica.current)
+            };
+            blocking_replica(running())
+                .map(|blocker| format!("{} still running; {blocker}", running().count()))
         };
         self.wait_for(path, limit, resume, pending).await
     }
 
     /// Waits until `wanted` replicas are ready and no others are running.
-    pub async fn wait_until_scaled(&self, path: &str, wanted: u32, limit: Duration, resume: &str) -> Result<(), Failure> {
+    pub async fn wait_until_scaled(
+        &self,
+        path: &str,
+        wanted: u32,
+        limit: Duration,
+        resume: &str,
+    ) -> Result<(), Failure> {
         let pending = |replicas: &[Allocation]| {
-            let ready = replicas.iter().filter(|replica| replica.desired_run && replica.ready).count();
-            let is_leaving = |replica: &&Allocation| !replica.desired_run && !replica.phase.is_terminal() && replica.current;
+            let ready = replicas
+                .iter()
+                .filter(|replica| replica.desired_run && replica.ready)
+                .count();
+            let is_leaving = |replica: &&Allocation| {
+                !replica.desired_run && !replica.phase.is_terminal() && replica.current
+            };
             let leaving = replicas.iter().filter(is_leaving).count();
-            let awaited = replicas.iter().filter(|replica| (replica.desired_run && !replica.ready) || is_leaving(replica));
-            let blocker = blocking_replica(awaited).map(|blocker| format!("; {blocker}")).unwrap_or_default();
-            (ready != wanted as usize || leaving > 0).then(|| format!("{ready} of {wanted} ready, {leaving} still stopping{blocker}"))
+            let awaited = replicas
+                .iter()
+                .filter(|replica| (replica.desired_run && !replica.ready) || is_leaving(replica));
+            let blocker = blocking_replica(awaited)
+                .map(|blocker| format!("; {blocker}"))
+                .unwrap_or_default();
+            (ready != wanted as usize || leaving > 0)
+                .then(|| format!("{ready} of {wanted} ready, {leaving} still stopping{blocker}"))
         };
         self.wait_for(path, limit, resume, pending).await
     }
@@ -166,10 +236,26 @@ impl Session {
         tokio::pin!(interrupt);
         loop {
             let query = [("all", "true".to_owned())];
-            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &query, "cannot list replicas").await?.items;
-            let Some(remaining) = pending(&replicas) else { return Ok(()) };
+            let replicas = self
+                .client
+                .list::<Allocation>(
+                    &format!("{path}/allocations"),
+                    &query,
+                    "cannot list replicas",
+                )
+                .await?
+                .items;
+            let Some(remaining) = pending(&replicas) else {
+                return Ok(());
+            };
             if started.elapsed() >= limit {
-                let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; the operation continues", limit.as_secs()));
+                let failure = Failure::new(
+                    Exit::TimedOut,
+                    format!(
+                        "timed out after {}s; the operation continues",
+                        limit.as_secs()
+                    ),
+                );
                 return Err(failure.because(remaining).hint(resume));
             }
             notice.report(&format!("waiting for replicas: {remaining}"));

@@ -25,7 +25,9 @@ impl FromStr for IdArg {
         if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(IdArg::Short(text.to_ascii_lowercase()));
         }
-        text.parse().map(IdArg::Full).map_err(|_| "expected a full ID or its last 8 hex digits".to_owned())
+        text.parse()
+            .map(IdArg::Full)
+            .map_err(|_| "expected a full ID or its last 8 hex digits".to_owned())
     }
 }
 
@@ -44,16 +46,31 @@ impl IdArg {
             IdArg::Short(short) => short,
         };
         let headline = format!("cannot find `{short}`");
-        let items = client.list::<Item>(&format!("/v1/{collection}"), &[("fields", "id".to_owned())], &headline).await?.items;
-        let matches: Vec<Uuid> = items.into_iter().map(|item| item.id).filter(|id| short_id(id) == *short).collect();
+        let items = client
+            .list::<Item>(
+                &format!("/v1/{collection}"),
+                &[("fields", "id".to_owned())],
+                &headline,
+            )
+            .await?
+            .items;
+        let matches: Vec<Uuid> = items
+            .into_iter()
+            .map(|item| item.id)
+            .filter(|id| short_id(id) == *short)
+            .collect();
         match matches.as_slice() {
             [id] => Ok(*id),
             [] => Err(Failure::new(Exit::NotFound, headline)
                 .because(format!("no {collection} have this ID"))
-                .hint(format!("list them with `optimus {}`", list_command(collection)))),
+                .hint(format!(
+                    "list them with `optimus {}`",
+                    list_command(collection)
+                ))),
             several => Err(Failure {
                 detail: several.iter().map(Uuid::to_string).collect(),
-                ..Failure::usage(format!("`{short}` matches {} {collection}", several.len())).hint("use the full ID")
+                ..Failure::usage(format!("`{short}` matches {} {collection}", several.len()))
+                    .hint("use the full ID")
             }),
         }
     }
@@ -70,7 +87,9 @@ impl FromStr for NodeArg {
         match text.parse::<IdArg>() {
             Ok(IdArg::Full(id)) => Ok(NodeArg(id.to_string())),
             Ok(IdArg::Short(short)) => Ok(NodeArg(short)),
-            Err(_) => Name::new(text).map(|name| NodeArg(name.to_string())).map_err(|error| format!("expected a node name or ID: {error}")),
+            Err(_) => Name::new(text)
+                .map(|name| NodeArg(name.to_string()))
+                .map_err(|error| format!("expected a node name or ID: {error}")),
         }
     }
 }

@@ -41,7 +41,11 @@ pub enum ReplicaMessage {
 
 /// The reason a WebSocket could not be opened.
 pub enum OpenError {
-    Refused { status: StatusCode, request_id: String, body: Vec<u8> },
+    Refused {
+        status: StatusCode,
+        request_id: String,
+        body: Vec<u8>,
+    },
     Broken(String),
 }
 
@@ -50,13 +54,23 @@ fn broken(error: impl std::fmt::Display) -> OpenError {
 }
 
 /// Opens the WebSocket. If `local` is set, connects through that root socket on the server's host instead of TLS.
-pub async fn open(url: &Url, ca_pem: &str, token: &str, local: Option<&Path>) -> Result<(ReplicaSender, ReplicaReceiver), OpenError> {
+pub async fn open(
+    url: &Url,
+    ca_pem: &str,
+    token: &str,
+    local: Option<&Path>,
+) -> Result<(ReplicaSender, ReplicaReceiver), OpenError> {
     let (stream, scheme): (Box<dyn Transport>, _) = match local {
-        Some(socket) => (Box::new(UnixStream::connect(socket).await.map_err(broken)?), "ws"),
+        Some(socket) => (
+            Box::new(UnixStream::connect(socket).await.map_err(broken)?),
+            "ws",
+        ),
         None => (Box::new(connect(url, ca_pem).await?), "wss"),
     };
     let mut address = url.clone();
-    address.set_scheme(scheme).map_err(|()| broken("the address is not https://"))?;
+    address
+        .set_scheme(scheme)
+        .map_err(|()| broken("the address is not https://"))?;
     let mut request = address.as_str().into_client_request().map_err(broken)?;
     let value = format!("Bearer {token}").parse().map_err(broken)?;
     request.headers_mut().insert(header::AUTHORIZATION, value);
@@ -66,8 +80,17 @@ pub async fn open(url: &Url, ca_pem: &str, token: &str, local: Option<&Path>) ->
             Ok((ReplicaSender(sink), ReplicaReceiver(source)))
         }
         Err(tungstenite::Error::Http(response)) => {
-            let request_id = response.headers().get("x-request-id").and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
-            Err(OpenError::Refused { status: response.status(), request_id, body: response.into_body().unwrap_or_default() })
+            let request_id = response
+                .headers()
+                .get("x-request-id")
+                .and_then(|id| id.to_str().ok())
+                .unwrap_or_default()
+                .to_owned();
+            Err(OpenError::Refused {
+                status: response.status(),
+                request_id,
+                body: response.into_body().unwrap_or_default(),
+            })
         }
         Err(error) => Err(broken(error)),
     }
@@ -79,14 +102,19 @@ async fn connect(url: &Url, ca_pem: &str) -> Result<TlsStream<TcpStream>, OpenEr
         roots.add(certificate.map_err(broken)?).map_err(broken)?;
     }
     // Without ALPN the connection uses HTTP/1.1, the only version that can be upgraded.
-    let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let tls = rustls::ClientConfig::builder()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let host = url.host_str().unwrap_or_default();
     let port = url.port_or_known_default().unwrap_or(443);
     let host = host.trim_matches(['[', ']']).to_owned();
     let stream = TcpStream::connect((&*host, port)).await.map_err(broken)?;
     let _ = stream.set_nodelay(true); // a failure only costs latency
     let name = ServerName::try_from(host).map_err(broken)?;
-    TlsConnector::from(Arc::new(tls)).connect(name, stream).await.map_err(broken)
+    TlsConnector::from(Arc::new(tls))
+        .connect(name, stream)
+        .await
+        .map_err(broken)
 }
 
 impl ReplicaSender {
@@ -95,7 +123,10 @@ impl ReplicaSender {
         let mut message = Vec::with_capacity(1 + bytes.len());
         message.push(channel);
         message.extend_from_slice(bytes);
-        self.0.send(Message::Binary(message.into())).await.map_err(|error| error.to_string())
+        self.0
+            .send(Message::Binary(message.into()))
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -106,9 +137,16 @@ impl ReplicaReceiver {
             let message = match tokio::time::timeout(IDLE_TIMEOUT, self.0.next()).await {
                 Ok(Some(message)) => message.map_err(|error| error.to_string())?,
                 Ok(None) => return Err("the connection to the server was lost".to_owned()),
-                Err(_) => return Err(format!("no data from the server for {}s", IDLE_TIMEOUT.as_secs())),
+                Err(_) => {
+                    return Err(format!(
+                        "no data from the server for {}s",
+                        IDLE_TIMEOUT.as_secs()
+                    ));
+                }
             };
-            let Message::Binary(mut message) = message else { continue };
+            let Message::Binary(mut message) = message else {
+                continue;
+            };
             if message.is_empty() {
                 continue;
             }
@@ -116,7 +154,9 @@ impl ReplicaReceiver {
             if channel == channel::END {
                 return serde_json::from_slice(&message)
                     .map(ReplicaMessage::End)
-                    .map_err(|error| format!("cannot parse the exit status from the server: {error}"));
+                    .map_err(|error| {
+                        format!("cannot parse the exit status from the server: {error}")
+                    });
             }
             return Ok(ReplicaMessage::Data(channel, message));
         }

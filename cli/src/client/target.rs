@@ -48,12 +48,20 @@ impl TargetName {
             [environment, last] => (None, Some(name(environment)?), last),
             [project, environment, last] => (Some(name(project)?), Some(name(environment)?), last),
             _ => {
-                return Err(Failure::usage(format!("`{text}` is not a valid workload or replica name"))
-                    .because("it has more than three parts")
-                    .hint("use `web`, `env/web`, `project/env/web`, or `web-0` for a replica"));
+                return Err(Failure::usage(format!(
+                    "`{text}` is not a valid workload or replica name"
+                ))
+                .because("it has more than three parts")
+                .hint("use `web`, `env/web`, `project/env/web`, or `web-0` for a replica"));
             }
         };
-        Ok(TargetName { scope: Scope { project, environment }, name: name(last)? })
+        Ok(TargetName {
+            scope: Scope {
+                project,
+                environment,
+            },
+            name: name(last)?,
+        })
     }
 
     /// Returns `web` if the name could be its replica `web-0` or its release command `web-release`.
@@ -77,8 +85,17 @@ enum Resolution {
 }
 
 /// Matches a name against `keys`. `defaults` is used only to choose among several matches.
-fn choose(target: &TargetName, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Resolution {
-    let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.contains(key)).collect() };
+fn choose(
+    target: &TargetName,
+    scope: &Scope,
+    defaults: &Scope,
+    keys: &[WorkloadKey],
+) -> Resolution {
+    let named = |name: &Name| -> Vec<&WorkloadKey> {
+        keys.iter()
+            .filter(|key| key.workload == *name && scope.contains(key))
+            .collect()
+    };
     // A workload can itself be named `web-0`, so an exact match takes precedence.
     let mut matches = named(&target.name);
     let mut replica_name = None;
@@ -88,15 +105,28 @@ fn choose(target: &TargetName, scope: &Scope, defaults: &Scope, keys: &[Workload
         matches = named(&workload);
         replica_name = Some(target.name.clone());
     }
-    for narrower in [defaults.clone(), Scope { environment: None, ..defaults.clone() }] {
-        let narrowed: Vec<&WorkloadKey> = matches.iter().copied().filter(|key| narrower.contains(key)).collect();
+    for narrower in [
+        defaults.clone(),
+        Scope {
+            environment: None,
+            ..defaults.clone()
+        },
+    ] {
+        let narrowed: Vec<&WorkloadKey> = matches
+            .iter()
+            .copied()
+            .filter(|key| narrower.contains(key))
+            .collect();
         if matches.len() > 1 && !narrowed.is_empty() {
             matches = narrowed;
         }
     }
     match matches.as_slice() {
         [] => Resolution::None,
-        [key] => Resolution::One(ResolvedTarget { key: (*key).clone(), replica: replica_name }),
+        [key] => Resolution::One(ResolvedTarget {
+            key: (*key).clone(),
+            replica: replica_name,
+        }),
         several => Resolution::Several(several.iter().map(|key| (*key).clone()).collect()),
     }
 }
@@ -105,23 +135,38 @@ fn choose(target: &TargetName, scope: &Scope, defaults: &Scope, keys: &[Workload
 ///
 /// # Errors
 /// Exit code 3 if there is no such workload, or 2 if the name is ambiguous.
-pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scope) -> Result<ResolvedTarget, Failure> {
+pub async fn resolve(
+    client: &Client,
+    text: &str,
+    scope: &Scope,
+    defaults: &Scope,
+) -> Result<ResolvedTarget, Failure> {
     let target = TargetName::parse(text)?;
     let scope = target.scope.or(scope);
     let headline = format!("cannot find `{text}`");
     let names = [Some(target.name.clone()), target.workload_of_replica()];
-    let named: Vec<String> = names.iter().flatten().map(|name| format!("workload = \"{name}\"")).collect();
+    let named: Vec<String> = names
+        .iter()
+        .flatten()
+        .map(|name| format!("workload = \"{name}\""))
+        .collect();
     let keys = list_keys(client, &scope, Some(named.join(" OR ")), &headline).await?;
     match choose(&target, &scope, defaults, &keys) {
         Resolution::One(found) => Ok(found),
         Resolution::Several(keys) => Err(ambiguous(text, &keys)),
         Resolution::None => {
             let all = list_keys(client, &scope, None, &headline).await?;
-            let failure =
-                Failure::new(Exit::NotFound, headline).because("no workload or replica has that name").with_code(&code::NOT_FOUND);
-            let suggestion = closest_match(target.name.as_str(), all.iter().map(|key| key.workload.as_str()));
+            let failure = Failure::new(Exit::NotFound, headline)
+                .because("no workload or replica has that name")
+                .with_code(&code::NOT_FOUND);
+            let suggestion = closest_match(
+                target.name.as_str(),
+                all.iter().map(|key| key.workload.as_str()),
+            );
             Err(match suggestion {
-                Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`? `optimus status` lists all workloads")),
+                Some(suggestion) => failure.hint(format!(
+                    "did you mean `{suggestion}`? `optimus status` lists all workloads"
+                )),
                 None => failure.hint("`optimus status` lists all workloads"),
             })
         }
@@ -129,7 +174,12 @@ pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scop
 }
 
 /// Lists the keys of the workloads in `scope` that match `filter`.
-async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, headline: &str) -> Result<Vec<WorkloadKey>, Failure> {
+async fn list_keys(
+    client: &Client,
+    scope: &Scope,
+    filter: Option<String>,
+    headline: &str,
+) -> Result<Vec<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("fields", "project,environment,workload".to_owned()));
     query.extend(filter.map(|filter| ("filter", filter)));
@@ -138,17 +188,29 @@ async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, headl
 
 /// Builds the error for a name that matches several workloads.
 pub fn ambiguous(text: &str, keys: &[WorkloadKey]) -> Failure {
-    let mut failure = Failure::usage(format!("`{text}` is ambiguous: it matches {} workloads", keys.len()));
-    failure.detail = keys.iter().take(CANDIDATES_MAX).map(ToString::to_string).collect();
+    let mut failure = Failure::usage(format!(
+        "`{text}` is ambiguous: it matches {} workloads",
+        keys.len()
+    ));
+    failure.detail = keys
+        .iter()
+        .take(CANDIDATES_MAX)
+        .map(ToString::to_string)
+        .collect();
     if keys.len() > CANDIDATES_MAX {
-        failure.detail.push(format!("and {} more", keys.len() - CANDIDATES_MAX));
+        failure
+            .detail
+            .push(format!("and {} more", keys.len() - CANDIDATES_MAX));
     }
     failure.hint("use the full name, or pass --project and --env")
 }
 
 /// The API path of a workload.
 pub fn path(key: &WorkloadKey) -> String {
-    format!("/v1/projects/{}/envs/{}/workloads/{}", key.project, key.environment, key.workload)
+    format!(
+        "/v1/projects/{}/envs/{}/workloads/{}",
+        key.project, key.environment, key.workload
+    )
 }
 
 #[cfg(test)]
@@ -161,15 +223,25 @@ mod tests {
             .iter()
             .map(|text| {
                 let target = TargetName::parse(text).unwrap();
-                let Scope { project, environment } = target.scope;
-                WorkloadKey { project: project.unwrap(), environment: environment.unwrap(), workload: target.name }
+                let Scope {
+                    project,
+                    environment,
+                } = target.scope;
+                WorkloadKey {
+                    project: project.unwrap(),
+                    environment: environment.unwrap(),
+                    workload: target.name,
+                }
             })
             .collect()
     }
 
     fn scope(project: Option<&str>, environment: Option<&str>) -> Scope {
         let name = |text: &str| Name::new(text).unwrap();
-        Scope { project: project.map(name), environment: environment.map(name) }
+        Scope {
+            project: project.map(name),
+            environment: environment.map(name),
+        }
     }
 
     /// Resolves `text` and describes the result in one line.
@@ -177,7 +249,10 @@ mod tests {
         let target = TargetName::parse(text).unwrap();
         match choose(&target, &target.scope, defaults, &keys(all)) {
             Resolution::One(ResolvedTarget { key, replica: None }) => key.to_string(),
-            Resolution::One(ResolvedTarget { key, replica: Some(replica) }) => format!("{key} replica {replica}"),
+            Resolution::One(ResolvedTarget {
+                key,
+                replica: Some(replica),
+            }) => format!("{key} replica {replica}"),
             Resolution::Several(keys) => format!("several: {keys:?}"),
             Resolution::None => "none".into(),
         }
@@ -188,10 +263,19 @@ mod tests {
         let all = ["shop/dev/web", "shop/prod/api", "blog/dev/api"];
         let no_defaults = Scope::default();
         assert_eq!(describe("web", &no_defaults, &all), "shop/dev/web");
-        assert_eq!(describe("web-0", &no_defaults, &all), "shop/dev/web replica web-0");
+        assert_eq!(
+            describe("web-0", &no_defaults, &all),
+            "shop/dev/web replica web-0"
+        );
         assert_eq!(describe("prod/api", &no_defaults, &all), "shop/prod/api");
-        assert_eq!(describe("blog/dev/api-12", &no_defaults, &all), "blog/dev/api replica api-12");
-        assert_eq!(describe("api", &no_defaults, &all), "several: [shop/prod/api, blog/dev/api]");
+        assert_eq!(
+            describe("blog/dev/api-12", &no_defaults, &all),
+            "blog/dev/api replica api-12"
+        );
+        assert_eq!(
+            describe("api", &no_defaults, &all),
+            "several: [shop/prod/api, blog/dev/api]"
+        );
         assert_eq!(describe("wbe", &no_defaults, &all), "none");
         assert_eq!(describe("web-00", &no_defaults, &all), "none");
         assert_eq!(describe("shop/prod/web", &no_defaults, &all), "none");
@@ -200,32 +284,61 @@ mod tests {
     #[test]
     fn defaults_break_ties_but_never_hide_a_single_match() {
         let all = ["shop/dev/web", "shop/prod/web", "blog/dev/api"];
-        assert_eq!(describe("web", &scope(Some("shop"), Some("prod")), &all), "shop/prod/web");
-        assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &all), "several: [shop/dev/web, shop/prod/web]");
-        assert_eq!(describe("api", &scope(Some("shop"), Some("prod")), &all), "blog/dev/api");
-        assert_eq!(describe("web", &scope(Some("shop"), Some("qa")), &all), "several: [shop/dev/web, shop/prod/web]");
+        assert_eq!(
+            describe("web", &scope(Some("shop"), Some("prod")), &all),
+            "shop/prod/web"
+        );
+        assert_eq!(
+            describe("web", &scope(Some("blog"), Some("prod")), &all),
+            "several: [shop/dev/web, shop/prod/web]"
+        );
+        assert_eq!(
+            describe("api", &scope(Some("shop"), Some("prod")), &all),
+            "blog/dev/api"
+        );
+        assert_eq!(
+            describe("web", &scope(Some("shop"), Some("qa")), &all),
+            "several: [shop/dev/web, shop/prod/web]"
+        );
         let two = ["shop/dev/web", "blog/dev/web"];
-        assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &two), "blog/dev/web");
+        assert_eq!(
+            describe("web", &scope(Some("blog"), Some("prod")), &two),
+            "blog/dev/web"
+        );
     }
 
     #[test]
     fn scopes_intersect() {
         let shop = scope(Some("shop"), None);
         let prod = scope(None, Some("prod"));
-        assert_eq!(shop.intersect(&prod), Some(scope(Some("shop"), Some("prod"))));
+        assert_eq!(
+            shop.intersect(&prod),
+            Some(scope(Some("shop"), Some("prod")))
+        );
         assert_eq!(shop.intersect(&scope(Some("blog"), Some("prod"))), None);
         assert_eq!(Scope::default().intersect(&shop), Some(shop));
     }
 
     #[test]
     fn workload_can_be_named_like_a_replica() {
-        assert_eq!(describe("web-0", &Scope::default(), &["shop/dev/web", "shop/dev/web-0"]), "shop/dev/web-0");
+        assert_eq!(
+            describe(
+                "web-0",
+                &Scope::default(),
+                &["shop/dev/web", "shop/dev/web-0"]
+            ),
+            "shop/dev/web-0"
+        );
     }
 
     #[test]
     fn invalid_names_are_usage_errors() {
         for bad in ["", "/web", "a/b/c/d", "Web", "a//b", "web/"] {
-            assert_eq!(TargetName::parse(bad).unwrap_err().exit, Exit::Usage, "{bad}");
+            assert_eq!(
+                TargetName::parse(bad).unwrap_err().exit,
+                Exit::Usage,
+                "{bad}"
+            );
         }
     }
 }

@@ -27,13 +27,19 @@ pub struct TokenRefresher {
 }
 
 fn is_fresh(context: &Context, now: Timestamp) -> bool {
-    context.login.as_ref().is_none_or(|login| now + EXPIRY_MARGIN < login.expires_at)
+    context
+        .login
+        .as_ref()
+        .is_none_or(|login| now + EXPIRY_MARGIN < login.expires_at)
 }
 
 impl TokenRefresher {
     pub fn from_context(context: &Context) -> Option<Self> {
         context.login.as_ref()?;
-        Some(TokenRefresher { name: context.name.clone()?, context: tokio::sync::Mutex::new(context.clone()) })
+        Some(TokenRefresher {
+            name: context.name.clone()?,
+            context: tokio::sync::Mutex::new(context.clone()),
+        })
     }
 
     /// Returns the access token, refreshing it if necessary.
@@ -46,7 +52,12 @@ impl TokenRefresher {
     }
 
     /// Replaces a token that the server rejected, even if it has not expired.
-    pub async fn refresh_rejected(&self, http: &reqwest::Client, base: &Url, token: &str) -> Result<(), Failure> {
+    pub async fn refresh_rejected(
+        &self,
+        http: &reqwest::Client,
+        base: &Url,
+        token: &str,
+    ) -> Result<(), Failure> {
         let mut current = self.context.lock().await;
         if current.token == token {
             *current = self.renew(http, base, Some(token)).await?;
@@ -54,23 +65,45 @@ impl TokenRefresher {
         Ok(())
     }
 
-    async fn renew(&self, http: &reqwest::Client, base: &Url, rejected_token: Option<&str>) -> Result<Context, Failure> {
+    async fn renew(
+        &self,
+        http: &reqwest::Client,
+        base: &Url,
+        rejected_token: Option<&str>,
+    ) -> Result<Context, Failure> {
         let headline = "cannot renew your session";
-        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
-        let lock = store.lock_file(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
+        let store = ContextStore::open()
+            .map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
+        let lock = store
+            .lock_file(&self.name)
+            .map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
         acquire_lock(&lock).await?;
-        let read = || store.read(&self.name).map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline));
+        let read = || {
+            store
+                .read(&self.name)
+                .map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))
+        };
         let context = read()?;
         // Another command may have refreshed the token in the meantime.
-        let needs_refresh = !is_fresh(&context, output::now()) || rejected_token == Some(context.token.as_str());
-        let Some(login) = context.login.as_ref().filter(|_| needs_refresh) else { return Ok(context) };
-        let request = TokenRequest { refresh_token: SecretValue::new(login.refresh_token.clone()).ok(), ..TokenRequest::default() };
-        let tokens = crate::client::log_in(http, base, &request, headline).await.map_err(|failure| match failure.exit {
-            Exit::Denied => failure.hint("log in again: `optimus login`"),
-            _ => failure,
-        })?;
+        let needs_refresh =
+            !is_fresh(&context, output::now()) || rejected_token == Some(context.token.as_str());
+        let Some(login) = context.login.as_ref().filter(|_| needs_refresh) else {
+            return Ok(context);
+        };
+        let request = TokenRequest {
+            refresh_token: SecretValue::new(login.refresh_token.clone()).ok(),
+            ..TokenRequest::default()
+        };
+        let tokens = crate::client::log_in(http, base, &request, headline)
+            .await
+            .map_err(|failure| match failure.exit {
+                Exit::Denied => failure.hint("log in again: `optimus login`"),
+                _ => failure,
+            })?;
         let next = context.with_tokens(&tokens);
-        store.write(&self.name, &next).map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
+        store
+            .write(&self.name, &next)
+            .map_err(|error| Failure::from(anyhow::Error::from(error)).context(headline))?;
         Ok(next)
     }
 }
@@ -94,9 +127,23 @@ impl Context {
     /// Returns this context with the tokens from a login.
     pub fn with_tokens(&self, tokens: &AccessTokenResponse) -> Context {
         let refresh_token = tokens.refresh_token.reveal().to_owned();
-        let login = Login { user: tokens.user.clone(), refresh_token, expires_at: tokens.expires_at };
-        let ca_pem = if tokens.ca_pem.is_empty() { self.ca_pem.clone() } else { tokens.ca_pem.clone() };
+        let login = Login {
+            user: tokens.user.clone(),
+            refresh_token,
+            expires_at: tokens.expires_at,
+        };
+        let ca_pem = if tokens.ca_pem.is_empty() {
+            self.ca_pem.clone()
+        } else {
+            tokens.ca_pem.clone()
+        };
         // A logged-in user never uses the root socket, even on the server's host.
-        Context { token: tokens.access_token.reveal().to_owned(), login: Some(login), socket: None, ca_pem, ..self.clone() }
+        Context {
+            token: tokens.access_token.reveal().to_owned(),
+            login: Some(login),
+            socket: None,
+            ca_pem,
+            ..self.clone()
+        }
     }
 }

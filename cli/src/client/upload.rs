@@ -43,12 +43,26 @@ pub struct SourceDirs {
 ///
 /// # Errors
 /// Fails if a directory cannot be packed or the cluster rejects it.
-pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: &SourceDirs) -> Result<(), Failure> {
-    let SourceDirs { base, built, secrets: _ } = sources;
+pub async fn upload_sources(
+    session: &Session,
+    spec: &mut ProjectSpec,
+    sources: &SourceDirs,
+) -> Result<(), Failure> {
+    let SourceDirs {
+        base,
+        built,
+        secrets: _,
+    } = sources;
     let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
     for (name, workload) in &mut spec.workloads {
-        let builds_image = workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) && workload.artifact.is_none();
-        let Some(source) = built.get(name).filter(|_| builds_image) else { continue };
+        let builds_image = workload
+            .build
+            .as_ref()
+            .is_some_and(|plan| plan.dockerfile.is_some())
+            && workload.artifact.is_none();
+        let Some(source) = built.get(name).filter(|_| builds_image) else {
+            continue;
+        };
         let digest = match images.get(&*source.dir) {
             Some(digest) => *digest,
             None => upload(session, &source.dir, PackOptions::source()).await?,
@@ -56,14 +70,32 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
         images.insert(&source.dir, digest);
         workload.artifact = Some(digest);
     }
-    for mounted in spec.workloads.values_mut().flat_map(WorkloadSpec::pending_uploads) {
-        mounted.digest = Some(upload(session, &resolve_mounted(base, &mounted.path)?, PackOptions::mounted()).await?);
+    for mounted in spec
+        .workloads
+        .values_mut()
+        .flat_map(WorkloadSpec::pending_uploads)
+    {
+        mounted.digest = Some(
+            upload(
+                session,
+                &resolve_mounted(base, &mounted.path)?,
+                PackOptions::mounted(),
+            )
+            .await?,
+        );
     }
     let relative_dir = |workload: &WorkloadSpec| {
-        let dir = workload.dir.as_deref().filter(|_| workload.driver == Driver::Process && workload.artifact.is_none())?;
+        let dir = workload
+            .dir
+            .as_deref()
+            .filter(|_| workload.driver == Driver::Process && workload.artifact.is_none())?;
         Some(Path::new(dir).strip_prefix(base).ok()?.to_str()?.to_owned())
     };
-    if !spec.workloads.values().any(|workload| relative_dir(workload).is_some()) {
+    if !spec
+        .workloads
+        .values()
+        .any(|workload| relative_dir(workload).is_some())
+    {
         return Ok(());
     }
     let digest = upload(session, base, PackOptions::source()).await?;
@@ -80,9 +112,15 @@ pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: 
 fn resolve_mounted(base: &Path, path: &str) -> Result<PathBuf, Failure> {
     let failed = |cause: String| Failure::usage(format!("cannot mount {path}")).because(cause);
     let resolved = base.join(path).canonicalize().map_err(|error| {
-        failed(error.to_string()).hint("a path that starts with ./ is relative to the project file; keep data in a volume")
+        failed(error.to_string()).hint(
+            "a path that starts with ./ is relative to the project file; keep data in a volume",
+        )
     })?;
-    if resolved.starts_with(base) { Ok(resolved) } else { Err(failed(format!("it is outside of {}", base.display()))) }
+    if resolved.starts_with(base) {
+        Ok(resolved)
+    } else {
+        Err(failed(format!("it is outside of {}", base.display())))
+    }
 }
 
 async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<Digest, Failure> {
@@ -94,8 +132,19 @@ async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<D
         Ok::<_, PackError>((pack(&from, &mut file, &options)?, file))
     });
     let mut notice = WaitNotice::start();
-    let packed = notice.during(&format!("packing {}", dir.display()), packed).await.map_err(|error| failed(error.to_string()))?;
-    let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&headline, &error))?;
+    let packed = notice
+        .during(&format!("packing {}", dir.display()), packed)
+        .await
+        .map_err(|error| failed(error.to_string()))?;
+    let (
+        PackedBundle {
+            digest,
+            size,
+            files,
+            ..
+        },
+        file,
+    ) = packed.map_err(|error| pack_failure(&headline, &error))?;
 
     let path = format!("/v1/artifacts/{digest}");
     let client = &session.client;
@@ -121,9 +170,13 @@ async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<D
         // If this server has the whole artifact but could not notify the others yet, an empty upload makes it retry.
         if offset < size.0 || artifact.size.is_none() {
             let mut chunk = vec![0; (size.0 - offset).min(CHUNK_SIZE) as usize];
-            file.read_exact_at(&mut chunk, offset).map_err(|error| failed(error.to_string()))?;
+            file.read_exact_at(&mut chunk, offset)
+                .map_err(|error| failed(error.to_string()))?;
             let query = [("offset", offset.to_string()), ("size", size.0.to_string())];
-            match client.put_bytes::<Artifact>(&path, &query, chunk, &headline).await {
+            match client
+                .put_bytes::<Artifact>(&path, &query, chunk, &headline)
+                .await
+            {
                 Ok(response) => artifact = response.value,
                 // Another client is uploading the same artifact, and its progress counts for this upload too.
                 Err(failure) if failure.exit == Exit::Conflict => {
@@ -132,7 +185,11 @@ async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<D
                 }
                 Err(failure) => return Err(failure),
             }
-            let progress = format!("uploading: {} of {}", artifact.received.human(), size.human());
+            let progress = format!(
+                "uploading: {} of {}",
+                artifact.received.human(),
+                size.human()
+            );
             if terminal.stderr_tty {
                 terminal.note_raw(&format!("\r\x1b[K{progress}"));
             } else {
@@ -153,15 +210,23 @@ async fn upload(session: &Session, dir: &Path, options: PackOptions) -> Result<D
     }
     let clear = if terminal.stderr_tty { "\r\x1b[K" } else { "" };
     let elapsed = crate::ui::output::format_elapsed(started.elapsed().into());
-    terminal.note(&format!("{clear}uploaded {}, {}, in {elapsed}", pluralize(files as u64, "file", "files"), size.human()));
+    terminal.note(&format!(
+        "{clear}uploaded {}, {}, in {elapsed}",
+        pluralize(files as u64, "file", "files"),
+        size.human()
+    ));
     Ok(digest)
 }
 
 fn pack_failure(headline: &str, error: &PackError) -> Failure {
     let failure = Failure::new(Exit::Usage, headline).because(ErrorChain(error).to_string());
     match error {
-        PackError::TooLarge { .. } => failure.hint("exclude unneeded files in .optimusignore, and keep data in a volume"),
-        PackError::LinkOut { .. } | PackError::Special { .. } => failure.hint("remove the file, or exclude it in .optimusignore"),
+        PackError::TooLarge { .. } => {
+            failure.hint("exclude unneeded files in .optimusignore, and keep data in a volume")
+        }
+        PackError::LinkOut { .. } | PackError::Special { .. } => {
+            failure.hint("remove the file, or exclude it in .optimusignore")
+        }
         _ => failure,
     }
 }

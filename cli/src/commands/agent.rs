@@ -29,7 +29,12 @@ pub struct Args {
     _config: Option<PathBuf>,
     /// Join token, needed only on first start. Other local users can see flags, so prefer --join-file or the
     /// environment variable
-    #[arg(long, value_name = "TOKEN", env = "OPTIMUS_JOIN_TOKEN", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "OPTIMUS_JOIN_TOKEN",
+        hide_env_values = true
+    )]
     join: Option<String>,
     /// Read the join token from a file, which may be deleted once the agent has joined
     #[arg(long, value_name = "FILE")]
@@ -99,7 +104,18 @@ pub struct AgentConfig {
 impl std::fmt::Debug for AgentConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The token stays out of logs.
-        let AgentConfig { join: _, servers, data_dir, ports, address, proxy, name, workload_user, mock, bootstrap } = self;
+        let AgentConfig {
+            join: _,
+            servers,
+            data_dir,
+            ports,
+            address,
+            proxy,
+            name,
+            workload_user,
+            mock,
+            bootstrap,
+        } = self;
         write!(
             f,
             "AgentConfig({data_dir:?}, ports {ports:?}, address {address:?}, {proxy:?}, name {name:?}, user {workload_user:?}, mock {mock}, \
@@ -114,14 +130,20 @@ impl Args {
         let join = self.join.take();
         let join_file = self.join_file.take();
         let config = self.without_secrets()?;
-        let inline = join.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());
+        let inline = join
+            .map(|token| token.trim().to_owned())
+            .filter(|token| !token.is_empty());
         let from_file = match join_file {
             // An unreadable identity is reported at startup.
-            Some(file) => token_file::read_unless_used(&file, || !matches!(AgentIdentity::open(&config.data_dir), Ok(None)))?,
+            Some(file) => token_file::read_unless_used(&file, || {
+                !matches!(AgentIdentity::open(&config.data_dir), Ok(None))
+            })?,
             None => None,
         };
         if from_file.is_some() && inline.is_some() && from_file != inline {
-            eprintln!("warning: the token in --join-file is used, and the different one in --join or OPTIMUS_JOIN_TOKEN is not");
+            eprintln!(
+                "warning: the token in --join-file is used, and the different one in --join or OPTIMUS_JOIN_TOKEN is not"
+            );
         }
         let join = from_file.or(inline);
         Ok(AgentConfig { join, ..config })
@@ -147,22 +169,50 @@ impl Args {
             agent_secret_file: agent_secret,
         } = self;
         let data_dir = dir.map_or_else(|| data_dir("agent", true), Ok)?;
-        let proxy = ListenAddresses { http: http_listen, https: https_listen, tunnel: tunnel_listen };
-        let bootstrap = crate::bootstrap::Options { join_via, join_only: false, server_secret: None, agent_secret };
-        Ok(AgentConfig { join: None, servers, data_dir, ports, address, proxy, name, workload_user, mock, bootstrap })
+        let proxy = ListenAddresses {
+            http: http_listen,
+            https: https_listen,
+            tunnel: tunnel_listen,
+        };
+        let bootstrap = crate::bootstrap::Options {
+            join_via,
+            join_only: false,
+            server_secret: None,
+            agent_secret,
+        };
+        Ok(AgentConfig {
+            join: None,
+            servers,
+            data_dir,
+            ports,
+            address,
+            proxy,
+            name,
+            workload_user,
+            mock,
+            bootstrap,
+        })
     }
 }
 
 pub fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
-    let (first, last) = text.split_once('-').ok_or("expected FIRST-LAST, such as 20000-29999")?;
-    let port = |text: &str| text.trim().parse::<u16>().map_err(|_| format!("`{text}` is not a port"));
+    let (first, last) = text
+        .split_once('-')
+        .ok_or("expected FIRST-LAST, such as 20000-29999")?;
+    let port = |text: &str| {
+        text.trim()
+            .parse::<u16>()
+            .map_err(|_| format!("`{text}` is not a port"))
+    };
     let first = port(first)?;
     let last = port(last)?;
     if first < 1024 {
         return Err("ports below 1024 cannot be assigned dynamically".into());
     }
     if first > last {
-        return Err(format!("the first port ({first}) is greater than the last ({last})"));
+        return Err(format!(
+            "the first port ({first}) is greater than the last ({last})"
+        ));
     }
     Ok(first..=last)
 }

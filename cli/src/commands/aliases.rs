@@ -43,8 +43,18 @@ const SYNONYMS: &[&[&str]] = &[
 ];
 
 /// Names that are interchangeable only at the top level: `cluster status` does not list services.
-const TOP_LEVEL_SYNONYMS: &[&[&str]] =
-    &[&["status", "ls", "list", "service", "services", "workload", "workloads"], &["ps", "replica", "replicas"]];
+const TOP_LEVEL_SYNONYMS: &[&[&str]] = &[
+    &[
+        "status",
+        "ls",
+        "list",
+        "service",
+        "services",
+        "workload",
+        "workloads",
+    ],
+    &["ps", "replica", "replicas"],
+];
 
 /// Top-level commands that list objects without an `ls` subcommand, and accept the word anyway.
 const LIST_COMMANDS: [&str; 3] = ["status", "jobs", "events"];
@@ -58,8 +68,16 @@ pub fn add(root: Command) -> Command {
 
 /// Returns the value of `-o`, at whichever level of the command line it was given.
 pub fn output_format(matches: &ArgMatches) -> Option<&str> {
-    let inner = matches.subcommand().and_then(|(_, inner)| output_format(inner));
-    inner.or_else(|| matches.try_get_one::<String>(OUTPUT_FORMAT).ok().flatten().map(String::as_str))
+    let inner = matches
+        .subcommand()
+        .and_then(|(_, inner)| output_format(inner));
+    inner.or_else(|| {
+        matches
+            .try_get_one::<String>(OUTPUT_FORMAT)
+            .ok()
+            .flatten()
+            .map(String::as_str)
+    })
 }
 
 fn add_recursively(command: Command) -> Command {
@@ -67,11 +85,23 @@ fn add_recursively(command: Command) -> Command {
 }
 
 fn add_synonyms(parent: Command, synonyms: &[&[&'static str]]) -> Command {
-    let existing: Vec<String> =
-        parent.get_subcommands().flat_map(|command| command.get_all_aliases().chain([command.get_name()])).map(str::to_owned).collect();
+    let existing: Vec<String> = parent
+        .get_subcommands()
+        .flat_map(|command| command.get_all_aliases().chain([command.get_name()]))
+        .map(str::to_owned)
+        .collect();
     parent.mut_subcommands(|command| {
-        let words = synonyms.iter().find(|words| words.contains(&command.get_name())).copied().unwrap_or_default();
-        command.aliases(words.iter().copied().filter(|word| !existing.iter().any(|name| name == word)))
+        let words = synonyms
+            .iter()
+            .find(|words| words.contains(&command.get_name()))
+            .copied()
+            .unwrap_or_default();
+        command.aliases(
+            words
+                .iter()
+                .copied()
+                .filter(|word| !existing.iter().any(|name| name == word)),
+        )
     })
 }
 
@@ -80,13 +110,34 @@ fn accept_ls(command: Command) -> Command {
     if !LIST_COMMANDS.contains(&command.get_name()) || command.get_positionals().next().is_some() {
         return command;
     }
-    let parse = |word: &str| if matches!(word, "ls" | "list") { Ok(()) } else { Err("this command takes no arguments") };
-    command.arg(Arg::new("list-word").value_name("ARG").value_parser(parse).hide(true))
+    let parse = |word: &str| {
+        if matches!(word, "ls" | "list") {
+            Ok(())
+        } else {
+            Err("this command takes no arguments")
+        }
+    };
+    command.arg(
+        Arg::new("list-word")
+            .value_name("ARG")
+            .value_parser(parse)
+            .hide(true),
+    )
 }
 
 fn add_output_flag(command: Command) -> Command {
-    if command.get_arguments().any(|arg| arg.get_short() == Some('o') || arg.get_long() == Some("output")) {
+    if command
+        .get_arguments()
+        .any(|arg| arg.get_short() == Some('o') || arg.get_long() == Some("output"))
+    {
         return command;
     }
-    command.arg(Arg::new(OUTPUT_FORMAT).short('o').long("output").value_name("FORMAT").value_parser(["json", "wide"]).hide(true))
+    command.arg(
+        Arg::new(OUTPUT_FORMAT)
+            .short('o')
+            .long("output")
+            .value_name("FORMAT")
+            .value_parser(["json", "wide"])
+            .hide(true),
+    )
 }

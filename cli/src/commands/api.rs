@@ -63,17 +63,26 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_status", Command("status")),
     ("get_fleet_summary", Command("status")),
     ("summarize_workloads", Command("status")),
-    ("fleet_metrics", ApiOnly("for the console; see `optimus top`")),
+    (
+        "fleet_metrics",
+        ApiOnly("for the console; see `optimus top`"),
+    ),
     ("get_analytics", ApiOnly("server metrics for the console")),
     ("deploy", Command("deploy")),
     ("plan", Command("plan")),
     ("batch", ApiOnly("several operations in one request")),
-    ("read_project_file", ApiOnly("for the console; see `optimus validate`")),
+    (
+        "read_project_file",
+        ApiOnly("for the console; see `optimus validate`"),
+    ),
     ("list_workloads", Command("status")),
     ("get_workload", Command("status")),
     ("explain_workload", Command("explain")),
     ("remove_workload", Command("rm")),
-    ("patch_workload", ApiOnly("partial update without a project file")),
+    (
+        "patch_workload",
+        ApiOnly("partial update without a project file"),
+    ),
     ("scale_workload", Command("scale")),
     ("restart_workload", Command("restart")),
     ("stop_workload", Command("stop")),
@@ -96,7 +105,10 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("node_metrics", Command("top")),
     ("node_history", Command("top")),
     ("workload_history", Command("top")),
-    ("list_gauges", ApiOnly("describes the metrics for the console")),
+    (
+        "list_gauges",
+        ApiOnly("describes the metrics for the console"),
+    ),
     ("exec", Command("exec")),
     ("run_action", Command("action")),
     ("forward", Command("port-forward")),
@@ -113,8 +125,14 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_build", Command("builds")),
     ("build_logs", Command("builds")),
     ("cancel_build", Command("builds")),
-    ("list_operations", ApiOnly("for polling long-running operations")),
-    ("get_operation", ApiOnly("for polling long-running operations")),
+    (
+        "list_operations",
+        ApiOnly("for polling long-running operations"),
+    ),
+    (
+        "get_operation",
+        ApiOnly("for polling long-running operations"),
+    ),
     ("cancel_operation", Command("backup cancel")),
     ("list_endpoints", ApiOnly("for routers")),
     ("ack_endpoints", ApiOnly("for routers")),
@@ -237,8 +255,14 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("list_certificates", Command("domains cert ls")),
     ("set_certificate", Command("domains cert add")),
     ("remove_certificate", Command("domains cert rm")),
-    ("workload_traffic", ApiOnly("request metrics for the console")),
-    ("cluster_traffic", ApiOnly("request metrics for the console")),
+    (
+        "workload_traffic",
+        ApiOnly("request metrics for the console"),
+    ),
+    (
+        "cluster_traffic",
+        ApiOnly("request metrics for the console"),
+    ),
     ("get_otlp", Command("otlp show")),
     ("set_otlp", Command("otlp set")),
     ("remove_otlp", Command("otlp rm")),
@@ -292,9 +316,15 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("remove_receiver", Command("notifications rm")),
     ("test_receiver", Command("notifications test")),
     ("stream", ApiOnly("live updates over a WebSocket")),
-    ("create_stream_ticket", ApiOnly("for WebSocket clients that cannot send headers")),
+    (
+        "create_stream_ticket",
+        ApiOnly("for WebSocket clients that cannot send headers"),
+    ),
     ("get_cluster", Command("cluster")),
-    ("get_state_digest", ApiOnly("for tests of the control plane")),
+    (
+        "get_state_digest",
+        ApiOnly("for tests of the control plane"),
+    ),
     ("snapshot", Command("cluster snapshot")),
     ("transfer_leader", Command("cluster transfer-leader")),
     ("resume_cluster", Command("cluster resume")),
@@ -305,7 +335,12 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
 
 /// Looks up the CLI equivalent of an operation. A `patch_*` operation falls back to the entry for `set_*`.
 fn cli_equivalent(id: &str) -> Option<CliEquivalent> {
-    let lookup = |id: &str| CLI_EQUIVALENTS.iter().find(|(operation_id, _)| *operation_id == id).map(|(_, equivalent)| *equivalent);
+    let lookup = |id: &str| {
+        CLI_EQUIVALENTS
+            .iter()
+            .find(|(operation_id, _)| *operation_id == id)
+            .map(|(_, equivalent)| *equivalent)
+    };
     lookup(id).or_else(|| lookup(&format!("set_{}", id.strip_prefix("patch_")?)))
 }
 
@@ -325,8 +360,13 @@ fn operations() -> Vec<Operation> {
     let document: Value = serde_json::from_slice(json).expect("the document is JSON");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let paths = document["paths"].as_object().into_iter().flatten();
-    let all = paths
-        .flat_map(|(path, methods)| methods.as_object().into_iter().flatten().map(move |(method, definition)| (path, method, definition)));
+    let all = paths.flat_map(|(path, methods)| {
+        methods
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(move |(method, definition)| (path, method, definition))
+    });
     let to_operation = |(path, method, definition): (&String, &String, &Value)| Operation {
         id: text(&definition["operationId"]),
         method: method.to_uppercase(),
@@ -343,24 +383,44 @@ fn list(terminal: Terminal) -> Result<(), Failure> {
             Some(ApiOnly(reason)) => format!("({reason})"),
             None => String::new(),
         };
-        vec![operation.method, operation.path, equivalent, operation.summary]
+        vec![
+            operation.method,
+            operation.path,
+            equivalent,
+            operation.summary,
+        ]
     };
-    terminal.table(&["METHOD", "PATH", "COMMAND", "DESCRIPTION"], operations().into_iter().map(row).collect())?;
+    terminal.table(
+        &["METHOD", "PATH", "COMMAND", "DESCRIPTION"],
+        operations().into_iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
 fn read_body(argument: &str) -> Result<Vec<u8>, Failure> {
     let read = |source: &mut dyn Read| {
         let mut bytes = Vec::new();
-        source.take(BODY_MAX + 1).read_to_end(&mut bytes).map(|_| bytes)
+        source
+            .take(BODY_MAX + 1)
+            .read_to_end(&mut bytes)
+            .map(|_| bytes)
     };
     let bytes = match argument {
         "-" => read(&mut std::io::stdin().lock()),
-        file if file.starts_with('@') => std::fs::File::open(&file[1..]).and_then(|mut file| read(&mut file)),
+        file if file.starts_with('@') => {
+            std::fs::File::open(&file[1..]).and_then(|mut file| read(&mut file))
+        }
         text => Ok(text.as_bytes().to_vec()),
     };
-    let bytes = bytes.map_err(|error| Failure::usage("cannot read the body").because(error.to_string()))?;
-    if bytes.len() as u64 > BODY_MAX { Err(Failure::usage(format!("the body is larger than {BODY_MAX} bytes"))) } else { Ok(bytes) }
+    let bytes =
+        bytes.map_err(|error| Failure::usage("cannot read the body").because(error.to_string()))?;
+    if bytes.len() as u64 > BODY_MAX {
+        Err(Failure::usage(format!(
+            "the body is larger than {BODY_MAX} bytes"
+        )))
+    } else {
+        Ok(bytes)
+    }
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -368,21 +428,34 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         (None, ..) => return list(terminal),
         (Some(path), second, None) if path.starts_with('/') => ("GET", path, second),
         (Some(method), Some(path), body) if path.starts_with('/') => (method.as_str(), path, body),
-        (Some(word), ..) => return Err(Failure::usage(format!("`{word}` is not an API path")).hint("optimus api GET /v1/workloads")),
+        (Some(word), ..) => {
+            return Err(Failure::usage(format!("`{word}` is not an API path"))
+                .hint("optimus api GET /v1/workloads"));
+        }
     };
     let supported = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-    let method = supported.into_iter().find(|supported| supported.eq_ignore_ascii_case(method)).ok_or_else(|| {
-        let suggestion = closest_match(method, supported).unwrap_or("GET");
-        Failure::usage(format!("unsupported HTTP method `{method}`")).hint(format!("did you mean {suggestion}?"))
-    })?;
+    let method = supported
+        .into_iter()
+        .find(|supported| supported.eq_ignore_ascii_case(method))
+        .ok_or_else(|| {
+            let suggestion = closest_match(method, supported).unwrap_or("GET");
+            Failure::usage(format!("unsupported HTTP method `{method}`"))
+                .hint(format!("did you mean {suggestion}?"))
+        })?;
     let header = |text: &String| match text.split_once(':') {
         Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
-        None => Err(Failure::usage(format!("invalid header `{text}`")).hint("use NAME: VALUE, such as -H 'If-Match: *'")),
+        None => Err(Failure::usage(format!("invalid header `{text}`"))
+            .hint("use NAME: VALUE, such as -H 'If-Match: *'")),
     };
-    let headers = args.header.iter().map(header).collect::<Result<Vec<_>, _>>()?;
+    let headers = args
+        .header
+        .iter()
+        .map(header)
+        .collect::<Result<Vec<_>, _>>()?;
     let body = body_arg.as_deref().map(read_body).transpose()?;
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let method = Method::from_bytes(method.as_bytes()).map_err(|error| Failure::usage(error.to_string()))?;
+    let method =
+        Method::from_bytes(method.as_bytes()).map_err(|error| Failure::usage(error.to_string()))?;
     let headline = format!("cannot {method} {path}");
     if args.paginate {
         if method != Method::GET {
@@ -408,7 +481,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Prints every item of a list, page by page.
-async fn print_all_pages(session: &Session, path: &str, headers: &[(String, String)], headline: &str) -> Result<(), Failure> {
+async fn print_all_pages(
+    session: &Session,
+    path: &str,
+    headers: &[(String, String)],
+    headline: &str,
+) -> Result<(), Failure> {
     let mut target = path.to_owned();
     loop {
         let mut body = Vec::new();
@@ -416,14 +494,21 @@ async fn print_all_pages(session: &Session, path: &str, headers: &[(String, Stri
             body.extend_from_slice(chunk);
             Ok(())
         };
-        session.client.raw(Method::GET, &target, headers, None, headline, read).await?;
+        session
+            .client
+            .raw(Method::GET, &target, headers, None, headline, read)
+            .await?;
         let page: Value = serde_json::from_slice(&body).unwrap_or_default();
         let Some(items) = page["items"].as_array() else {
-            return Err(Failure::usage(format!("{path} does not return a list")).hint("omit --paginate"));
+            return Err(
+                Failure::usage(format!("{path} does not return a list")).hint("omit --paginate")
+            );
         };
         let mut out = std::io::stdout().lock();
         items.iter().try_for_each(|item| writeln!(out, "{item}"))?;
-        let Some(next) = page["next_page_token"].as_str() else { return Ok(()) };
+        let Some(next) = page["next_page_token"].as_str() else {
+            return Ok(());
+        };
         let separator = if path.contains('?') { '&' } else { '?' };
         target = format!("{path}{separator}page_token={next}");
     }
@@ -441,25 +526,40 @@ mod tests {
     /// Returns whether `words` names an existing subcommand.
     fn is_command(words: &str) -> bool {
         let mut command = Cli::command();
-        words.split(' ').all(|word| match command.find_subcommand(word).cloned() {
-            Some(found) => {
-                command = found;
-                true
-            }
-            None => false,
-        })
+        words
+            .split(' ')
+            .all(|word| match command.find_subcommand(word).cloned() {
+                Some(found) => {
+                    command = found;
+                    true
+                }
+                None => false,
+            })
     }
 
     #[test]
     fn every_api_operation_has_a_cli_equivalent_or_a_reason() {
         let listed: BTreeSet<&str> = CLI_EQUIVALENTS.iter().map(|(id, _)| *id).collect();
-        assert_eq!(listed.len(), CLI_EQUIVALENTS.len(), "an operation is listed twice");
+        assert_eq!(
+            listed.len(),
+            CLI_EQUIVALENTS.len(),
+            "an operation is listed twice"
+        );
         let served = operations();
-        let served: BTreeSet<&str> = served.iter().map(|operation| operation.id.as_str()).collect();
-        let missing: Vec<_> = served.iter().filter(|id| cli_equivalent(id).is_none()).collect();
+        let served: BTreeSet<&str> = served
+            .iter()
+            .map(|operation| operation.id.as_str())
+            .collect();
+        let missing: Vec<_> = served
+            .iter()
+            .filter(|id| cli_equivalent(id).is_none())
+            .collect();
         assert!(missing.is_empty(), "add {missing:?} to CLI_EQUIVALENTS");
         let stale: Vec<_> = listed.difference(&served).collect();
-        assert!(stale.is_empty(), "CLI_EQUIVALENTS lists operations that no longer exist: {stale:?}");
+        assert!(
+            stale.is_empty(),
+            "CLI_EQUIVALENTS lists operations that no longer exist: {stale:?}"
+        );
         for (id, equivalent) in CLI_EQUIVALENTS {
             if let Command(command) = equivalent {
                 assert!(is_command(command), "{id}: there is no `optimus {command}`");

@@ -3,10 +3,12 @@
 use clap::{Parser, Subcommand};
 
 use super::{
-    access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp, deploy, deployments, dev, diagnose,
-    doctor, domains, env, events, exec, explain, forward, healthcheck, help, import, init, jobs, login, logs, manpages, nodes, pick_jar,
-    plan, pool, projects, promote, proxy, ps, quota, rebalance, releases, restart, rm, rollout, run, runs, scale, secret, serve, server,
-    setup, signal, status, stop, support_bundle, teardown, top, validate, version, volume, wal, webhooks,
+    access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp,
+    deploy, deployments, dev, diagnose, doctor, domains, env, events, exec, explain, forward,
+    healthcheck, help, import, init, jobs, login, logs, manpages, nodes, pick_jar, plan, pool,
+    projects, promote, proxy, ps, quota, rebalance, releases, restart, rm, rollout, run, runs,
+    scale, secret, serve, server, setup, signal, status, stop, support_bundle, teardown, top,
+    validate, version, volume, wal, webhooks,
 };
 use crate::flags::GlobalArgs;
 
@@ -189,7 +191,10 @@ pub enum Command {
     #[command(after_help = builds::EXAMPLES)]
     Builds(builds::Args),
     /// Read and write backups (started by the agent)
-    #[command(hide = true, after_help = "Examples:\n  optimus backup --help       list the commands for managing backups")]
+    #[command(
+        hide = true,
+        after_help = "Examples:\n  optimus backup --help       list the commands for managing backups"
+    )]
     BackupWorker {
         /// Thaw these cgroups (given as JSON) when standard input closes
         #[arg(long, value_name = "CGROUPS")]
@@ -202,7 +207,10 @@ pub enum Command {
         follow: bool,
     },
     /// Route traffic to workloads (started by the agent)
-    #[command(hide = true, after_help = "Examples:\n  optimus domains       list the domains that the proxies serve")]
+    #[command(
+        hide = true,
+        after_help = "Examples:\n  optimus domains       list the domains that the proxies serve"
+    )]
     Proxy(proxy::Args),
     /// Move replicas to balance load across nodes, within a budget
     #[command(after_help = rebalance::EXAMPLES)]
@@ -265,7 +273,10 @@ pub enum Command {
     #[command(hide = true)]
     PickJar(pick_jar::Args),
     /// Write the man pages to a directory
-    #[command(hide = true, after_help = "Examples:\n  optimus manpages /usr/local/share/man/man1")]
+    #[command(
+        hide = true,
+        after_help = "Examples:\n  optimus manpages /usr/local/share/man/man1"
+    )]
     Manpages(manpages::Args),
     /// Generate shell completions
     #[command(after_help = completion::EXAMPLES)]

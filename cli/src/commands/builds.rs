@@ -35,15 +35,25 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let Some(wanted) = &args.build else { return list(&session).await };
+    let Some(wanted) = &args.build else {
+        return list(&session).await;
+    };
     let build = find_build(&session, wanted).await?;
     let name = format!("build {} of {}", short_id(build.id), build.key);
     if args.cancel {
-        let warning = format!("This will cancel {name} and the deployments that are waiting for it.");
+        let warning =
+            format!("This will cancel {name} and the deployments that are waiting for it.");
         confirm_if_interactive(&terminal, args.yes || build.phase.is_final(), &warning)?;
         let headline = format!("cannot cancel {name}");
-        let build =
-            session.client.post::<Build>(&format!("/v1/builds/{}:cancel", build.id), &serde_json::json!({}), &headline).await?.value;
+        let build = session
+            .client
+            .post::<Build>(
+                &format!("/v1/builds/{}:cancel", build.id),
+                &serde_json::json!({}),
+                &headline,
+            )
+            .await?
+            .value;
         if terminal.json {
             terminal.json_document(&build)?;
         }
@@ -55,10 +65,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     let query = [("follow", (!build.phase.is_final()).to_string())];
-    let mut lines = session.client.stream(&format!("/v1/builds/{}/logs", build.id), &query, "cannot read the build log").await?;
+    let mut lines = session
+        .client
+        .stream(
+            &format!("/v1/builds/{}/logs", build.id),
+            &query,
+            "cannot read the build log",
+        )
+        .await?;
     let mut heartbeat = Heartbeat::new(terminal);
     let waiting = format!("no new output from {name}");
-    while let Some(record) = heartbeat.during(&waiting, lines.next::<LogRecord>()).await? {
+    while let Some(record) = heartbeat
+        .during(&waiting, lines.next::<LogRecord>())
+        .await?
+    {
         terminal.line(&clean_line(&record.text, terminal.stdout_paint()))?;
         heartbeat.reset();
     }
@@ -66,28 +86,53 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 fn phase_label(phase: BuildPhase) -> &'static str {
-    if phase == BuildPhase::Working { "running" } else { phase.as_str() }
+    if phase == BuildPhase::Working {
+        "running"
+    } else {
+        phase.as_str()
+    }
 }
 
 async fn fetch_builds(session: &Session) -> Result<Page<Build>, Failure> {
-    session.client.list("/v1/builds", &session.scope.query(), "cannot list the builds").await
+    session
+        .client
+        .list(
+            "/v1/builds",
+            &session.scope.query(),
+            "cannot list the builds",
+        )
+        .await
 }
 
 async fn find_build(session: &Session, wanted: &str) -> Result<Build, Failure> {
     let id = wanted.parse::<IdArg>().ok();
     // A workload's name can look like a short ID, and takes precedence.
     if !matches!(id, Some(IdArg::Full(_))) {
-        let belongs_to_workload = |build: &Build| build.key.workload.as_str() == wanted || build.key.to_string() == wanted;
-        if let Some(build) = fetch_builds(session).await?.items.into_iter().find(belongs_to_workload) {
+        let belongs_to_workload = |build: &Build| {
+            build.key.workload.as_str() == wanted || build.key.to_string() == wanted
+        };
+        if let Some(build) = fetch_builds(session)
+            .await?
+            .items
+            .into_iter()
+            .find(belongs_to_workload)
+        {
             return Ok(build);
         }
     }
     let Some(id) = id else {
-        let failure = Failure::new(Exit::NotFound, format!("no build found for `{}`", escape_control(wanted)));
+        let failure = Failure::new(
+            Exit::NotFound,
+            format!("no build found for `{}`", escape_control(wanted)),
+        );
         return Err(failure.hint("list builds with `optimus builds`"));
     };
     let id = id.resolve(&session.client, "builds").await?;
-    Ok(session.client.get::<Build>(&format!("/v1/builds/{id}"), &[], "cannot find the build").await?.value)
+    Ok(session
+        .client
+        .get::<Build>(&format!("/v1/builds/{id}"), &[], "cannot find the build")
+        .await?
+        .value)
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
@@ -110,7 +155,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
             BuildPhase::Waiting | BuildPhase::Working => paint.busy(phase_label(build.phase)),
             BuildPhase::Cancelled => paint.dim(build.phase.as_str()),
         };
-        let duration = build.started_at.map_or_else(|| "-".to_owned(), |at| format_elapsed(build.ended_at.unwrap_or(now).since(at)));
+        let duration = build.started_at.map_or_else(
+            || "-".to_owned(),
+            |at| format_elapsed(build.ended_at.unwrap_or(now).since(at)),
+        );
         vec![
             short_id(build.id),
             build.key.to_string(),
@@ -122,6 +170,11 @@ async fn list(session: &Session) -> Result<(), Failure> {
             build.reason.as_ref().map(reason_text).unwrap_or_default(),
         ]
     });
-    terminal.table(&["BUILD", "WORKLOAD", "LANGUAGE", "STATUS", "NODE", "AGE", "DURATION", "REASON"], rows.collect())?;
+    terminal.table(
+        &[
+            "BUILD", "WORKLOAD", "LANGUAGE", "STATUS", "NODE", "AGE", "DURATION", "REASON",
+        ],
+        rows.collect(),
+    )?;
     Ok(())
 }

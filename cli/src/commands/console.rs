@@ -27,15 +27,27 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let domain_url = if args.direct { None } else { api_domain_url(&session).await };
+    let domain_url = if args.direct {
+        None
+    } else {
+        api_domain_url(&session).await
+    };
     let (link, response) = create_link_at(&session, domain_url.as_deref()).await?;
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "url": link, "expires_at": response.expires_at }))?;
+        terminal.json_document(
+            &serde_json::json!({ "url": link, "expires_at": response.expires_at }),
+        )?;
         return Ok(());
     }
     terminal.line(&link)?;
-    let hint = if domain_url.is_some() { "" } else { "\n  hint: trust the cluster's CA, or accept the browser's certificate warning" };
-    terminal.note(&format!("the link works once and expires in 5 minutes{hint}"));
+    let hint = if domain_url.is_some() {
+        ""
+    } else {
+        "\n  hint: trust the cluster's CA, or accept the browser's certificate warning"
+    };
+    terminal.note(&format!(
+        "the link works once and expires in 5 minutes{hint}"
+    ));
     Ok(())
 }
 
@@ -45,12 +57,29 @@ pub async fn create_login_link(session: &Session) -> Result<(String, LoginCodeRe
     create_link_at(session, api_domain_url(session).await.as_deref()).await
 }
 
-async fn create_link_at(session: &Session, domain_url: Option<&str>) -> Result<(String, LoginCodeResponse), Failure> {
+async fn create_link_at(
+    session: &Session,
+    domain_url: Option<&str>,
+) -> Result<(String, LoginCodeResponse), Failure> {
     // The ingress may send the browser to any server.
-    let query: Vec<_> = domain_url.iter().map(|_| ("any_server", "true".to_owned())).collect();
+    let query: Vec<_> = domain_url
+        .iter()
+        .map(|_| ("any_server", "true".to_owned()))
+        .collect();
     let headline = "cannot create a console login link";
-    let response = session.client.post_query::<LoginCodeResponse>("/v1/login-codes", &query, &(), headline).await?.value;
-    Ok((format!("{}/#code={}", domain_url.unwrap_or(session.client.url()), response.code), response))
+    let response = session
+        .client
+        .post_query::<LoginCodeResponse>("/v1/login-codes", &query, &(), headline)
+        .await?
+        .value;
+    Ok((
+        format!(
+            "{}/#code={}",
+            domain_url.unwrap_or(session.client.url()),
+            response.code
+        ),
+        response,
+    ))
 }
 
 /// Returns the URL of the API domain, if an ingress node serves it and browsers accept it without a warning. Returns
@@ -58,12 +87,30 @@ async fn create_link_at(session: &Session, domain_url: Option<&str>) -> Result<(
 async fn api_domain_url(session: &Session) -> Option<String> {
     let deadline = Instant::now() + LOCAL_INGRESS_WAIT;
     loop {
-        let request = session.client.get::<IngressView>("/v1/ingress", &[], "cannot read the ingress settings");
-        let ingress = tokio::time::timeout_at(deadline, request).await.ok()?.ok()?.value;
+        let request = session.client.get::<IngressView>(
+            "/v1/ingress",
+            &[],
+            "cannot read the ingress settings",
+        );
+        let ingress = tokio::time::timeout_at(deadline, request)
+            .await
+            .ok()?
+            .ok()?
+            .value;
         let is_local = ingress.api_domain?.rsplit('.').next() == Some("localhost");
-        let is_served = ingress.nodes.iter().any(|node| node.up && if is_local { node.http_port } else { node.https_port }.is_some());
+        let is_served = ingress.nodes.iter().any(|node| {
+            node.up
+                && if is_local {
+                    node.http_port
+                } else {
+                    node.https_port
+                }
+                .is_some()
+        });
         if is_served || !is_local {
-            return ingress.api_url.filter(|url| is_served && (is_local || url.starts_with("https://")));
+            return ingress
+                .api_url
+                .filter(|url| is_served && (is_local || url.starts_with("https://")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -28,7 +28,9 @@ enum ContextCommand {
     #[command(after_help = "Examples:\n  optimus context use staging")]
     Use { name: String },
     /// Set the default project and environment of a context
-    #[command(after_help = "Examples:\n  optimus context set --project shop --env prod\n  optimus context set staging --project \"\"")]
+    #[command(
+        after_help = "Examples:\n  optimus context set --project shop --env prod\n  optimus context set staging --project \"\""
+    )]
     Set {
         /// Context to change [default: the current one]
         name: Option<String>,
@@ -58,8 +60,18 @@ fn require_context(store: &ContextStore, name: &str) -> Result<(), Failure> {
     if names.iter().any(|existing| existing == name) {
         return Ok(());
     }
-    let missing = Failure::new(Exit::NotFound, format!("context `{}` not found", crate::ui::error::escape_control(name)));
-    Err(if names.is_empty() { missing } else { missing.hint(format!("available contexts: {}", names.join(", "))) })
+    let missing = Failure::new(
+        Exit::NotFound,
+        format!(
+            "context `{}` not found",
+            crate::ui::error::escape_control(name)
+        ),
+    );
+    Err(if names.is_empty() {
+        missing
+    } else {
+        missing.hint(format!("available contexts: {}", names.join(", ")))
+    })
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
@@ -72,26 +84,37 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             terminal.note(&format!("switched to context `{name}`"));
             Ok(())
         }
-        ContextCommand::Set { name, project, environment } => {
+        ContextCommand::Set {
+            name,
+            project,
+            environment,
+        } => {
             let current = store.current().map_err(store_error)?;
-            let name = name
-                .clone()
-                .or(current)
-                .ok_or_else(|| Failure::usage("no current context").hint("pass a context name, or run `optimus context use NAME`"))?;
+            let name = name.clone().or(current).ok_or_else(|| {
+                Failure::usage("no current context")
+                    .hint("pass a context name, or run `optimus context use NAME`")
+            })?;
             require_context(&store, &name)?;
             let mut context = store.read(&name).map_err(store_error)?;
             let set = |flag: &Option<String>, field: &mut Option<Name>| -> Result<(), Failure> {
                 match flag.as_deref() {
                     None => {}
                     Some("") => *field = None,
-                    Some(text) => *field = Some(Name::new(text).map_err(|error| Failure::usage(error.to_string()))?),
+                    Some(text) => {
+                        *field = Some(
+                            Name::new(text).map_err(|error| Failure::usage(error.to_string()))?,
+                        )
+                    }
                 }
                 Ok(())
             };
             set(project, &mut context.project)?;
             set(environment, &mut context.environment)?;
             store.write(&name, &context).map_err(store_error)?;
-            let format_name = |name: &Option<Name>| name.as_ref().map_or_else(|| "any".to_owned(), Name::to_string);
+            let format_name = |name: &Option<Name>| {
+                name.as_ref()
+                    .map_or_else(|| "any".to_owned(), Name::to_string)
+            };
             terminal.note(&format!(
                 "context `{name}` defaults to project {}, environment {}",
                 format_name(&context.project),
@@ -104,7 +127,9 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             confirm_if_interactive(
                 terminal,
                 *yes,
-                &format!("This will delete context `{name}` and its stored credential from this machine."),
+                &format!(
+                    "This will delete context `{name}` and its stored credential from this machine."
+                ),
             )?;
             let next = store.names().into_iter().find(|other| other != name);
             context::remove_context(name, next.as_deref()).map_err(store_error)?;
@@ -131,9 +156,20 @@ fn list(store: &ContextStore, terminal: &Terminal) -> Result<(), Failure> {
         objects.push(serde_json::json!({
             "name": name, "current": is_current, "url": url, "user": user, "project": project, "environment": environment,
         }));
-        let text = |name: Option<Name>| name.map_or_else(|| "-".to_owned(), |name| name.to_string());
-        let mark = if is_current { format!("{name} *") } else { name.clone() };
-        rows.push(vec![mark, url, user.unwrap_or_else(|| "(token)".into()), text(project), text(environment)]);
+        let text =
+            |name: Option<Name>| name.map_or_else(|| "-".to_owned(), |name| name.to_string());
+        let mark = if is_current {
+            format!("{name} *")
+        } else {
+            name.clone()
+        };
+        rows.push(vec![
+            mark,
+            url,
+            user.unwrap_or_else(|| "(token)".into()),
+            text(project),
+            text(environment),
+        ]);
     }
     if terminal.json {
         terminal.json_document(&objects)?;

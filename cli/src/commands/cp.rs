@@ -43,8 +43,13 @@ enum Location {
 /// `/`.
 fn parse_location(text: &str) -> Location {
     match text.split_once(':') {
-        Some((replica_name, path)) if !replica_name.is_empty() && !replica_name.starts_with(['/', '.']) => {
-            Location::Replica { replica: replica_name.to_owned(), path: if path.is_empty() { "." } else { path }.to_owned() }
+        Some((replica_name, path))
+            if !replica_name.is_empty() && !replica_name.starts_with(['/', '.']) =>
+        {
+            Location::Replica {
+                replica: replica_name.to_owned(),
+                path: if path.is_empty() { "." } else { path }.to_owned(),
+            }
         }
         _ => Location::Local(text.into()),
     }
@@ -54,12 +59,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let headline = format!("cannot copy {} to {}", args.from, args.to);
     let entries = match (parse_location(&args.from), parse_location(&args.to)) {
-        (Location::Replica { replica: replica_name, path }, Location::Local(local_path)) => {
-            download(&session, &replica_name, path, &local_path, &headline).await?
-        }
-        (Location::Local(local_path), Location::Replica { replica: replica_name, path }) => {
-            upload(&session, &replica_name, path, &local_path, &headline).await?
-        }
+        (
+            Location::Replica {
+                replica: replica_name,
+                path,
+            },
+            Location::Local(local_path),
+        ) => download(&session, &replica_name, path, &local_path, &headline).await?,
+        (
+            Location::Local(local_path),
+            Location::Replica {
+                replica: replica_name,
+                path,
+            },
+        ) => upload(&session, &replica_name, path, &local_path, &headline).await?,
         _ => {
             return Err(Failure::usage(headline)
                 .because("exactly one of the paths must be in a replica")
@@ -67,23 +80,43 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
     };
     if let Some(entries) = entries {
-        terminal.note(&format!("copied {}", pluralize(entries, "file", "files and directories")));
+        terminal.note(&format!(
+            "copied {}",
+            pluralize(entries, "file", "files and directories")
+        ));
     }
     Ok(())
 }
 
 /// Opens `/` as the root, so that local symlinks resolve as usual, and makes `path` absolute.
 fn open_local(path: &Path) -> std::io::Result<(ConfinedDir, PathBuf)> {
-    Ok((ConfinedDir::open(Path::new("/"))?, std::path::absolute(path)?))
+    Ok((
+        ConfinedDir::open(Path::new("/"))?,
+        std::path::absolute(path)?,
+    ))
 }
 
-async fn download(session: &Session, replica: &str, path: String, local_path: &Path, headline: &str) -> Result<Option<u64>, Failure> {
+async fn download(
+    session: &Session,
+    replica: &str,
+    path: String,
+    local_path: &Path,
+    headline: &str,
+) -> Result<Option<u64>, Failure> {
     let failed = |cause: String| Failure::new(Exit::Failed, headline).because(cause);
     let (root, local_path) = open_local(local_path).map_err(|e| failed(e.to_string()))?;
     let (target, _) = session.resolve_replica(replica).await?;
-    let (_to_replica, mut from_replica) = session.client.open_websocket(&format!("{target}:download"), &[("path", path)], headline).await?;
+    let (_to_replica, mut from_replica) = session
+        .client
+        .open_websocket(&format!("{target}:download"), &[("path", path)], headline)
+        .await?;
     let (chunk_tx, mut chunk_rx) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
-    let unpack = tokio::task::spawn_blocking(move || root.unpack(&local_path, CallbackReader::new(|| chunk_rx.blocking_recv())));
+    let unpack = tokio::task::spawn_blocking(move || {
+        root.unpack(
+            &local_path,
+            CallbackReader::new(|| chunk_rx.blocking_recv()),
+        )
+    });
     let end = loop {
         match from_replica.next().await {
             Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if !bytes.is_empty() => {
@@ -105,17 +138,35 @@ async fn download(session: &Session, replica: &str, path: String, local_path: &P
     Ok(Some(unpacked.map_err(|e| failed(e.to_string()))?))
 }
 
-async fn upload(session: &Session, replica: &str, path: String, local_path: &Path, headline: &str) -> Result<Option<u64>, Failure> {
+async fn upload(
+    session: &Session,
+    replica: &str,
+    path: String,
+    local_path: &Path,
+    headline: &str,
+) -> Result<Option<u64>, Failure> {
     let failed = |cause: String| Failure::new(Exit::Failed, headline).because(cause);
     let (root, local_path) = open_local(local_path).map_err(|e| failed(e.to_string()))?;
-    std::fs::symlink_metadata(&local_path).map_err(|e| failed(format!("{}: {e}", local_path.display())))?;
+    std::fs::symlink_metadata(&local_path)
+        .map_err(|e| failed(format!("{}: {e}", local_path.display())))?;
     let (target, _) = session.resolve_replica(replica).await?;
-    let (mut to_replica, mut from_replica) =
-        session.client.open_websocket(&format!("{target}:upload"), &[("path", path)], headline).await?;
+    let (mut to_replica, mut from_replica) = session
+        .client
+        .open_websocket(&format!("{target}:upload"), &[("path", path)], headline)
+        .await?;
     let (chunk_tx, mut chunk_rx) = mpsc::channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
     let pack = tokio::task::spawn_blocking(move || {
         let chunk_tx = |bytes| chunk_tx.blocking_send(bytes).is_ok();
-        root.pack(&local_path, BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: chunk_tx }))
+        root.pack(
+            &local_path,
+            BufWriter::with_capacity(
+                STREAM_CHUNK_MAX,
+                CallbackWriter {
+                    chunk_max: STREAM_CHUNK_MAX,
+                    send: chunk_tx,
+                },
+            ),
+        )
     });
     let send = async {
         while let Some(chunk) = chunk_rx.recv().await {
@@ -130,7 +181,9 @@ async fn upload(session: &Session, replica: &str, path: String, local_path: &Pat
                 std::future::pending().await
             }
             // The send failed, so let the receiving half report the replica's error.
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => std::future::pending().await,
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
+                std::future::pending().await
+            }
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         }
@@ -157,12 +210,21 @@ mod tests {
 
     #[test]
     fn location_is_local_or_in_a_replica() {
-        let in_replica = |in_replica: &str, path: &str| Location::Replica { replica: in_replica.into(), path: path.into() };
+        let in_replica = |in_replica: &str, path: &str| Location::Replica {
+            replica: in_replica.into(),
+            path: path.into(),
+        };
         assert_eq!(parse_location("web-0:/x"), in_replica("web-0", "/x"));
-        assert_eq!(parse_location("shop/prod/web-0:a:b"), in_replica("shop/prod/web-0", "a:b"));
+        assert_eq!(
+            parse_location("shop/prod/web-0:a:b"),
+            in_replica("shop/prod/web-0", "a:b")
+        );
         assert_eq!(parse_location("web-0:"), in_replica("web-0", "."));
         for local_path in ["x", "./a:b", "/a:b", ":"] {
-            assert_eq!(parse_location(local_path), Location::Local(local_path.into()));
+            assert_eq!(
+                parse_location(local_path),
+                Location::Local(local_path.into())
+            );
         }
     }
 }

@@ -75,45 +75,86 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     // Report errors in the project file before errors in the session.
     let session = Session::open(global, &args.scope, terminal);
     let cluster = session.as_ref().ok();
-    let in_project = || args.scope.project.clone().or_else(|| cluster?.defaults.project.clone());
+    let in_project = || {
+        args.scope
+            .project
+            .clone()
+            .or_else(|| cluster?.defaults.project.clone())
+    };
     let origin = args.from.open(&args.path, in_project, &terminal)?;
     let (mut request, sources) = match &args.plan {
         Some(path) => (read_plan(path)?, None),
         None => {
             let (request, sources) = match &origin {
                 Some(origin) => {
-                    build_request_from_source(&origin.source, &args.scope, cluster, &terminal, |parsed| origin.add_commit_label(parsed))
-                        .await?
+                    build_request_from_source(
+                        &origin.source,
+                        &args.scope,
+                        cluster,
+                        &terminal,
+                        |parsed| origin.add_commit_label(parsed),
+                    )
+                    .await?
                 }
                 None => build_request(&args.path, &args.scope, cluster, &terminal).await?,
             };
-            (DeployRequest { if_revision: args.if_revision, ..request }, Some(sources))
+            (
+                DeployRequest {
+                    if_revision: args.if_revision,
+                    ..request
+                },
+                Some(sources),
+            )
         }
     };
     if args.from.image().is_some() {
         // Each image is its own source, so no other deploy drops its workload.
-        request.file = request.spec.workloads.keys().next().map(|name| format!("--image {name}"));
+        request.file = request
+            .spec
+            .workloads
+            .keys()
+            .next()
+            .map(|name| format!("--image {name}"));
     }
     let session = session?;
     if let Some(sources) = sources {
         upload::upload_sources(&session, &mut request.spec, &sources).await?;
         if !args.dry_run {
-            crate::client::imported_secrets::store(&session, &request.spec, &sources.secrets).await?;
+            crate::client::imported_secrets::store(&session, &request.spec, &sources.secrets)
+                .await?;
         }
     }
     if args.dry_run {
         return dry_run(&session, &request).await;
     }
-    let to_prune = if args.prune { prune::confirm(&session, &request, args.yes).await? } else { Vec::new() };
+    let to_prune = if args.prune {
+        prune::confirm(&session, &request, args.yes).await?
+    } else {
+        Vec::new()
+    };
     deploy(&session, &request, args.wait.limit(), &to_prune).await
 }
 
 /// Reads a file written by `optimus plan --out`.
 fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
-    let failed = |cause: String| Failure::new(Exit::Usage, format!("cannot read the plan {}", path.display())).because(cause);
+    let failed = |cause: String| {
+        Failure::new(
+            Exit::Usage,
+            format!("cannot read the plan {}", path.display()),
+        )
+        .because(cause)
+    };
     let text = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
-    let PlanFile { plan, source, file } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
-    Ok(DeployRequest { spec: plan.spec, source, if_revision: None, if_plan: Some(plan.digest), unsaid: BTreeMap::new(), file })
+    let PlanFile { plan, source, file } =
+        serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
+    Ok(DeployRequest {
+        spec: plan.spec,
+        source,
+        if_revision: None,
+        if_plan: Some(plan.digest),
+        unsaid: BTreeMap::new(),
+        file,
+    })
 }
 
 /// Deploys `paths` in order and waits for each, as `optimus deploy PATH` would.
@@ -121,9 +162,19 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
 /// # Errors
 /// Returns the first failure. The remaining paths are not deployed.
 #[cfg(feature = "host")]
-pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Duration>) -> Result<(), Failure> {
+pub async fn deploy_paths(
+    session: &Session,
+    paths: &[PathBuf],
+    limit: Option<Duration>,
+) -> Result<(), Failure> {
     for path in paths {
-        let (mut request, sources) = build_request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;
+        let (mut request, sources) = build_request(
+            path,
+            &ScopeArgs::default(),
+            Some(session),
+            &session.terminal,
+        )
+        .await?;
         upload::upload_sources(session, &mut request.spec, &sources).await?;
         crate::client::imported_secrets::store(session, &request.spec, &sources.secrets).await?;
         deploy(session, &request, limit, &[]).await?;
@@ -149,18 +200,29 @@ async fn build_request_from_source(
     terminal: &Terminal,
     change: impl FnOnce(&mut ParsedProject),
 ) -> Result<(DeployRequest, SourceDirs), Failure> {
-    let read = |source: &ProjectFile| source.parse(scope.environment.as_ref(), scope.project.as_ref());
+    let read =
+        |source: &ProjectFile| source.parse(scope.environment.as_ref(), scope.project.as_ref());
     let parsed = read(source)?;
     let fallback = match cluster {
-        Some(session) if source.uses_detected_dockerfile(&parsed) && !session.runs_containers().await? => source.without_containers(),
+        Some(session)
+            if source.uses_detected_dockerfile(&parsed) && !session.runs_containers().await? =>
+        {
+            source.without_containers()
+        }
         _ => None,
     };
     // If the project cannot be built without containers, keep the image and let the cluster report what it lacks.
-    let reparsed = fallback.as_ref().and_then(|fallback| Some((fallback, read(fallback).ok()?)));
+    let reparsed = fallback
+        .as_ref()
+        .and_then(|fallback| Some((fallback, read(fallback).ok()?)));
     let (source, mut parsed) = reparsed.unwrap_or((source, parsed));
     change(&mut parsed);
     if let Some(found) = &source.detected {
-        let evidence = found.decisions.first().map(|decision| format!(" from {}", decision.because)).unwrap_or_default();
+        let evidence = found
+            .decisions
+            .first()
+            .map(|decision| format!(" from {}", decision.because))
+            .unwrap_or_default();
         let title = &found.title;
         terminal.note(&format!(
             "no optimus.toml: detected {title}{evidence}; run `optimus init` to save these settings (add --explain for details)"
@@ -170,7 +232,10 @@ async fn build_request_from_source(
         }
     }
     for warning in &parsed.warnings {
-        terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
+        terminal.note(&format!(
+            "{} {warning}",
+            terminal.stderr_paint().busy("warning:")
+        ));
     }
     Ok((
         DeployRequest {
@@ -181,15 +246,37 @@ async fn build_request_from_source(
             unsaid: parsed.inherited,
             file: Some(source.identity()),
         },
-        SourceDirs { base: source.base_dir.clone(), built: parsed.sources, secrets: source.secrets.clone() },
+        SourceDirs {
+            base: source.base_dir.clone(),
+            built: parsed.sources,
+            secrets: source.secrets.clone(),
+        },
     ))
 }
 
-async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Duration>, to_prune: &[WorkloadKey]) -> Result<(), Failure> {
-    let ProjectSpec { project, environment, workloads: _ } = &request.spec;
+async fn deploy(
+    session: &Session,
+    request: &DeployRequest,
+    limit: Option<Duration>,
+    to_prune: &[WorkloadKey],
+) -> Result<(), Failure> {
+    let ProjectSpec {
+        project,
+        environment,
+        workloads: _,
+    } = &request.spec;
     let headline = format!("cannot deploy {project} to {environment}");
-    let response = session.client.post::<DeployResponse>("/v1/deploy", request, &headline).await?;
-    follow_and_report(session, response.value.clone(), limit, response.request_id.as_deref()).await?;
+    let response = session
+        .client
+        .post::<DeployResponse>("/v1/deploy", request, &headline)
+        .await?;
+    follow_and_report(
+        session,
+        response.value.clone(),
+        limit,
+        response.request_id.as_deref(),
+    )
+    .await?;
     prune::remove(session, &response.value, to_prune).await
 }
 
@@ -208,16 +295,33 @@ pub async fn follow_and_report(
     let mut deployments = response.deployments.clone();
     let mut unchanged = Vec::new();
     for key in &response.unchanged {
-        let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot follow the deployment").await?.value;
-        match workload.deployment.filter(|deployment| !deployment.phase.is_final()) {
+        let workload = session
+            .client
+            .get::<Workload>(&target::path(key), &[], "cannot follow the deployment")
+            .await?
+            .value;
+        match workload
+            .deployment
+            .filter(|deployment| !deployment.phase.is_final())
+        {
             Some(deployment) => {
-                session.terminal.note(&format!("{key}: already up to date; following its deployment in progress"));
+                session.terminal.note(&format!(
+                    "{key}: already up to date; following its deployment in progress"
+                ));
                 deployments.push(deployment);
             }
             None => unchanged.push(key.clone()),
         }
     }
-    let (last_seen, outcome) = wait_for_deployments(session, deployments, &unchanged, response.index, limit, request_id).await;
+    let (last_seen, outcome) = wait_for_deployments(
+        session,
+        deployments,
+        &unchanged,
+        response.index,
+        limit,
+        request_id,
+    )
+    .await;
     for deployment in &mut response.deployments {
         if let Some(end) = last_seen.iter().find(|end| end.id == deployment.id) {
             *deployment = end.clone();
@@ -228,7 +332,12 @@ pub async fn follow_and_report(
     }
     outcome?;
     if !session.terminal.json {
-        let mut keys: Vec<WorkloadKey> = response.deployments.iter().map(|d| d.key.clone()).chain(response.unchanged).collect();
+        let mut keys: Vec<WorkloadKey> = response
+            .deployments
+            .iter()
+            .map(|d| d.key.clone())
+            .chain(response.unchanged)
+            .collect();
         keys.sort();
         print_endpoints(session, &keys).await?;
     }
@@ -245,11 +354,20 @@ fn print_started(session: &Session, response: &DeployResponse) -> Result<(), Fai
         return Ok(());
     }
     for deployment in &response.deployments {
-        session.terminal.line(&format!("{} {}", deployment.key, deployment.id))?;
+        session
+            .terminal
+            .line(&format!("{} {}", deployment.key, deployment.id))?;
     }
     if !response.deployments.is_empty() {
-        let ids: Vec<String> = response.deployments.iter().map(|deployment| short_id(deployment.id)).collect();
-        session.terminal.note(&format!("started; follow with `optimus deploy --resume {}`", ids.join(",")));
+        let ids: Vec<String> = response
+            .deployments
+            .iter()
+            .map(|deployment| short_id(deployment.id))
+            .collect();
+        session.terminal.note(&format!(
+            "started; follow with `optimus deploy --resume {}`",
+            ids.join(",")
+        ));
     }
     Ok(())
 }
@@ -268,44 +386,70 @@ async fn wait_for_deployments(
     let (states, followed) = follow::follow(session, deployments, index, Some(limit)).await;
     let mut failures = Vec::new();
     // Fetching the logs of failed replicas would delay the exit after Ctrl-C.
-    if !followed.as_ref().is_err_and(|failure| failure.exit == Exit::Interrupted) {
-        for progress in states.values().filter(|progress| progress.deployment.is_settled()) {
-            failures.extend(follow::deployment_failure(&session.client, progress, request_id).await);
+    if !followed
+        .as_ref()
+        .is_err_and(|failure| failure.exit == Exit::Interrupted)
+    {
+        for progress in states
+            .values()
+            .filter(|progress| progress.deployment.is_settled())
+        {
+            failures
+                .extend(follow::deployment_failure(&session.client, progress, request_id).await);
         }
     }
     failures.extend(followed.err());
     for failure in &failures {
         failure.print(terminal);
     }
-    let last_seen: Vec<Deployment> = states.into_values().map(|progress| progress.deployment).collect();
+    let last_seen: Vec<Deployment> = states
+        .into_values()
+        .map(|progress| progress.deployment)
+        .collect();
     if !failures.is_empty() {
         terminal.note("");
     }
     for line in summary_lines(&last_seen, unchanged, terminal.stderr_paint()) {
         terminal.note_paragraph(&line);
     }
-    for deployment in last_seen.iter().filter(|deployment| deployment.is_settled() && deployment.phase.is_forward()) {
+    for deployment in last_seen
+        .iter()
+        .filter(|deployment| deployment.is_settled() && deployment.phase.is_forward())
+    {
         let next = match deployment {
             held if held.is_held() => "approve",
             paused if paused.paused => "resume",
             _ => "promote",
         };
         let key = &deployment.key;
-        terminal.note(&format!("  hint: continue with `optimus {next} {key}`, or cancel with `optimus abort {key}`"));
+        terminal.note(&format!(
+            "  hint: continue with `optimus {next} {key}`, or cancel with `optimus abort {key}`"
+        ));
     }
-    (last_seen, failures.last().map_or(Ok(()), |failure| Err(Failure::quiet(failure.exit))))
+    (
+        last_seen,
+        failures
+            .last()
+            .map_or(Ok(()), |failure| Err(Failure::quiet(failure.exit))),
+    )
 }
 
 /// Prints the URLs or endpoints of the workloads. Private ports go to standard error, because this machine cannot
 /// connect to them.
 async fn print_endpoints(session: &Session, keys: &[WorkloadKey]) -> Result<(), Failure> {
     for key in keys {
-        let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot read the endpoints").await?.value;
+        let workload = session
+            .client
+            .get::<Workload>(&target::path(key), &[], "cannot read the endpoints")
+            .await?
+            .value;
         for endpoint in endpoints::public(&workload) {
             session.terminal.line(&format!("{key} {endpoint}"))?;
         }
         for endpoint in endpoints::private(&workload) {
-            session.terminal.note(&format!("{key} {endpoint} (private)"));
+            session
+                .terminal
+                .note(&format!("{key} {endpoint} (private)"));
         }
     }
     Ok(())
@@ -316,16 +460,30 @@ async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Re
     let mut index = 0;
     for id in ids {
         let id = id.resolve(&session.client, "deployments").await?;
-        let response =
-            session.client.get::<Deployment>(&format!("/v1/deployments/{id}"), &[], &format!("cannot follow deployment {id}")).await?;
+        let response = session
+            .client
+            .get::<Deployment>(
+                &format!("/v1/deployments/{id}"),
+                &[],
+                &format!("cannot follow deployment {id}"),
+            )
+            .await?;
         index = response.index.unwrap_or(index).max(index);
         deployments.push(response.value);
     }
-    let keys: Vec<WorkloadKey> = deployments.iter().map(|deployment| deployment.key.clone()).collect();
+    let keys: Vec<WorkloadKey> = deployments
+        .iter()
+        .map(|deployment| deployment.key.clone())
+        .collect();
     let limit = limit.unwrap_or(crate::flags::WAIT_DEFAULT);
-    let (last_seen, outcome) = wait_for_deployments(session, deployments, &[], index, limit, None).await;
+    let (last_seen, outcome) =
+        wait_for_deployments(session, deployments, &[], index, limit, None).await;
     if session.terminal.json {
-        session.terminal.json_document(&DeployResponse { deployments: last_seen, index, ..DeployResponse::default() })?;
+        session.terminal.json_document(&DeployResponse {
+            deployments: last_seen,
+            index,
+            ..DeployResponse::default()
+        })?;
     }
     outcome?;
     if !session.terminal.json {
@@ -338,18 +496,42 @@ async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Re
 async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
     let headline = "cannot preview the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
-    let response = session.client.post_query::<DeployResponse>("/v1/deploy", &[("dry_run", "true".into())], request, headline).await?.value;
+    let response = session
+        .client
+        .post_query::<DeployResponse>(
+            "/v1/deploy",
+            &[("dry_run", "true".into())],
+            request,
+            headline,
+        )
+        .await?
+        .value;
     let mut plan = Vec::new();
-    let ProjectSpec { project, environment, mut workloads } = request.spec.clone();
+    let ProjectSpec {
+        project,
+        environment,
+        mut workloads,
+    } = request.spec.clone();
     apply_environment_defaults(session, request, &mut workloads).await?;
     for (workload, wanted) in &workloads {
-        let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
-        let deployed = match session.client.get::<Workload>(&target::path(&key), &[], headline).await {
+        let key = WorkloadKey {
+            project: project.clone(),
+            environment: environment.clone(),
+            workload: workload.clone(),
+        };
+        let deployed = match session
+            .client
+            .get::<Workload>(&target::path(&key), &[], headline)
+            .await
+        {
             Ok(response) => Some(response.value),
             Err(failure) if failure.exit == Exit::NotFound => None,
             Err(failure) => return Err(failure),
         };
-        let json = |value| serde_json::to_value(value).map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()));
+        let json = |value| {
+            serde_json::to_value(value)
+                .map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))
+        };
         let mut changes = Vec::new();
         if let Some(deployed) = &deployed {
             let mut wanted = wanted.clone();
@@ -375,17 +557,27 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
                 serde_json::json!({"workload": key.to_string(), "verdict": verdict, "changes": changes})
             })
             .collect();
-        session.terminal.json_document(&serde_json::json!({ "items": items, "dropped": response.dropped }))?;
+        session
+            .terminal
+            .json_document(&serde_json::json!({ "items": items, "dropped": response.dropped }))?;
         return Ok(());
     }
     let paint = session.terminal.stdout_paint();
     for (key, verdict, changes) in &plan {
-        session.terminal.line(&format!("{} {key}", paint.bold(verdict)))?;
+        session
+            .terminal
+            .line(&format!("{} {key}", paint.bold(verdict)))?;
         for (field, from, to) in changes.iter().take(DIFFERENCES_MAX) {
-            session.terminal.line(&format!("  {field}: {} -> {}", paint.bad(&format_value(from)), paint.good(&format_value(to))))?;
+            session.terminal.line(&format!(
+                "  {field}: {} -> {}",
+                paint.bad(&format_value(from)),
+                paint.good(&format_value(to))
+            ))?;
         }
         if changes.len() > DIFFERENCES_MAX {
-            session.terminal.line(&format!("  and {} more", changes.len() - DIFFERENCES_MAX))?;
+            session
+                .terminal
+                .line(&format!("  and {} more", changes.len() - DIFFERENCES_MAX))?;
         }
     }
     prune::warn(&session.terminal, &response.dropped);
@@ -401,18 +593,36 @@ async fn apply_environment_defaults(
 ) -> Result<(), Failure> {
     if request.unsaid.values().any(|left| left.secrets) {
         // Only the server knows which secrets exist and which of them apply.
-        let plan = session.client.post::<optimus_api_types::v1::PlanResponse>("/v1/plan", request, "cannot plan the deploy").await?.value;
+        let plan = session
+            .client
+            .post::<optimus_api_types::v1::PlanResponse>(
+                "/v1/plan",
+                request,
+                "cannot plan the deploy",
+            )
+            .await?
+            .value;
         *workloads = plan.spec.workloads;
         return Ok(());
     }
-    let path = format!("/v1/projects/{}/envs/{}", request.spec.project, request.spec.environment);
-    let rules = match session.client.get::<Environment>(&path, &[], "cannot read the environment").await {
+    let path = format!(
+        "/v1/projects/{}/envs/{}",
+        request.spec.project, request.spec.environment
+    );
+    let rules = match session
+        .client
+        .get::<Environment>(&path, &[], "cannot read the environment")
+        .await
+    {
         Ok(response) => response.value.rules,
         Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
         Err(failure) => return Err(failure),
     };
     for (name, inherited) in &request.unsaid {
-        workloads.get_mut(name).into_iter().for_each(|spec| rules.apply_defaults(spec, *inherited));
+        workloads
+            .get_mut(name)
+            .into_iter()
+            .for_each(|spec| rules.apply_defaults(spec, *inherited));
     }
     Ok(())
 }
@@ -421,11 +631,23 @@ async fn apply_environment_defaults(
 fn diff_json(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, Value, Value)>) {
     match (from, to) {
         (Value::Object(from), Value::Object(to)) => {
-            let mut names: Vec<&String> = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name))).collect();
+            let mut names: Vec<&String> = from
+                .keys()
+                .chain(to.keys().filter(|name| !from.contains_key(*name)))
+                .collect();
             names.sort();
             for name in names {
-                let path = if field.is_empty() { name.clone() } else { format!("{field}.{name}") };
-                diff_json(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), found);
+                let path = if field.is_empty() {
+                    name.clone()
+                } else {
+                    format!("{field}.{name}")
+                };
+                diff_json(
+                    &path,
+                    from.get(name).unwrap_or(&Value::Null),
+                    to.get(name).unwrap_or(&Value::Null),
+                    found,
+                );
             }
         }
         (from, to) if from == to => {}
@@ -452,8 +674,15 @@ mod tests {
         let from = json!({"a": {"b": 1, "c": 2}, "gone": true, "same": [1]});
         let to = json!({"a": {"b": 1, "c": 3}, "new": "x", "same": [1]});
         diff_json("", &from, &to, &mut found);
-        let lines: Vec<String> =
-            found.iter().map(|(field, from, to)| format!("{field}: {} -> {}", format_value(from), format_value(to))).collect();
-        assert_eq!(lines, ["a.c: 2 -> 3", "gone: true -> unset", "new: unset -> \"x\""]);
+        let lines: Vec<String> = found
+            .iter()
+            .map(|(field, from, to)| {
+                format!("{field}: {} -> {}", format_value(from), format_value(to))
+            })
+            .collect();
+        assert_eq!(
+            lines,
+            ["a.c: 2 -> 3", "gone: true -> unset", "new: unset -> \"x\""]
+        );
     }
 }

@@ -42,7 +42,10 @@ struct ListArgs {
 #[derive(Debug, clap::Subcommand)]
 enum DeploymentsCommand {
     /// List deployments, newest first
-    #[command(after_help = "Examples:\n  optimus deployments list web --all", visible_alias = "ls")]
+    #[command(
+        after_help = "Examples:\n  optimus deployments list web --all",
+        visible_alias = "ls"
+    )]
     List(ListArgs),
     /// Show the status, steps, deadline and reason of a deployment
     #[command(after_help = "Examples:\n  optimus deployments show 7f0e4a11")]
@@ -57,12 +60,29 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let inner = match &args.what {
         None => outer,
         Some(DeploymentsCommand::List(inner)) => inner,
-        Some(DeploymentsCommand::Show { id }) => return show(&Session::open(global, &ScopeArgs::default(), terminal)?, id).await,
+        Some(DeploymentsCommand::Show { id }) => {
+            return show(&Session::open(global, &ScopeArgs::default(), terminal)?, id).await;
+        }
     };
     // Filters may come before or after `list`.
-    let Scope { project, environment } = inner.scope.scope().or(&outer.scope.scope());
-    let session = Session::open(global, &ScopeArgs { project, environment }, terminal)?;
-    list(&session, inner.workload.as_deref().or(outer.workload.as_deref()), inner.all || outer.all).await
+    let Scope {
+        project,
+        environment,
+    } = inner.scope.scope().or(&outer.scope.scope());
+    let session = Session::open(
+        global,
+        &ScopeArgs {
+            project,
+            environment,
+        },
+        terminal,
+    )?;
+    list(
+        &session,
+        inner.workload.as_deref().or(outer.workload.as_deref()),
+        inner.all || outer.all,
+    )
+    .await
 }
 
 async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<(), Failure> {
@@ -70,18 +90,29 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     let mut scope = session.scope.clone();
     let mut name = None;
     if let Some(text) = workload {
-        let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
-        scope = Scope { project: Some(found.key.project), environment: Some(found.key.environment) };
+        let found =
+            target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
+        scope = Scope {
+            project: Some(found.key.project),
+            environment: Some(found.key.environment),
+        };
         name = Some(found.key.workload);
     }
     let mut query = scope.query();
     query.extend(name.map(|name| ("workload", name.to_string())));
     let headline = "cannot list the deployments";
     let page: Page<Deployment> = if all {
-        session.client.list("/v1/deployments", &query, headline).await?
+        session
+            .client
+            .list("/v1/deployments", &query, headline)
+            .await?
     } else {
         query.push(("page_size", DEFAULT_ROWS.to_string()));
-        session.client.get("/v1/deployments", &query, headline).await?.value
+        session
+            .client
+            .get("/v1/deployments", &query, headline)
+            .await?
+            .value
     };
     if terminal.json {
         terminal.json_document(&page)?;
@@ -104,17 +135,27 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
                 format_phase(d, paint),
                 d.strategy.clone(),
                 // The API reports the workload's present counts, which say nothing about a finished deployment.
-                if d.phase.is_final() { "-".to_owned() } else { format!("{}/{}", d.ready, d.wanted) },
+                if d.phase.is_final() {
+                    "-".to_owned()
+                } else {
+                    format!("{}/{}", d.ready, d.wanted)
+                },
                 d.trigger.clone(),
                 format_age(now.since(d.created_at)),
                 short_id(d.id),
             ];
-            row.extend(has_commits.then(|| d.commit.as_ref().map_or_else(|| "-".to_owned(), |commit| escaped_line(commit.short()))));
+            row.extend(has_commits.then(|| {
+                d.commit
+                    .as_ref()
+                    .map_or_else(|| "-".to_owned(), |commit| escaped_line(commit.short()))
+            }));
             row.push(d.reason.as_ref().map(reason_text).unwrap_or_default());
             row
         })
         .collect();
-    let mut header = vec!["WORKLOAD", "RELEASE", "STATUS", "STRATEGY", "READY", "TRIGGER", "AGE", "ID"];
+    let mut header = vec![
+        "WORKLOAD", "RELEASE", "STATUS", "STRATEGY", "READY", "TRIGGER", "AGE", "ID",
+    ];
     header.extend(has_commits.then_some("COMMIT"));
     header.push("REASON");
     terminal.table(&header, rows)?;
@@ -122,10 +163,16 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
 }
 
 fn format_phase(deployment: &Deployment, paint: Paint) -> String {
-    let label = if deployment.paused { format!("{} (paused)", deployment.phase.as_str()) } else { deployment.phase.as_str().to_owned() };
+    let label = if deployment.paused {
+        format!("{} (paused)", deployment.phase.as_str())
+    } else {
+        deployment.phase.as_str().to_owned()
+    };
     match deployment.phase {
         DeploymentPhase::Succeeded => paint.good(&label),
-        DeploymentPhase::Failed | DeploymentPhase::RolledBack | DeploymentPhase::RollingBack => paint.bad(&label),
+        DeploymentPhase::Failed | DeploymentPhase::RolledBack | DeploymentPhase::RollingBack => {
+            paint.bad(&label)
+        }
         DeploymentPhase::Superseded | DeploymentPhase::Cancelled => paint.dim(&label),
         _ => paint.busy(&label),
     }
@@ -134,7 +181,15 @@ fn format_phase(deployment: &Deployment, paint: Paint) -> String {
 async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
     let id = id.resolve(&session.client, "deployments").await?;
     let terminal = session.terminal;
-    let deployment: Deployment = session.client.get(&format!("/v1/deployments/{id}"), &[], "cannot show the deployment").await?.value;
+    let deployment: Deployment = session
+        .client
+        .get(
+            &format!("/v1/deployments/{id}"),
+            &[],
+            "cannot show the deployment",
+        )
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&deployment)?;
         return Ok(());
@@ -142,12 +197,23 @@ async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
     let now = now();
     terminal.line(&headline(&deployment))?;
     terminal.line(&format!("id        {id}"))?;
-    terminal.line(&format!("status    {}", format_phase(&deployment, terminal.stdout_paint())))?;
+    terminal.line(&format!(
+        "status    {}",
+        format_phase(&deployment, terminal.stdout_paint())
+    ))?;
     if let Some(since) = deployment.since {
-        terminal.line(&format!("since     {} ({})", local_time(since), ago(since, now)))?;
+        terminal.line(&format!(
+            "since     {} ({})",
+            local_time(since),
+            ago(since, now)
+        ))?;
     }
     if let Some(deadline) = deployment.deadline_at {
-        terminal.line(&format!("deadline  {} ({})", local_time(deadline), ago(deadline, now)))?;
+        terminal.line(&format!(
+            "deadline  {} ({})",
+            local_time(deadline),
+            ago(deadline, now)
+        ))?;
     }
     terminal.line(&format!("strategy  {}", deployment.strategy))?;
     if let Some(author) = &deployment.asked_by {
@@ -157,15 +223,35 @@ async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
         terminal.line(&format!("commit    {}", commit_text(commit)))?;
     }
     for (n, step) in deployment.steps.iter().enumerate() {
-        terminal.line(&format!("step {}    {}% for {}: {}", n + 1, step.weight, step.bake, step.status))?;
+        terminal.line(&format!(
+            "step {}    {}% for {}: {}",
+            n + 1,
+            step.weight,
+            step.bake,
+            step.status
+        ))?;
     }
     if let Some(TrafficView { new, old, verdict }) = &deployment.traffic {
-        let format_side = |side: &TrafficSide| format!("{}, {} failed", pluralize(side.requests, "request", "requests"), side.errors);
-        terminal.line(&format!("traffic   new: {}; old: {}", format_side(new), format_side(old)))?;
+        let format_side = |side: &TrafficSide| {
+            format!(
+                "{}, {} failed",
+                pluralize(side.requests, "request", "requests"),
+                side.errors
+            )
+        };
+        terminal.line(&format!(
+            "traffic   new: {}; old: {}",
+            format_side(new),
+            format_side(old)
+        ))?;
         terminal.line(&format!("analysis  {verdict}"))?;
     }
     if let Some(reason) = &deployment.reason {
-        terminal.line(&format!("reason    {} ({})", reason_text(reason), reason.code))?;
+        terminal.line(&format!(
+            "reason    {} ({})",
+            reason_text(reason),
+            reason.code
+        ))?;
     }
     Ok(())
 }

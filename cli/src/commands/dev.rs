@@ -66,8 +66,22 @@ pub struct DevConfig {
 
 impl Args {
     pub fn config(self, terminal: Terminal) -> Result<DevConfig, Failure> {
-        let Args { dirs, data_dir: dir, api_listen, agent_listen, http_listen, https_listen, tunnel_listen, ports, keep } = self;
-        let proxy = ListenAddresses { http: http_listen, https: https_listen, tunnel: tunnel_listen };
+        let Args {
+            dirs,
+            data_dir: dir,
+            api_listen,
+            agent_listen,
+            http_listen,
+            https_listen,
+            tunnel_listen,
+            ports,
+            keep,
+        } = self;
+        let proxy = ListenAddresses {
+            http: http_listen,
+            https: https_listen,
+            tunnel: tunnel_listen,
+        };
         Ok(DevConfig {
             dirs,
             data_dir: dir.map_or_else(|| data_dir("dev", false), Ok)?,

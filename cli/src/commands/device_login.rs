@@ -37,7 +37,12 @@ fn confirmation_code(code: &str) -> String {
     format!("{first}-{second}").to_uppercase()
 }
 
-pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, headline: &str) -> Result<AccessTokenResponse, Failure> {
+pub async fn log_in(
+    http: &reqwest::Client,
+    base: &Url,
+    terminal: &Terminal,
+    headline: &str,
+) -> Result<AccessTokenResponse, Failure> {
     let mut bytes = Zeroizing::new([0u8; 32]);
     HostEnv::new().entropy.fill(bytes.as_mut_slice());
     let secret = Zeroizing::new(hex(bytes.as_slice()));
@@ -47,8 +52,12 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, hea
         "open this page in a browser on any machine and approve the login:\n\n  {address}/admit#{code}\n\ncheck that the page shows the code {}",
         terminal.stderr_paint().busy(&confirmation_code(&code))
     ));
-    let secret = SecretValue::new(secret).map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))?;
-    let request = TokenRequest { device_secret: Some(secret), ..TokenRequest::default() };
+    let secret = SecretValue::new(secret)
+        .map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))?;
+    let request = TokenRequest {
+        device_secret: Some(secret),
+        ..TokenRequest::default()
+    };
     let started = Instant::now();
     let mut notice = WaitNotice::start();
     loop {
@@ -56,7 +65,10 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, hea
             Err(failure) if failure.exit == Exit::NotFound && started.elapsed() < WAIT_MAX => {}
             Err(failure) if failure.exit == Exit::NotFound => {
                 return Err(Failure::new(Exit::TimedOut, headline)
-                    .because(format!("the login was not approved within {} minutes", WAIT_MAX.as_secs() / 60))
+                    .because(format!(
+                        "the login was not approved within {} minutes",
+                        WAIT_MAX.as_secs() / 60
+                    ))
                     .hint("try again, or log in with a password: --user NAME"));
             }
             result => return result,
@@ -72,6 +84,9 @@ mod tests {
 
     #[test]
     fn confirmation_code_is_short_enough_to_compare() {
-        assert_eq!(confirmation_code("3f2a91bc0011223344556677889900aa"), "3F2A-91BC");
+        assert_eq!(
+            confirmation_code("3f2a91bc0011223344556677889900aa"),
+            "3F2A-91BC"
+        );
     }
 }

@@ -30,13 +30,23 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(name) => diagnose_workload(&session, name).await?,
         None => diagnose_scope(&session).await?,
     };
-    if is_healthy { Ok(()) } else { Err(Failure::quiet(Exit::Failed)) }
+    if is_healthy {
+        Ok(())
+    } else {
+        Err(Failure::quiet(Exit::Failed))
+    }
 }
 
 async fn diagnose_workload(session: &Session, name: &str) -> Result<bool, Failure> {
-    let key = target::resolve(&session.client, name, &session.scope, &session.defaults).await?.key;
+    let key = target::resolve(&session.client, name, &session.scope, &session.defaults)
+        .await?
+        .key;
     let path = format!("{}:diagnose", target::path(&key));
-    let diagnosis = session.client.get::<Diagnosis>(&path, &[], &format!("cannot diagnose {key}")).await?.value;
+    let diagnosis = session
+        .client
+        .get::<Diagnosis>(&path, &[], &format!("cannot diagnose {key}"))
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&diagnosis)?;
     } else {
@@ -48,7 +58,11 @@ async fn diagnose_workload(session: &Session, name: &str) -> Result<bool, Failur
 async fn diagnose_scope(session: &Session) -> Result<bool, Failure> {
     let terminal = session.terminal;
     let query = session.scope.query();
-    let list = session.client.get::<DiagnosisList>("/v1/diagnosis", &query, "cannot diagnose the workloads").await?.value;
+    let list = session
+        .client
+        .get::<DiagnosisList>("/v1/diagnosis", &query, "cannot diagnose the workloads")
+        .await?
+        .value;
     let is_healthy = list.items.is_empty();
     if terminal.json {
         terminal.json_document(&list)?;
@@ -59,11 +73,17 @@ async fn diagnose_scope(session: &Session) -> Result<bool, Failure> {
         terminal.line("")?;
     }
     let checked = pluralize(list.checked.into(), "workload", "workloads");
-    let summary =
-        if is_healthy { format!("no problems found in {checked}") } else { format!("problems found in {} of {checked}", list.items.len()) };
+    let summary = if is_healthy {
+        format!("no problems found in {checked}")
+    } else {
+        format!("problems found in {} of {checked}", list.items.len())
+    };
     terminal.line(&summary)?;
     if list.skipped > 0 {
-        terminal.note(&format!("{} more with symptoms were not diagnosed; name a workload, or use --project and --env", list.skipped));
+        terminal.note(&format!(
+            "{} more with symptoms were not diagnosed; name a workload, or use --project and --env",
+            list.skipped
+        ));
     }
     Ok(is_healthy)
 }
@@ -79,19 +99,49 @@ fn print(terminal: Terminal, diagnosis: &Diagnosis) -> Result<(), Failure> {
 }
 
 fn render(diagnosis: &Diagnosis, paint: Paint) -> Vec<String> {
-    let Diagnosis { key, findings, log_lines, gaps: _ } = diagnosis;
+    let Diagnosis {
+        key,
+        findings,
+        log_lines,
+        gaps: _,
+    } = diagnosis;
     if findings.is_empty() {
         return vec![format!("{key}: {}", paint.good("no problems found"))];
     }
-    let field = |label: &str, text: &str| format!("  {label:<10}{}", with_local_times(&plain_text(text)));
+    let field =
+        |label: &str, text: &str| format!("  {label:<10}{}", with_local_times(&plain_text(text)));
     let mut lines = Vec::new();
-    for Finding { cause, confidence, summary, evidence, fix, remedy: _ } in findings {
-        lines.push(format!("{}: {} ({} confidence)", paint.bold(&key.to_string()), paint.bad(cause.title()), confidence.as_str()));
+    for Finding {
+        cause,
+        confidence,
+        summary,
+        evidence,
+        fix,
+        remedy: _,
+    } in findings
+    {
+        lines.push(format!(
+            "{}: {} ({} confidence)",
+            paint.bold(&key.to_string()),
+            paint.bad(cause.title()),
+            confidence.as_str()
+        ));
         lines.push(field("Cause:", summary));
-        lines.extend(evidence.iter().enumerate().map(|(n, fact)| field(if n == 0 { "Evidence:" } else { "" }, &fact.text)));
+        lines.extend(
+            evidence
+                .iter()
+                .enumerate()
+                .map(|(n, fact)| field(if n == 0 { "Evidence:" } else { "" }, &fact.text)),
+        );
         lines.push(field("Fix:", fix));
     }
     let quoted = log_lines.iter().enumerate();
-    lines.extend(quoted.map(|(n, line)| format!("  {:<10}{}", if n == 0 { "Logs:" } else { "" }, clean_line(line, paint))));
+    lines.extend(quoted.map(|(n, line)| {
+        format!(
+            "  {:<10}{}",
+            if n == 0 { "Logs:" } else { "" },
+            clean_line(line, paint)
+        )
+    }));
     lines
 }

@@ -1,8 +1,13 @@
 //! `optimus env`: lists, configures, compares and removes environments.
 
-use optimus_api_types::environments::{Environment, EnvironmentDiff, EnvironmentRequest, EnvironmentWorkload, ReleaseSide, WorkloadDiff};
+use optimus_api_types::environments::{
+    Environment, EnvironmentDiff, EnvironmentRequest, EnvironmentWorkload, ReleaseSide,
+    WorkloadDiff,
+};
 use optimus_api_types::v1::{Page, ReleaseOrigin, RemoveResponse, SpecChange};
-use optimus_common::environment::{EnvironmentRules, FreezeWindow, FrozenUntil, ResourceDefaults, ResourceMaximum};
+use optimus_common::environment::{
+    EnvironmentRules, FreezeWindow, FrozenUntil, ResourceDefaults, ResourceMaximum,
+};
 use optimus_common::{Bytes, Millicores, Name, Span, Timestamp};
 
 use crate::client::Session;
@@ -42,7 +47,9 @@ enum EnvCommand {
         environment: String,
     },
     /// Create an environment with its rules, before anything is deployed to it
-    #[command(after_help = "Examples:\n  optimus env create prod --protected --description \"production\"")]
+    #[command(
+        after_help = "Examples:\n  optimus env create prod --protected --description \"production\""
+    )]
     Create(RulesArgs),
     /// Change the rules of an environment; rules that are not specified stay unchanged
     #[command(
@@ -50,7 +57,9 @@ enum EnvCommand {
     )]
     Set(RulesArgs),
     /// Compare two environments of a project
-    #[command(after_help = "Examples:\n  optimus env diff staging prod\n  optimus env diff shop/staging prod")]
+    #[command(
+        after_help = "Examples:\n  optimus env diff staging prod\n  optimus env diff shop/staging prod"
+    )]
     Diff {
         /// `env` or `project/env`
         from: String,
@@ -115,13 +124,25 @@ struct RulesArgs {
 
 /// Parses an RFC 3339 timestamp.
 fn parse_time(text: &str) -> Result<Timestamp, String> {
-    serde_json::from_value(text.into()).map_err(|_| "expected a time such as 2027-01-04T08:00:00Z".to_owned())
+    serde_json::from_value(text.into())
+        .map_err(|_| "expected a time such as 2027-01-04T08:00:00Z".to_owned())
 }
 
 impl RulesArgs {
     /// Returns `rules` with the specified flags applied.
     fn apply_to(&self, mut rules: EnvironmentRules) -> EnvironmentRules {
-        let RulesArgs { environment: _, description, protected, open, approve_within, freeze, freeze_until, why, thaw, .. } = self;
+        let RulesArgs {
+            environment: _,
+            description,
+            protected,
+            open,
+            approve_within,
+            freeze,
+            freeze_until,
+            why,
+            thaw,
+            ..
+        } = self;
         if let Some(description) = description {
             rules.description.clone_from(description);
         }
@@ -132,21 +153,47 @@ impl RulesArgs {
             rules.frozen = None;
         }
         if !freeze.is_empty() {
-            rules.windows = freeze.iter().map(|window| FreezeWindow { why: why.clone(), ..window.clone() }).collect();
+            rules.windows = freeze
+                .iter()
+                .map(|window| FreezeWindow {
+                    why: why.clone(),
+                    ..window.clone()
+                })
+                .collect();
         }
         if let Some(until) = freeze_until {
-            rules.frozen = Some(FrozenUntil { until: *until, why: why.clone() });
+            rules.frozen = Some(FrozenUntil {
+                until: *until,
+                why: why.clone(),
+            });
         }
-        let (request, limit) = self.memory.map_or((None, None), |(request, limit)| (request, Some(limit)));
-        let ResourceDefaults { cpu, memory_request, memory_limit } = rules.defaults;
+        let (request, limit) = self
+            .memory
+            .map_or((None, None), |(request, limit)| (request, Some(limit)));
+        let ResourceDefaults {
+            cpu,
+            memory_request,
+            memory_limit,
+        } = rules.defaults;
         rules.defaults = ResourceDefaults {
             cpu: self.cpu.or(cpu),
-            memory_request: if limit.is_some() { request } else { memory_request },
+            memory_request: if limit.is_some() {
+                request
+            } else {
+                memory_request
+            },
             memory_limit: limit.or(memory_limit),
         };
-        let ResourceMaximum { cpu, memory, replicas } = rules.maximum;
-        rules.maximum =
-            ResourceMaximum { cpu: self.max_cpu.or(cpu), memory: self.max_memory.or(memory), replicas: self.max_copies.or(replicas) };
+        let ResourceMaximum {
+            cpu,
+            memory,
+            replicas,
+        } = rules.maximum;
+        rules.maximum = ResourceMaximum {
+            cpu: self.max_cpu.or(cpu),
+            memory: self.max_memory.or(memory),
+            replicas: self.max_copies.or(replicas),
+        };
         rules
     }
 }
@@ -158,34 +205,57 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(EnvCommand::Ls { project }) => list(&session, project.as_ref()).await,
         Some(EnvCommand::Show { environment }) => {
             let path = environment_path(&session, environment)?;
-            let environment = session.client.get::<Environment>(&path, &[], "cannot read the environment").await?.value;
+            let environment = session
+                .client
+                .get::<Environment>(&path, &[], "cannot read the environment")
+                .await?
+                .value;
             show(&session, &environment)
         }
         Some(EnvCommand::Create(rules_args)) => {
-            let request = EnvironmentRequest { rules: rules_args.apply_to(EnvironmentRules::default()), if_revision: Some(0) };
+            let request = EnvironmentRequest {
+                rules: rules_args.apply_to(EnvironmentRules::default()),
+                if_revision: Some(0),
+            };
             put_rules(&session, &rules_args.environment, &request).await
         }
         Some(EnvCommand::Set(rules_args)) => {
             let current = session
                 .client
-                .get::<Environment>(&environment_path(&session, &rules_args.environment)?, &[], "cannot read the environment")
+                .get::<Environment>(
+                    &environment_path(&session, &rules_args.environment)?,
+                    &[],
+                    "cannot read the environment",
+                )
                 .await?
                 .value;
-            let request = EnvironmentRequest { rules: rules_args.apply_to(current.rules), if_revision: Some(current.revision) };
+            let request = EnvironmentRequest {
+                rules: rules_args.apply_to(current.rules),
+                if_revision: Some(current.revision),
+            };
             put_rules(&session, &rules_args.environment, &request).await
         }
         Some(EnvCommand::Diff { from, to }) => {
             let path = format!("{}/diff", environment_path(&session, from)?);
             let query = [("to", to.to_string())];
-            let diff = session.client.get::<EnvironmentDiff>(&path, &query, "cannot compare the environments").await?.value;
+            let diff = session
+                .client
+                .get::<EnvironmentDiff>(&path, &query, "cannot compare the environments")
+                .await?
+                .value;
             show_diff(&session, &diff)
         }
         Some(EnvCommand::Rm { environment, yes }) => {
             let (project, name) = resolve_environment(&session, environment)?;
-            let warning = format!("This will permanently remove environment {project}/{name} and its rules.");
+            let warning =
+                format!("This will permanently remove environment {project}/{name} and its rules.");
             confirm_if_interactive(&terminal, *yes, &warning)?;
             let path = environment_path(&session, environment)?;
-            let response = session.client.delete::<RemoveResponse>(&path, "cannot remove the environment").await?.value;
+            let response = session
+                .client
+                .delete::<RemoveResponse>(&path, "cannot remove the environment")
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&response)?;
                 return Ok(());
@@ -196,9 +266,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
 }
 
-async fn put_rules(session: &Session, environment: &str, request: &EnvironmentRequest) -> Result<(), Failure> {
+async fn put_rules(
+    session: &Session,
+    environment: &str,
+    request: &EnvironmentRequest,
+) -> Result<(), Failure> {
     let path = environment_path(session, environment)?;
-    let environment = session.client.put::<Environment>(&path, request, "cannot set the rules of the environment").await?.value;
+    let environment = session
+        .client
+        .put::<Environment>(&path, request, "cannot set the rules of the environment")
+        .await?
+        .value;
     show(session, &environment)
 }
 
@@ -215,20 +293,30 @@ fn resolve_environment(session: &Session, text: &str) -> Result<(Name, Name), Fa
     };
     match (project, Name::new(environment)) {
         (Some(project), Ok(environment)) => Ok((project, environment)),
-        (None, Ok(environment)) if !text.contains('/') => {
-            Err(Failure::new(Exit::Usage, format!("cannot determine the project of environment {environment}"))
-                .because("this directory has no project file, and the context has no default project")
-                .hint(format!("use PROJECT/{environment}")))
-        }
-        _ => Err(Failure::new(Exit::Usage, format!("`{}` is not a valid environment name", escape_control(text)))
-            .hint("use ENV or PROJECT/ENV, such as `shop/prod`")),
+        (None, Ok(environment)) if !text.contains('/') => Err(Failure::new(
+            Exit::Usage,
+            format!("cannot determine the project of environment {environment}"),
+        )
+        .because("this directory has no project file, and the context has no default project")
+        .hint(format!("use PROJECT/{environment}"))),
+        _ => Err(Failure::new(
+            Exit::Usage,
+            format!("`{}` is not a valid environment name", escape_control(text)),
+        )
+        .hint("use ENV or PROJECT/ENV, such as `shop/prod`")),
     }
 }
 
 async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let query: Vec<(&str, String)> = project.map(|project| ("project", project.to_string())).into_iter().collect();
-    let environments: Page<Environment> = session.client.list("/v1/envs", &query, "cannot list the environments").await?;
+    let query: Vec<(&str, String)> = project
+        .map(|project| ("project", project.to_string()))
+        .into_iter()
+        .collect();
+    let environments: Page<Environment> = session
+        .client
+        .list("/v1/envs", &query, "cannot list the environments")
+        .await?;
     if terminal.json {
         terminal.json_document(&environments)?;
         return Ok(());
@@ -238,27 +326,56 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         return Ok(());
     }
     let rows = environments.items.iter().map(|environment| {
-        let releases: Vec<String> = environment.workloads.iter().map(|w| format!("{} r{}", w.name, w.release)).collect();
-        let ready: u32 = environment.workloads.iter().map(|w| w.copies_ready.min(w.copies_wanted)).sum();
+        let releases: Vec<String> = environment
+            .workloads
+            .iter()
+            .map(|w| format!("{} r{}", w.name, w.release))
+            .collect();
+        let ready: u32 = environment
+            .workloads
+            .iter()
+            .map(|w| w.copies_ready.min(w.copies_wanted))
+            .sum();
         let wanted: u32 = environment.workloads.iter().map(|w| w.copies_wanted).sum();
         vec![
             format!("{}/{}", environment.project, environment.name),
             format!("{ready}/{wanted}"),
             environment.secret_count.to_string(),
             format_gates(environment),
-            if releases.is_empty() { "-".into() } else { releases.join(", ") },
+            if releases.is_empty() {
+                "-".into()
+            } else {
+                releases.join(", ")
+            },
             escape_control(&environment.rules.description),
         ]
     });
-    terminal.table(&["ENVIRONMENT", "READY", "SECRETS", "PROTECTION", "WORKLOADS", "DESCRIPTION"], rows.collect())?;
+    terminal.table(
+        &[
+            "ENVIRONMENT",
+            "READY",
+            "SECRETS",
+            "PROTECTION",
+            "WORKLOADS",
+            "DESCRIPTION",
+        ],
+        rows.collect(),
+    )?;
     Ok(())
 }
 
 /// Describes what currently gates deployments: a freeze, required approval, both or neither.
 fn format_gates(environment: &Environment) -> String {
-    let parts = [environment.frozen.as_ref().map(|_| "frozen"), environment.rules.protected.then_some("protected")];
+    let parts = [
+        environment.frozen.as_ref().map(|_| "frozen"),
+        environment.rules.protected.then_some("protected"),
+    ];
     let parts: Vec<&str> = parts.into_iter().flatten().collect();
-    if parts.is_empty() { "-".into() } else { parts.join(", ") }
+    if parts.is_empty() {
+        "-".into()
+    } else {
+        parts.join(", ")
+    }
 }
 
 fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
@@ -267,34 +384,74 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
         terminal.json_document(environment)?;
         return Ok(());
     }
-    let Environment { project, name, rules, workloads, workload_count, secret_count, frozen, .. } = environment;
-    let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen: until } = rules;
+    let Environment {
+        project,
+        name,
+        rules,
+        workloads,
+        workload_count,
+        secret_count,
+        frozen,
+        ..
+    } = environment;
+    let EnvironmentRules {
+        description,
+        defaults,
+        maximum,
+        protected,
+        approve_within,
+        windows,
+        frozen: until,
+    } = rules;
     let print_field = |label: &str, value: String| terminal.line(&format!("{label:<12} {value}"));
     print_field("environment", format!("{project}/{name}"))?;
     if !description.is_empty() {
         print_field("description", escape_control(description))?;
     }
     if *protected {
-        print_field("protected", format!("deployments require approval within {approve_within}"))?;
+        print_field(
+            "protected",
+            format!("deployments require approval within {approve_within}"),
+        )?;
     }
     for window in windows {
-        let explanation = window.why.as_deref().map(|explanation| format!(": {}", escape_control(explanation))).unwrap_or_default();
+        let explanation = window
+            .why
+            .as_deref()
+            .map(|explanation| format!(": {}", escape_control(explanation)))
+            .unwrap_or_default();
         print_field("freeze", format!("{window}{explanation}"))?;
     }
-    if let Some(FrozenUntil { until, why: explanation }) = until {
+    if let Some(FrozenUntil {
+        until,
+        why: explanation,
+    }) = until
+    {
         print_field(
             "freeze",
             format!(
                 "until {}{}",
                 local_time(*until),
-                explanation.as_deref().map(|explanation| format!(": {}", escape_control(explanation))).unwrap_or_default()
+                explanation
+                    .as_deref()
+                    .map(|explanation| format!(": {}", escape_control(explanation)))
+                    .unwrap_or_default()
             ),
         )?;
     }
     if let Some(reason) = frozen {
-        print_field("status", terminal.stdout_paint().busy(&escape_control(&reason.message)))?;
+        print_field(
+            "status",
+            terminal
+                .stdout_paint()
+                .busy(&escape_control(&reason.message)),
+        )?;
     }
-    let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
+    let ResourceDefaults {
+        cpu,
+        memory_request,
+        memory_limit,
+    } = defaults;
     let size = |size: &Option<Bytes>| size.map(Bytes::human);
     let limits = [
         ("default", "cpu", cpu.map(|cpu| cpu.to_string())),
@@ -302,7 +459,11 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
         ("default", "memory", size(memory_limit)),
         ("maximum", "cpu", maximum.cpu.map(|cpu| cpu.to_string())),
         ("maximum", "memory", size(&maximum.memory)),
-        ("maximum", "replicas", maximum.replicas.map(|copies| copies.to_string())),
+        (
+            "maximum",
+            "replicas",
+            maximum.replicas.map(|copies| copies.to_string()),
+        ),
     ];
     for (label, resource, value) in limits {
         if let Some(value) = value {
@@ -321,15 +482,40 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
 }
 
 fn format_origin(origin: &Option<ReleaseOrigin>) -> String {
-    origin.as_ref().map(|origin| format!(", from {} release {}", origin.environment, origin.release)).unwrap_or_default()
+    origin
+        .as_ref()
+        .map(|origin| format!(", from {} release {}", origin.environment, origin.release))
+        .unwrap_or_default()
 }
 
 fn format_workload(workload: &EnvironmentWorkload) -> String {
-    let EnvironmentWorkload { name, release, copies_wanted, copies_ready, stopped, promoted_from, held: waiting } = workload;
-    let state = if *stopped { "stopped".to_owned() } else { format!("{copies_ready}/{copies_wanted} ready") };
-    let waiting =
-        waiting.as_ref().map(|reason| format!("; a deployment is waiting: {}", escape_control(&reason.message))).unwrap_or_default();
-    format!("{name} release {release}{}, {state}{waiting}", format_origin(promoted_from))
+    let EnvironmentWorkload {
+        name,
+        release,
+        copies_wanted,
+        copies_ready,
+        stopped,
+        promoted_from,
+        held: waiting,
+    } = workload;
+    let state = if *stopped {
+        "stopped".to_owned()
+    } else {
+        format!("{copies_ready}/{copies_wanted} ready")
+    };
+    let waiting = waiting
+        .as_ref()
+        .map(|reason| {
+            format!(
+                "; a deployment is waiting: {}",
+                escape_control(&reason.message)
+            )
+        })
+        .unwrap_or_default();
+    format!(
+        "{name} release {release}{}, {state}{waiting}",
+        format_origin(promoted_from)
+    )
 }
 
 fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
@@ -338,14 +524,37 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
         terminal.json_document(diff)?;
         return Ok(());
     }
-    let EnvironmentDiff { from, to, workloads, secrets, rules, index: _ } = diff;
+    let EnvironmentDiff {
+        from,
+        to,
+        workloads,
+        secrets,
+        rules,
+        index: _,
+    } = diff;
     let paint = terminal.stdout_paint();
-    for WorkloadDiff { name, from: old, to: new, same_source, changes } in workloads {
-        let side =
-            |environment: &Name, side: &ReleaseSide| format!("{environment} r{}{}", side.release, format_origin(&side.promoted_from));
+    for WorkloadDiff {
+        name,
+        from: old,
+        to: new,
+        same_source,
+        changes,
+    } in workloads
+    {
+        let side = |environment: &Name, side: &ReleaseSide| {
+            format!(
+                "{environment} r{}{}",
+                side.release,
+                format_origin(&side.promoted_from)
+            )
+        };
         let summary = match (old, new) {
             (Some(old), Some(new)) => {
-                let same = if *same_source { "same project file" } else { "different project files" };
+                let same = if *same_source {
+                    "same project file"
+                } else {
+                    "different project files"
+                };
                 format!("{} | {}; {same}", side(from, old), side(to, new))
             }
             (Some(old), None) => format!("only in {}", side(from, old)),
@@ -355,16 +564,29 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
         terminal.line(&format!("{} {summary}", paint.bold(name.as_str())))?;
         print_changes(&terminal, changes)?;
     }
-    let version = |version: &Option<u64>| version.map_or_else(|| "none".to_owned(), |version| format!("version {version}"));
+    let version = |version: &Option<u64>| {
+        version.map_or_else(|| "none".to_owned(), |version| format!("version {version}"))
+    };
     for secret in secrets {
-        let line = format!("{} {}: {} | {}", paint.bold("secret"), secret.name, version(&secret.from), version(&secret.to));
+        let line = format!(
+            "{} {}: {} | {}",
+            paint.bold("secret"),
+            secret.name,
+            version(&secret.from),
+            version(&secret.to)
+        );
         terminal.line(&line)?;
     }
     if !rules.is_empty() {
         terminal.line(&paint.bold("rules"))?;
         print_changes(&terminal, rules)?;
     }
-    if workloads.iter().all(|w| w.changes.is_empty() && w.from.is_some() && w.to.is_some()) && secrets.is_empty() && rules.is_empty() {
+    if workloads
+        .iter()
+        .all(|w| w.changes.is_empty() && w.from.is_some() && w.to.is_some())
+        && secrets.is_empty()
+        && rules.is_empty()
+    {
         terminal.note(&format!("no differences between {from} and {to}"));
     }
     Ok(())
@@ -373,9 +595,18 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
 /// Prints the changed fields, one per line.
 pub fn print_changes(terminal: &Terminal, changes: &[SpecChange]) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
-    let brief = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), escape_control);
+    let brief = |value: &Option<String>| {
+        value
+            .as_deref()
+            .map_or_else(|| "unset".to_owned(), escape_control)
+    };
     for change in changes {
-        terminal.line(&format!("  {}: {} -> {}", change.field, paint.bad(&brief(&change.from)), paint.good(&brief(&change.to))))?;
+        terminal.line(&format!(
+            "  {}: {} -> {}",
+            change.field,
+            paint.bad(&brief(&change.from)),
+            paint.good(&brief(&change.to))
+        ))?;
     }
     Ok(())
 }

@@ -58,32 +58,54 @@ async fn follow(session: &Session, args: &Args) -> Result<(), Failure> {
         }
         let since = *broken_since.get_or_insert_with(Instant::now);
         match result {
-            Err(failure) if failure.exit != Exit::Unreachable || since.elapsed() > RECONNECT_TIMEOUT => return Err(failure),
+            Err(failure)
+                if failure.exit != Exit::Unreachable || since.elapsed() > RECONNECT_TIMEOUT =>
+            {
+                return Err(failure);
+            }
             _ => tokio::time::sleep(RECONNECT_DELAY).await,
         }
     }
 }
 
 /// Prints the events after the cursor `last` and advances it.
-async fn stream(session: &Session, args: &Args, last: &mut Option<(u64, u32)>) -> Result<(), Failure> {
+async fn stream(
+    session: &Session,
+    args: &Args,
+    last: &mut Option<(u64, u32)>,
+) -> Result<(), Failure> {
     let mut query = Vec::new();
     query.extend(args.follow.then(|| ("follow", "true".to_owned())));
     // Several events can share an index, so resume from the previous index and skip those already printed.
-    query.extend(last.map(|(index, _)| index.saturating_sub(1)).or(args.since).map(|since| ("since", since.to_string())));
-    let mut lines = session.client.stream("/v1/events", &query, "cannot read the events").await?;
+    query.extend(
+        last.map(|(index, _)| index.saturating_sub(1))
+            .or(args.since)
+            .map(|since| ("since", since.to_string())),
+    );
+    let mut lines = session
+        .client
+        .stream("/v1/events", &query, "cannot read the events")
+        .await?;
     while let Some(event) = lines.next::<Event>().await? {
         let position = (event.index, event.n);
         if last.is_some_and(|last| position <= last) {
             continue;
         }
         if last.replace(position).is_none() && !session.terminal.json {
-            let header = format!("{:<TIME_WIDTH$}  {:>6}  {:<KIND_WIDTH$}  {:<OBJECT_WIDTH$}  MESSAGE", "TIME", "INDEX", "EVENT", "OBJECT");
-            session.terminal.line(&session.terminal.stdout_paint().dim(&header))?;
+            let header = format!(
+                "{:<TIME_WIDTH$}  {:>6}  {:<KIND_WIDTH$}  {:<OBJECT_WIDTH$}  MESSAGE",
+                "TIME", "INDEX", "EVENT", "OBJECT"
+            );
+            session
+                .terminal
+                .line(&session.terminal.stdout_paint().dim(&header))?;
         }
         if session.terminal.json {
             session.terminal.json_line(&event)?;
         } else {
-            session.terminal.line(&format_event(&event, session.terminal, args.follow))?;
+            session
+                .terminal
+                .line(&format_event(&event, session.terminal, args.follow))?;
         }
     }
     Ok(())
@@ -91,11 +113,37 @@ async fn stream(session: &Session, args: &Args, last: &mut Option<(u64, u32)>) -
 
 fn format_event(event: &Event, terminal: Terminal, follow: bool) -> String {
     let paint = terminal.stdout_paint();
-    let Event { index, at, kind, subject, message, reason, .. } = event;
-    let when = format!("{:<TIME_WIDTH$}", if follow { clock_time(*at) } else { ago(*at, now().max(*at)) });
+    let Event {
+        index,
+        at,
+        kind,
+        subject,
+        message,
+        reason,
+        ..
+    } = event;
+    let when = format!(
+        "{:<TIME_WIDTH$}",
+        if follow {
+            clock_time(*at)
+        } else {
+            ago(*at, now().max(*at))
+        }
+    );
     let kind = format!("{:<KIND_WIDTH$}", escape_control(kind));
-    let kind = if reason.as_ref().is_some_and(|reason| !reason.detail.is_benign()) { paint.bad(&kind) } else { kind };
+    let kind = if reason
+        .as_ref()
+        .is_some_and(|reason| !reason.detail.is_benign())
+    {
+        paint.bad(&kind)
+    } else {
+        kind
+    };
     let subject = format!("{:<OBJECT_WIDTH$}", escape_control(subject));
     let message = with_local_times(&plain_text(message));
-    format!("{}  {index:>6}  {kind}  {}  {message}", paint.dim(&when), paint.bold(&subject))
+    format!(
+        "{}  {index:>6}  {kind}  {}  {message}",
+        paint.dim(&when),
+        paint.bold(&subject)
+    )
 }

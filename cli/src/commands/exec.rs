@@ -74,14 +74,32 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let (path, name) = session.resolve_replica(&args.copy).await?;
     let command = serde_json::to_string(&args.command).map_err(anyhow::Error::from)?;
     let headline = format!("cannot run `{}` in {name}", args.command.join(" "));
-    attach(&session, &format!("{path}:exec"), vec![("command", command)], &args.with, &headline).await
+    attach(
+        &session,
+        &format!("{path}:exec"),
+        vec![("command", command)],
+        &args.with,
+        &headline,
+    )
+    .await
 }
 
-pub async fn action(args: &ActionArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+pub async fn action(
+    args: &ActionArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
     let headline = format!("cannot run action {} in {name}", args.name);
-    attach(&session, &format!("{path}:action"), vec![("name", args.name.to_string())], &args.with, &headline).await
+    attach(
+        &session,
+        &format!("{path}:action"),
+        vec![("name", args.name.to_string())],
+        &args.with,
+        &headline,
+    )
+    .await
 }
 
 /// Guard that puts the local terminal in raw mode, so that every key press is forwarded, and restores it on drop.
@@ -105,7 +123,10 @@ impl Drop for RawModeGuard {
 
 fn terminal_size() -> Option<TerminalSize> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
-    Some(TerminalSize { columns: size.ws_col.max(1), rows: size.ws_row.max(1) })
+    Some(TerminalSize {
+        columns: size.ws_col.max(1),
+        rows: size.ws_row.max(1),
+    })
 }
 
 async fn attach(
@@ -115,27 +136,51 @@ async fn attach(
     terminal_args: &TerminalArgs,
     headline: &str,
 ) -> Result<(), Failure> {
-    let size = terminal_size().filter(|_| !terminal_args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
+    let size = terminal_size().filter(|_| {
+        !terminal_args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal()
+    });
     if let Some(size) = size {
-        query.extend([("columns", size.columns.to_string()), ("rows", size.rows.to_string())]);
-        query.extend(std::env::var("TERM").ok().filter(|term| !term.is_empty()).map(|term| ("term", term)));
+        query.extend([
+            ("columns", size.columns.to_string()),
+            ("rows", size.rows.to_string()),
+        ]);
+        query.extend(
+            std::env::var("TERM")
+                .ok()
+                .filter(|term| !term.is_empty())
+                .map(|term| ("term", term)),
+        );
     }
-    let (to_replica, from_replica) = session.client.open_websocket(path, &query, headline).await?;
-    let raw = size.map(|_| RawModeGuard::enable()).transpose().map_err(anyhow::Error::from)?;
+    let (to_replica, from_replica) = session
+        .client
+        .open_websocket(path, &query, headline)
+        .await?;
+    let raw = size
+        .map(|_| RawModeGuard::enable())
+        .transpose()
+        .map_err(anyhow::Error::from)?;
     // When the output is piped, terminal input is meant for the program at the end of the pipe (`| less`).
     let ignore_stdin = io::stdin().is_terminal() && raw.is_none() && !terminal_args.interactive;
-    let input = if ignore_stdin { mpsc::channel(1).1 } else { read_input() };
+    let input = if ignore_stdin {
+        mpsc::channel(1).1
+    } else {
+        read_input()
+    };
     let result = relay_io(to_replica, from_replica, input, raw.is_some()).await;
     drop(raw);
     match result {
         Ok(AttachExit::Code(0)) => Ok(()),
-        Ok(AttachExit::Code(code)) => Err(Failure::remote_exit(u8::try_from(code).unwrap_or(u8::MAX))),
-        Ok(AttachExit::Signal(signal)) => Err(Failure::remote_exit(u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(u8::MAX))),
+        Ok(AttachExit::Code(code)) => {
+            Err(Failure::remote_exit(u8::try_from(code).unwrap_or(u8::MAX)))
+        }
+        Ok(AttachExit::Signal(signal)) => Err(Failure::remote_exit(
+            u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(u8::MAX),
+        )),
         Ok(AttachExit::Error(cause)) => Err(Failure::new(Exit::Failed, headline).because(cause)),
         Err(AttachError::Interrupted) => Err(Failure::quiet(Exit::Interrupted)),
-        Err(AttachError::Broken(cause)) => {
-            Err(Failure::new(Exit::Unreachable, headline).because(cause).hint("the command was terminated when the connection closed"))
-        }
+        Err(AttachError::Broken(cause)) => Err(Failure::new(Exit::Unreachable, headline)
+            .because(cause)
+            .hint("the command was terminated when the connection closed")),
     }
 }
 
@@ -196,7 +241,9 @@ async fn relay_io(
                 Err(cause) => return Err(AttachError::Broken(cause)),
             };
             let written = match channel {
-                channel::OUTPUT => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
+                channel::OUTPUT => io::stdout()
+                    .write_all(&bytes)
+                    .and_then(|()| io::stdout().flush()),
                 channel::STDERR => io::stderr().write_all(&bytes),
                 _ => Ok(()),
             };

@@ -69,53 +69,109 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Prints the latest health check results of a replica, oldest first.
-async fn explain_checks(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn explain_checks(
+    args: &Args,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.what).await?;
-    let results = session.client.get::<CheckResults>(&format!("{path}:checks"), &[], &format!("cannot show the checks of {name}")).await?;
+    let results = session
+        .client
+        .get::<CheckResults>(
+            &format!("{path}:checks"),
+            &[],
+            &format!("cannot show the checks of {name}"),
+        )
+        .await?;
     if terminal.json {
         return Ok(terminal.json_document(&results.value)?);
     }
     if results.value.items.is_empty() {
-        terminal.note(&format!("{name} has no health check, or none has run since its agent started"));
+        terminal.note(&format!(
+            "{name} has no health check, or none has run since its agent started"
+        ));
         return Ok(());
     }
     let paint = terminal.stdout_paint();
     let rows = results.value.items.iter().map(|result| {
-        let status = if result.good { paint.good("passed") } else { paint.bad("failed") };
-        let CheckResult { at, check, asked: check_target, answer: message, took: duration, good: _ } = result;
-        vec![clock_time(*at), check.clone(), status, duration.to_string(), escape_control(check_target), escape_control(message)]
+        let status = if result.good {
+            paint.good("passed")
+        } else {
+            paint.bad("failed")
+        };
+        let CheckResult {
+            at,
+            check,
+            asked: check_target,
+            answer: message,
+            took: duration,
+            good: _,
+        } = result;
+        vec![
+            clock_time(*at),
+            check.clone(),
+            status,
+            duration.to_string(),
+            escape_control(check_target),
+            escape_control(message),
+        ]
     });
-    Ok(terminal.table(&["TIME", "CHECK", "STATUS", "DURATION", "TARGET", "MESSAGE"], rows.collect())?)
+    Ok(terminal.table(
+        &["TIME", "CHECK", "STATUS", "DURATION", "TARGET", "MESSAGE"],
+        rows.collect(),
+    )?)
 }
 
 fn explain_code(subject: &str, terminal: &Terminal) -> Result<(), Failure> {
-    let Some(Code { code, title, about }) = CODES.iter().find(|entry| entry.code.eq_ignore_ascii_case(subject)) else {
-        let failure = Failure::new(Exit::NotFound, format!("unknown error code `{}`", escape_control(subject)));
+    let Some(Code { code, title, about }) = CODES
+        .iter()
+        .find(|entry| entry.code.eq_ignore_ascii_case(subject))
+    else {
+        let failure = Failure::new(
+            Exit::NotFound,
+            format!("unknown error code `{}`", escape_control(subject)),
+        );
         let upper = subject.to_ascii_uppercase();
-        return Err(match closest_match(&upper, CODES.iter().map(|entry| entry.code)) {
-            Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`?")),
-            None => failure,
-        });
+        return Err(
+            match closest_match(&upper, CODES.iter().map(|entry| entry.code)) {
+                Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`?")),
+                None => failure,
+            },
+        );
     };
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "code": code, "title": title, "about": about }))?;
+        terminal
+            .json_document(&serde_json::json!({ "code": code, "title": title, "about": about }))?;
     } else {
-        terminal.line(&format!("{}\n", terminal.stdout_paint().bold(&format!("{code}: {title}"))))?;
+        terminal.line(&format!(
+            "{}\n",
+            terminal.stdout_paint().bold(&format!("{code}: {title}"))
+        ))?;
         terminal.paragraph(about)?;
     }
     Ok(())
 }
 
-async fn explain_replica_or_workload(args: &Args, subject: &str, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn explain_replica_or_workload(
+    args: &Args,
+    subject: &str,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let found = target::resolve(&session.client, subject, &session.scope, &session.defaults).await?;
+    let found =
+        target::resolve(&session.client, subject, &session.scope, &session.defaults).await?;
     let workload = target::path(&found.key);
     let path = match &found.replica {
         Some(replica) => format!("{workload}/allocations/{replica}:explain"),
         None => format!("{workload}:explain"),
     };
-    let explanation = session.client.get::<Explanation>(&path, &[], &format!("cannot explain {subject}")).await?.value;
+    let explanation = session
+        .client
+        .get::<Explanation>(&path, &[], &format!("cannot explain {subject}"))
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&explanation)?;
         return Ok(());
@@ -131,11 +187,23 @@ async fn explain_replica_or_workload(args: &Args, subject: &str, global: &Global
 
 fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     let paint = terminal.stdout_paint();
-    let Explanation { summary, allocation, workload, evidence, events, hint, placement: _ } = explanation;
+    let Explanation {
+        summary,
+        allocation,
+        workload,
+        evidence,
+        events,
+        hint,
+        placement: _,
+    } = explanation;
     let now = now();
     let mut lines = vec![paint.bold(&with_local_times(&plain_text(summary)))];
     if let Some(replica) = allocation {
-        let node = replica.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let node = replica
+            .node_name
+            .as_deref()
+            .map(|node| format!(" on {node}"))
+            .unwrap_or_default();
         lines.push(format!(
             "{} of {}, release {}: {}{node}, {}",
             replica.name,
@@ -148,7 +216,10 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
             lines.push(format!("not enforced: {}", replica.unenforced.join(", ")));
         }
     } else {
-        lines.push(format!("{}, release {}: {}/{} ready", workload.key, workload.release, workload.copies_ready, workload.copies_wanted));
+        lines.push(format!(
+            "{}, release {}: {}/{} ready",
+            workload.key, workload.release, workload.copies_ready, workload.copies_wanted
+        ));
     }
     let mut section = |title: &str, body: Vec<String>| {
         if !body.is_empty() {
@@ -157,19 +228,45 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
             lines.extend(body.into_iter().map(|line| format!("  {line}")));
         }
     };
-    section("Evidence", evidence.iter().map(|text| with_local_times(&plain_text(text))).collect());
+    section(
+        "Evidence",
+        evidence
+            .iter()
+            .map(|text| with_local_times(&plain_text(text)))
+            .collect(),
+    );
     section(
         "Events",
         events
             .iter()
-            .map(|event| format!("{:>4} ago  {}", format_age(now.since(event.at)), with_local_times(&plain_text(&event.message))))
+            .map(|event| {
+                format!(
+                    "{:>4} ago  {}",
+                    format_age(now.since(event.at)),
+                    with_local_times(&plain_text(&event.message))
+                )
+            })
             .collect(),
     );
-    let last_lines =
-        allocation.as_ref().map(|replica| replica.last_lines.iter().map(|line| clean_line(line, paint)).collect()).unwrap_or_default();
+    let last_lines = allocation
+        .as_ref()
+        .map(|replica| {
+            replica
+                .last_lines
+                .iter()
+                .map(|line| clean_line(line, paint))
+                .collect()
+        })
+        .unwrap_or_default();
     section("Recent logs", last_lines);
-    section("Next step", hint.iter().map(|hint| escape_control(hint)).collect());
-    let code = allocation.as_ref().map_or(&workload.reason, |replica| &replica.reason).as_ref();
+    section(
+        "Next step",
+        hint.iter().map(|hint| escape_control(hint)).collect(),
+    );
+    let code = allocation
+        .as_ref()
+        .map_or(&workload.reason, |replica| &replica.reason)
+        .as_ref();
     if let Some(reason) = code.filter(|reason| !reason.detail.is_benign()) {
         lines.push(String::new());
         lines.push(paint.dim(&format!("more: optimus explain {}", reason.code)));

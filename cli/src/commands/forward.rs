@@ -49,11 +49,24 @@ struct PortMapping {
 
 fn parse_port_mapping(text: &str) -> Result<PortMapping, String> {
     let (local, port) = match text.split_once(':') {
-        Some((local, port)) => (local.parse().map_err(|_| format!("`{local}` is not a valid local port"))?, port),
+        Some((local, port)) => (
+            local
+                .parse()
+                .map_err(|_| format!("`{local}` is not a valid local port"))?,
+            port,
+        ),
         None => (text.parse().unwrap_or(0), text),
     };
-    let is_valid = port.parse::<u16>().is_ok_and(|port| port != 0) || optimus_common::Name::new(port).is_ok();
-    if is_valid { Ok(PortMapping { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is not a port number or name")) }
+    let is_valid =
+        port.parse::<u16>().is_ok_and(|port| port != 0) || optimus_common::Name::new(port).is_ok();
+    if is_valid {
+        Ok(PortMapping {
+            local,
+            port: Some(port.to_owned()),
+        })
+    } else {
+        Err(format!("`{port}` is not a port number or name"))
+    }
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -61,17 +74,32 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let (path, name) = session.resolve_replica(&args.copy).await?;
     let first = [PortMapping::default()];
     let mut listeners = JoinSet::new();
-    for PortMapping { local, port } in if args.ports.is_empty() { &first[..] } else { &args.ports } {
+    for PortMapping { local, port } in if args.ports.is_empty() {
+        &first[..]
+    } else {
+        &args.ports
+    } {
         let headline = format!("cannot listen on port {local}");
-        let listener = TcpListener::bind((args.address, *local)).await.map_err(|error| {
-            Failure::new(Exit::Failed, headline)
-                .because(error.to_string())
-                .hint("choose another local port with LOCAL:PORT, or any free port with 0:PORT")
-        })?;
+        let listener = TcpListener::bind((args.address, *local))
+            .await
+            .map_err(|error| {
+                Failure::new(Exit::Failed, headline)
+                    .because(error.to_string())
+                    .hint("choose another local port with LOCAL:PORT, or any free port with 0:PORT")
+            })?;
         let local_address = listener.local_addr().map_err(anyhow::Error::from)?;
-        terminal.line(&format!("{local_address} -> {name} port {}", port.as_deref().unwrap_or("(default)")))?;
+        terminal.line(&format!(
+            "{local_address} -> {name} port {}",
+            port.as_deref().unwrap_or("(default)")
+        ))?;
         let query = port.iter().map(|port| ("port", port.clone())).collect();
-        listeners.spawn(listen(listener, session.client.clone(), format!("{path}:forward"), query, terminal));
+        listeners.spawn(listen(
+            listener,
+            session.client.clone(),
+            format!("{path}:forward"),
+            query,
+            terminal,
+        ));
     }
     let interrupt = tokio::signal::ctrl_c();
     tokio::select! {
@@ -80,13 +108,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
 }
 
-async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<(&'static str, String)>, terminal: Terminal) {
+async fn listen(
+    listener: TcpListener,
+    client: Client,
+    path: String,
+    query: Vec<(&'static str, String)>,
+    terminal: Terminal,
+) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let target = Arc::new((client, path, query));
     let mut connections = JoinSet::new(); // aborted when this task ends
     while let Ok(permit) = permits.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}
-        let Ok((stream, _)) = listener.accept().await else { return };
+        let Ok((stream, _)) = listener.accept().await else {
+            return;
+        };
         let target = target.clone();
         connections.spawn(async move {
             let (client, path, query) = &*target;
@@ -98,7 +134,12 @@ async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<
     }
 }
 
-async fn forward_connection(stream: TcpStream, client: &Client, path: &str, query: &[(&str, String)]) -> Result<(), Failure> {
+async fn forward_connection(
+    stream: TcpStream,
+    client: &Client,
+    path: &str,
+    query: &[(&str, String)],
+) -> Result<(), Failure> {
     const HEADLINE: &str = "cannot forward a connection";
     let (mut to_replica, mut from_replica) = client.open_websocket(path, query, HEADLINE).await?;
     let (mut from_client, mut to_client) = stream.into_split();
@@ -114,10 +155,16 @@ async fn forward_connection(stream: TcpStream, client: &Client, path: &str, quer
     let downstream = async {
         loop {
             let forwarded = match from_replica.next().await {
-                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if bytes.is_empty() => to_client.shutdown().await,
-                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) => to_client.write_all(&bytes).await,
+                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if bytes.is_empty() => {
+                    to_client.shutdown().await
+                }
+                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) => {
+                    to_client.write_all(&bytes).await
+                }
                 Ok(ReplicaMessage::Data(..)) => Ok(()),
-                Ok(ReplicaMessage::End(AttachExit::Error(cause))) => return Err(Failure::new(Exit::Failed, HEADLINE).because(cause)),
+                Ok(ReplicaMessage::End(AttachExit::Error(cause))) => {
+                    return Err(Failure::new(Exit::Failed, HEADLINE).because(cause));
+                }
                 Ok(ReplicaMessage::End(_)) => return Ok(()),
                 Err(cause) => return Err(Failure::new(Exit::Unreachable, HEADLINE).because(cause)),
             };
@@ -139,7 +186,12 @@ mod tests {
 
     #[test]
     fn port_mappings_are_parsed() {
-        let mapping = |local, port: &str| Ok(PortMapping { local, port: Some(port.into()) });
+        let mapping = |local, port: &str| {
+            Ok(PortMapping {
+                local,
+                port: Some(port.into()),
+            })
+        };
         assert_eq!(parse_port_mapping("5432"), mapping(5432, "5432"));
         assert_eq!(parse_port_mapping("8080:80"), mapping(8080, "80"));
         assert_eq!(parse_port_mapping("http"), mapping(0, "http"));

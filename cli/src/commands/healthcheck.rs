@@ -23,27 +23,46 @@ pub struct Args {
 }
 
 fn parse_address(text: &str) -> Result<String, String> {
-    Ok(text.trim_start_matches("https://").trim_end_matches('/').parse::<Address>()?.with_default_port(API_PORT))
+    Ok(text
+        .trim_start_matches("https://")
+        .trim_end_matches('/')
+        .parse::<Address>()?
+        .with_default_port(API_PORT))
 }
 
 /// Every failure has exit code 1, which is the only one that Docker defines for an unhealthy container.
 pub async fn run(args: &Args) -> Result<(), Failure> {
-    let (path, state) = if args.live { ("/healthz", "alive") } else { ("/readyz", "ready") };
+    let (path, state) = if args.live {
+        ("/healthz", "alive")
+    } else {
+        ("/readyz", "ready")
+    };
     let (address, config_error) = match &args.api {
         Some(address) => (address.clone(), None),
         None => match config_file::effective_server() {
             Ok(config) => (probe::connectable(config.api_listen).to_string(), None),
             // The check must also work for users who cannot read the configuration.
-            Err(failure) => (SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT)).to_string(), Some(failure.summary)),
+            Err(failure) => (
+                SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT)).to_string(),
+                Some(failure.summary),
+            ),
         },
     };
-    let failure = Failure::new(Exit::Failed, format!("the server at {address} is not {state}"));
-    match probe::get(&format!("https://{address}{path}")).await.map(|response| response.status) {
+    let failure = Failure::new(
+        Exit::Failed,
+        format!("the server at {address} is not {state}"),
+    );
+    match probe::get(&format!("https://{address}{path}"))
+        .await
+        .map(|response| response.status)
+    {
         Ok(200) => {
             println!("{state}");
             Ok(())
         }
-        Ok(503) => Err(failure.because(format!("{path} returned 503: the cluster has no leader")).hint("start a majority of the servers")),
+        Ok(503) => Err(failure
+            .because(format!("{path} returned 503: the cluster has no leader"))
+            .hint("start a majority of the servers")),
         Ok(status) => Err(failure.because(format!("{path} returned {status}"))),
         Err(cause) => Err(config_error
             .into_iter()

@@ -17,7 +17,11 @@ pub struct Args {
 }
 
 /// Help topics that belong to no command.
-const TOPICS: [(&str, &str); 3] = [("exit-codes", EXIT_CODES), ("environment", ENVIRONMENT), ("credentials", CREDENTIALS)];
+const TOPICS: [(&str, &str); 3] = [
+    ("exit-codes", EXIT_CODES),
+    ("environment", ENVIRONMENT),
+    ("credentials", CREDENTIALS),
+];
 
 pub const EXIT_CODES: &str = "\
 Exit codes
@@ -98,17 +102,32 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     }
     let mut found = &mut command;
     for word in &args.path {
-        let visible: Vec<String> =
-            found.get_subcommands().filter(|command| !command.is_hide_set()).map(|command| command.get_name().to_owned()).collect();
+        let visible: Vec<String> = found
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set())
+            .map(|command| command.get_name().to_owned())
+            .collect();
         found = found.find_subcommand_mut(word).ok_or_else(|| {
             let failure = Failure::usage(format!("unknown command or help topic `{word}`"));
-            match closest_match(word, visible.iter().map(String::as_str).chain(TOPICS.map(|(name, _)| name))) {
-                Some(suggestion) => failure.hint(format!("did you mean `optimus help {suggestion}`?")),
+            match closest_match(
+                word,
+                visible
+                    .iter()
+                    .map(String::as_str)
+                    .chain(TOPICS.map(|(name, _)| name)),
+            ) {
+                Some(suggestion) => {
+                    failure.hint(format!("did you mean `optimus help {suggestion}`?"))
+                }
                 None => failure.hint("run `optimus help` to list the commands"),
             }
         })?;
     }
     let help = found.render_help();
-    let text = if terminal.stdout_paint().0 { help.ansi().to_string() } else { help.to_string() };
+    let text = if terminal.stdout_paint().0 {
+        help.ansi().to_string()
+    } else {
+        help.to_string()
+    };
     Ok(terminal.line(text.trim_end())?)
 }

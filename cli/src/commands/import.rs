@@ -38,10 +38,22 @@ fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
     if !path.is_dir() {
         return Ok(path.to_owned());
     }
-    let standard_file = find_file(path).into_iter().chain([PROCFILE]).map(|name| path.join(name)).find(|file| file.is_file());
+    let standard_file = find_file(path)
+        .into_iter()
+        .chain([PROCFILE])
+        .map(|name| path.join(name))
+        .find(|file| file.is_file());
     let nomad = || {
-        let is_job = |file: &PathBuf| [".nomad", ".nomad.hcl"].iter().any(|end| file.to_string_lossy().ends_with(end));
-        fs::read_dir(path).ok()?.filter_map(|entry| Some(entry.ok()?.path())).filter(is_job).min()
+        let is_job = |file: &PathBuf| {
+            [".nomad", ".nomad.hcl"]
+                .iter()
+                .any(|end| file.to_string_lossy().ends_with(end))
+        };
+        fs::read_dir(path)
+            .ok()?
+            .filter_map(|entry| Some(entry.ok()?.path()))
+            .filter(is_job)
+            .min()
     };
     standard_file.or_else(nomad).ok_or_else(|| {
         Failure::usage(format!("nothing to import in {}", path.display()))
@@ -53,9 +65,18 @@ fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
 /// Converts `file`, the first input, which is in `base_dir`.
 fn convert(args: &Args, file: &Path, base_dir: &Path) -> Result<Imported, String> {
     if is_compose_file(file) {
-        let relative = |paths: &[PathBuf]| paths.iter().map(|path| compose::relative_to(base_dir, path)).collect::<Result<Vec<_>, _>>();
+        let relative = |paths: &[PathBuf]| {
+            paths
+                .iter()
+                .map(|path| compose::relative_to(base_dir, path))
+                .collect::<Result<Vec<_>, _>>()
+        };
         let options = Options {
-            files: if matches!(args.paths.as_slice(), [dir] if dir.is_dir()) { Vec::new() } else { relative(&args.paths)? },
+            files: if matches!(args.paths.as_slice(), [dir] if dir.is_dir()) {
+                Vec::new()
+            } else {
+                relative(&args.paths)?
+            },
             env_files: relative(&args.env_files)?,
             profiles: args.profiles.clone(),
             environment: compose::shell_variables(),
@@ -72,33 +93,59 @@ fn convert(args: &Args, file: &Path, base_dir: &Path) -> Result<Imported, String
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let file = find_input_file(args.paths.first().map_or(Path::new("."), PathBuf::as_path))?;
-    let display_path = file.strip_prefix("./").unwrap_or(&file).display().to_string();
-    let failed = |cause: String| Failure::usage(format!("cannot import {display_path}")).because(cause);
+    let display_path = file
+        .strip_prefix("./")
+        .unwrap_or(&file)
+        .display()
+        .to_string();
+    let failed =
+        |cause: String| Failure::usage(format!("cannot import {display_path}")).because(cause);
     let dir = compose::parent_dir(&file);
-    let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
+    let base_dir = dir
+        .canonicalize()
+        .map_err(|error| failed(error.to_string()))?;
     let imported = convert(args, &file, &base_dir).map_err(failed)?;
-    let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let name = file
+        .file_name()
+        .map(|name| name.to_string_lossy().into_owned())
+        .unwrap_or_default();
     let text = imported.to_project_file(&name);
     // Validate the generated file. Any errors point to what the original file asked for.
     let target = dir.join(FILE_NAME);
-    let target_display = target.strip_prefix("./").unwrap_or(&target).display().to_string();
+    let target_display = target
+        .strip_prefix("./")
+        .unwrap_or(&target)
+        .display()
+        .to_string();
     let source = ProjectFile::new(target_display.clone(), text.clone(), base_dir);
     let valid = source.parse_declared(None, None);
 
     if args.print {
         terminal.line(text.trim_end())?;
     } else {
-        let write_error = |cause: String| Failure::new(Exit::Failed, format!("cannot write {target_display}")).because(cause);
-        let mut output = fs::OpenOptions::new().write(true).create_new(true).open(&target).map_err(|error| match error.kind() {
-            ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {target_display}"))
-                .because("the file already exists")
-                .hint("preview the result with `optimus import --print`"),
-            _ => write_error(error.to_string()),
-        })?;
-        output.write_all(text.as_bytes()).map_err(|error| write_error(error.to_string()))?;
+        let write_error = |cause: String| {
+            Failure::new(Exit::Failed, format!("cannot write {target_display}")).because(cause)
+        };
+        let mut output = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .open(&target)
+            .map_err(|error| match error.kind() {
+                ErrorKind::AlreadyExists => {
+                    Failure::new(Exit::Conflict, format!("cannot write {target_display}"))
+                        .because("the file already exists")
+                        .hint("preview the result with `optimus import --print`")
+                }
+                _ => write_error(error.to_string()),
+            })?;
+        output
+            .write_all(text.as_bytes())
+            .map_err(|error| write_error(error.to_string()))?;
         if terminal.json {
             let secrets: Vec<&String> = imported.secrets.keys().collect();
-            terminal.json_document(&serde_json::json!({ "file": target, "lost": imported.lost, "secrets": secrets }))?;
+            terminal.json_document(
+                &serde_json::json!({ "file": target, "lost": imported.lost, "secrets": secrets }),
+            )?;
         } else {
             terminal.line(&target_display)?;
         }
@@ -106,17 +153,31 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     if !imported.lost.is_empty() && !terminal.json {
         terminal.note("settings that were skipped or changed:");
         for lost in &imported.lost {
-            terminal.note(&format!("  {}: {}", terminal.stderr_paint().bold(&escape_control(&lost.what)), escape_control(&lost.why)));
+            terminal.note(&format!(
+                "  {}: {}",
+                terminal.stderr_paint().bold(&escape_control(&lost.what)),
+                escape_control(&lost.why)
+            ));
         }
     }
     if !imported.secrets.is_empty() && !terminal.json {
         terminal.note("secrets to set before you deploy, with `optimus secret set NAME` or `optimus secret import FILE`:");
         for (name, secret) in &imported.secrets {
             let origin = escape_control(&secret.origin);
-            let source =
-                if secret.value.is_some() { format!("its value is in {origin}") } else { format!("no value was found for {origin}") };
-            terminal.note(&format!("  {}: {source}", terminal.stderr_paint().bold(name)));
+            let source = if secret.value.is_some() {
+                format!("its value is in {origin}")
+            } else {
+                format!("no value was found for {origin}")
+            };
+            terminal.note(&format!(
+                "  {}: {source}",
+                terminal.stderr_paint().bold(name)
+            ));
         }
     }
-    valid.map(drop).map_err(|failure| failure.context(format!("the generated {target_display} needs manual changes")))
+    valid.map(drop).map_err(|failure| {
+        failure.context(format!(
+            "the generated {target_display} needs manual changes"
+        ))
+    })
 }

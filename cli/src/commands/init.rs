@@ -37,12 +37,19 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let detected = if args.template { None } else { detect_project(args)? };
+    let detected = if args.template {
+        None
+    } else {
+        detect_project(args)?
+    };
     if args.explain {
         let Some(detected) = detected else {
-            return Err(Failure::usage(format!("cannot detect the project type in {}", args.dir.display()))
-                .because("the directory has no recognised manifest")
-                .hint("add a manifest (package.json, requirements.txt, go.mod, ...) or a Procfile"));
+            return Err(Failure::usage(format!(
+                "cannot detect the project type in {}",
+                args.dir.display()
+            ))
+            .because("the directory has no recognised manifest")
+            .hint("add a manifest (package.json, requirements.txt, go.mod, ...) or a Procfile"));
         };
         if terminal.json {
             terminal.json_document(&detected)?;
@@ -53,7 +60,10 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     }
     let file = args.dir.join(FILE_NAME);
     let display_path = file.strip_prefix("./").unwrap_or(&file).display();
-    let fail = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot write {display_path}")).because(error.to_string());
+    let fail = |error: std::io::Error| {
+        Failure::new(Exit::Failed, format!("cannot write {display_path}"))
+            .because(error.to_string())
+    };
     let text = match &detected {
         Some(detected) => {
             let folder = args.dir.canonicalize().map_err(fail)?;
@@ -63,12 +73,18 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         None => spec::template(),
     };
     // `create_new` checks and creates in one step, so an existing file is never overwritten.
-    let mut output = fs::OpenOptions::new().write(true).create_new(true).open(&file).map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {display_path}"))
-            .because("the file already exists")
-            .hint("edit the file, or rename it and run the command again"),
-        _ => fail(error),
-    })?;
+    let mut output = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .open(&file)
+        .map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => {
+                Failure::new(Exit::Conflict, format!("cannot write {display_path}"))
+                    .because("the file already exists")
+                    .hint("edit the file, or rename it and run the command again")
+            }
+            _ => fail(error),
+        })?;
     output.write_all(text.as_bytes()).map_err(fail)?;
     if terminal.json {
         terminal.json_document(&serde_json::json!({ "file": file, "found": detected.as_ref().map(|detected| &detected.title) }))?;
@@ -76,22 +92,34 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         terminal.line(&display_path.to_string())?;
     }
     match &detected {
-        Some(detected) => {
-            terminal.note(&format!("detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`", detected.title))
+        Some(detected) => terminal.note(&format!(
+            "detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`",
+            detected.title
+        )),
+        None => {
+            terminal.note("next: edit the file, then run `optimus validate` and `optimus deploy`")
         }
-        None => terminal.note("next: edit the file, then run `optimus validate` and `optimus deploy`"),
     }
     Ok(())
 }
 
 /// Detects the project in the directory. Returns `None` if nothing there looks like a project.
 fn detect_project(args: &Args) -> Result<Option<Detected>, Failure> {
-    let options = Options { language: args.language.clone(), containers: !args.no_containers };
+    let options = Options {
+        language: args.language.clone(),
+        containers: !args.no_containers,
+    };
     match detect::detect(&Directory(args.dir.clone()), &options) {
         Ok(detected) => Ok(Some(detected)),
         Err(error) if error.nothing => Ok(None),
-        Err(error) => Err(Failure::usage(format!("cannot detect how to build and start {}", args.dir.display()))
-            .because(error.message)
-            .hint(format!("{}; or start from `optimus init --template`", error.hint))),
+        Err(error) => Err(Failure::usage(format!(
+            "cannot detect how to build and start {}",
+            args.dir.display()
+        ))
+        .because(error.message)
+        .hint(format!(
+            "{}; or start from `optimus init --template`",
+            error.hint
+        ))),
     }
 }

@@ -21,13 +21,18 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let jobs: Page<Job> = session.client.list("/v1/jobs", &session.scope.query(), "cannot list the jobs").await?;
+    let jobs: Page<Job> = session
+        .client
+        .list("/v1/jobs", &session.scope.query(), "cannot list the jobs")
+        .await?;
     if terminal.json {
         terminal.json_document(&jobs)?;
         return Ok(());
     }
     if jobs.items.is_empty() {
-        terminal.note("no jobs yet: add a [job.NAME] section to optimus.toml, then run `optimus deploy`");
+        terminal.note(
+            "no jobs yet: add a [job.NAME] section to optimus.toml, then run `optimus deploy`",
+        );
         return Ok(());
     }
     let now = now();
@@ -36,24 +41,52 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         .iter()
         .map(|job| {
             let next_at = job.next_at.filter(|_| !job.stopped);
-            let next = next_at.map_or_else(|| if job.stopped { "stopped" } else { "-" }.to_owned(), |at| ago(at, now));
+            let next = next_at.map_or_else(
+                || if job.stopped { "stopped" } else { "-" }.to_owned(),
+                |at| ago(at, now),
+            );
             let last = job.last_run.as_ref();
             vec![
                 job.key.to_string(),
-                job.schedule
-                    .as_ref()
-                    .map_or_else(|| "-".to_owned(), |s| format!("{} {}", escape_control(&s.cron), escape_control(&s.timezone))),
+                job.schedule.as_ref().map_or_else(
+                    || "-".to_owned(),
+                    |s| {
+                        format!(
+                            "{} {}",
+                            escape_control(&s.cron),
+                            escape_control(&s.timezone)
+                        )
+                    },
+                ),
                 next,
                 format!("{}+{}", job.active, job.waiting),
                 last.map_or_else(
                     || "-".to_owned(),
-                    |run| format!("#{} {} {}", run.number, phase_label(run.phase), ago(run.created_at, now)),
+                    |run| {
+                        format!(
+                            "#{} {} {}",
+                            run.number,
+                            phase_label(run.phase),
+                            ago(run.created_at, now)
+                        )
+                    },
                 ),
                 job.skipped.to_string(),
                 next_at.map_or_else(|| "-".to_owned(), local_time),
             ]
         })
         .collect();
-    terminal.table(&["JOB", "SCHEDULE", "NEXT", "ACTIVE+WAITING", "LAST RUN", "SKIPPED", "NEXT AT"], rows)?;
+    terminal.table(
+        &[
+            "JOB",
+            "SCHEDULE",
+            "NEXT",
+            "ACTIVE+WAITING",
+            "LAST RUN",
+            "SKIPPED",
+            "NEXT AT",
+        ],
+        rows,
+    )?;
     Ok(())
 }

@@ -43,7 +43,12 @@ pub struct Args {
     #[arg(long, value_name = "PROVIDER", conflicts_with = "user")]
     with: Option<Name>,
     /// Audience of the provider's token, as configured in the cluster
-    #[arg(long, value_name = "TEXT", default_value = "optimus", requires = "with")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "optimus",
+        requires = "with"
+    )]
     audience: String,
     /// SHA-256 fingerprint of the cluster's CA certificate, as printed by `optimus access users add`
     #[arg(long, value_name = "SHA256", conflicts_with = "ca_file")]
@@ -60,7 +65,9 @@ pub struct Args {
 pub struct NoArgs {}
 
 fn open_store() -> Result<ContextStore, Failure> {
-    ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot find the contexts"))
+    ContextStore::open().map_err(|error| {
+        Failure::from(anyhow::Error::from(error)).context("cannot find the contexts")
+    })
 }
 
 /// Reads a password or another secret from the terminal, or from the first line of standard input.
@@ -69,11 +76,15 @@ pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, F
         Zeroizing::new(password_prompt::prompt_hidden(prompt, terminal)?)
     } else {
         let mut text = Zeroizing::new(String::with_capacity(PASSWORD_MAX as usize));
-        std::io::stdin().lock().take(PASSWORD_MAX).read_to_string(&mut text)?;
+        std::io::stdin()
+            .lock()
+            .take(PASSWORD_MAX)
+            .read_to_string(&mut text)?;
         Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())
     };
     let label = prompt.trim_end_matches([':', ' ']);
-    SecretValue::new(typed).map_err(|_| Failure::usage("no value was given").because(format!("`{label}` is required")))
+    SecretValue::new(typed)
+        .map_err(|_| Failure::usage("no value was given").because(format!("`{label}` is required")))
 }
 
 pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -81,7 +92,8 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
     let store = open_store()?;
     let (http, mut context) = match (&args.url, &args.ca, &args.ca_file) {
         (None, None, None) => {
-            let mut context = context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
+            let mut context =
+                context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
             context.login = None;
             (client::http_client(&context)?, context)
         }
@@ -90,7 +102,11 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
                 Some(path) => context::read_ca(path)?,
                 None => String::new(),
             };
-            let fresh = Context { url: url.clone(), ca_pem, ..Context::default() };
+            let fresh = Context {
+                url: url.clone(),
+                ca_pem,
+                ..Context::default()
+            };
             let http = match (ca, ca_file) {
                 (Some(ca), _) => client::pinned_http_client(ca)?,
                 (None, Some(_)) => client::http_client(&fresh)?,
@@ -102,22 +118,38 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
             };
             (http, fresh)
         }
-        (None, ..) => return Err(Failure::usage(headline).because("--ca and --ca-file require a server URL")),
+        (None, ..) => {
+            return Err(Failure::usage(headline).because("--ca and --ca-file require a server URL"));
+        }
     };
-    let base =
-        Url::parse(&context.url).map_err(|error| Failure::usage(headline).because(format!("`{}` is not a URL: {error}", context.url)))?;
+    let base = Url::parse(&context.url).map_err(|error| {
+        Failure::usage(headline).because(format!("`{}` is not a URL: {error}", context.url))
+    })?;
     if base.scheme() != "https" {
-        return Err(Failure::usage(headline).because(format!("`{}` is not an https:// URL", context.url)));
+        return Err(
+            Failure::usage(headline).because(format!("`{}` is not an https:// URL", context.url))
+        );
     }
     let tokens = match (&args.user, &args.with) {
         (_, Some(provider)) => {
             let token = federated_login::identity_token(&args.audience, headline).await?;
-            let request = TokenRequest { provider: Some(provider.clone()), identity_token: Some(token), ..TokenRequest::default() };
+            let request = TokenRequest {
+                provider: Some(provider.clone()),
+                identity_token: Some(token),
+                ..TokenRequest::default()
+            };
             client::log_in(&http, &base, &request, headline).await?
         }
         (Some(user), None) => {
-            let password = read_password(&format!("Password for {user} at {}: ", context.url), &terminal)?;
-            let request = TokenRequest { user: Some(user.clone()), password: Some(password), ..TokenRequest::default() };
+            let password = read_password(
+                &format!("Password for {user} at {}: ", context.url),
+                &terminal,
+            )?;
+            let request = TokenRequest {
+                user: Some(user.clone()),
+                password: Some(password),
+                ..TokenRequest::default()
+            };
             client::log_in(&http, &base, &request, headline).await?
         }
         (None, None) => device_login::log_in(&http, &base, &terminal, headline).await?,
@@ -131,10 +163,15 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
     store.write(&name, &context).map_err(io)?;
     context::set_current(&name).map_err(io)?;
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "context": name, "user": tokens.user, "url": context.url }))?;
+        terminal.json_document(
+            &serde_json::json!({ "context": name, "user": tokens.user, "url": context.url }),
+        )?;
         return Ok(());
     }
-    terminal.note(&format!("logged in to {} as {}; switched to context `{name}`", context.url, tokens.user));
+    terminal.note(&format!(
+        "logged in to {} as {}; switched to context `{name}`",
+        context.url, tokens.user
+    ));
     Ok(())
 }
 
@@ -142,13 +179,35 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
 /// therefore never overwrites the admin token.
 fn choose_context_name(store: &ContextStore, context: &Context, host: &str) -> String {
     let sanitize = |text: &str| -> String {
-        let plain = text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect::<String>();
-        plain.trim_matches(|c: char| !c.is_ascii_alphanumeric()).chars().take(63).collect()
+        let plain = text
+            .chars()
+            .map(|c| {
+                if c.is_ascii_alphanumeric() || ".-_".contains(c) {
+                    c
+                } else {
+                    '-'
+                }
+            })
+            .collect::<String>();
+        plain
+            .trim_matches(|c: char| !c.is_ascii_alphanumeric())
+            .chars()
+            .take(63)
+            .collect()
     };
-    let user = context.login.as_ref().map(|login| login.user.as_str().to_owned()).unwrap_or_default();
+    let user = context
+        .login
+        .as_ref()
+        .map(|login| login.user.as_str().to_owned())
+        .unwrap_or_default();
     let host = sanitize(host);
-    let is_same_login =
-        |existing: &Context| existing.login.as_ref().is_some_and(|login| login.user.as_str() == user) && existing.url == context.url;
+    let is_same_login = |existing: &Context| {
+        existing
+            .login
+            .as_ref()
+            .is_some_and(|login| login.user.as_str() == user)
+            && existing.url == context.url
+    };
     match store.read(&host) {
         Ok(existing) if !is_same_login(&existing) => sanitize(&format!("{user}-{host}")),
         _ => host,
@@ -164,14 +223,21 @@ pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
             .hint("`optimus context rm NAME` removes a context"));
     };
     let session = Session::from_context(context, ScopeArgs::default().scope(), terminal)?;
-    let result = session.client.delete_empty("/v1/sessions", "cannot end the session").await;
+    let result = session
+        .client
+        .delete_empty("/v1/sessions", "cannot end the session")
+        .await;
     let next = store.names().into_iter().find(|other| *other != name);
-    context::remove_context(&name, next.as_deref())
-        .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot remove the stored session"))?;
+    context::remove_context(&name, next.as_deref()).map_err(|error| {
+        Failure::from(anyhow::Error::from(error)).context("cannot remove the stored session")
+    })?;
     match result {
         Ok(()) => terminal.note(&format!("logged out {}", login.user)),
         // The server rejected the credential, so the session has already ended.
-        Err(failure) if failure.exit == Exit::Denied => terminal.note(&format!("logged out {}; the session had already ended", login.user)),
+        Err(failure) if failure.exit == Exit::Denied => terminal.note(&format!(
+            "logged out {}; the session had already ended",
+            login.user
+        )),
         Err(failure) => {
             return Err(failure.hint("the session was removed from this machine only; revoke it with `optimus access sessions rm`"));
         }
@@ -180,25 +246,40 @@ pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
 }
 
 pub fn format_role_binding(role: &RoleGrant) -> String {
-    let via_group = role.group.as_ref().map_or_else(String::new, |group| format!(" (group {group})"));
+    let via_group = role
+        .group
+        .as_ref()
+        .map_or_else(String::new, |group| format!(" (group {group})"));
     format!("{} in {}{via_group}", role.role, role.at)
 }
 
 pub async fn whoami(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let me = session.client.get::<CallerIdentity>("/v1/me", &[], "cannot read the current user").await?.value;
+    let me = session
+        .client
+        .get::<CallerIdentity>("/v1/me", &[], "cannot read the current user")
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&me)?;
         return Ok(());
     }
     let Some(user) = &me.user else {
-        let identity = if session.client.is_root() { "root on the server's host" } else { "admin token" };
+        let identity = if session.client.is_root() {
+            "root on the server's host"
+        } else {
+            "admin token"
+        };
         terminal.line(&format!("{identity} (all permissions)"))?;
         return Ok(());
     };
     terminal.line(&format!("{user} at {}", session.client.url()))?;
     if let Some(key) = &me.key {
-        terminal.line(&format!("using API key `{}`{}", key.label, super::access::format_key_limits(key)))?;
+        terminal.line(&format!(
+            "using API key `{}`{}",
+            key.label,
+            super::access::format_key_limits(key)
+        ))?;
     }
     for role in &me.roles {
         terminal.line(&format_role_binding(role))?;

@@ -72,13 +72,20 @@ enum Tail {
 fn parse_tail(text: &str) -> Result<Tail, String> {
     match text {
         "all" => Ok(Tail::All),
-        number => number.parse().map(Tail::Last).map_err(|_| "expected a number of lines, or `all`".to_owned()),
+        number => number
+            .parse()
+            .map(Tail::Last)
+            .map_err(|_| "expected a number of lines, or `all`".to_owned()),
     }
 }
 
 fn parse_since(text: &str) -> Result<String, String> {
     let is_valid = text.parse::<Span>().is_ok() || text.parse::<jiff::Timestamp>().is_ok();
-    if is_valid { Ok(text.to_owned()) } else { Err("expected a duration such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a duration such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into())
+    }
 }
 
 /// Log query for one workload.
@@ -96,7 +103,15 @@ struct LogQuery {
 impl LogQuery {
     fn query(&self) -> Vec<(&'static str, String)> {
         let mut query = Vec::new();
-        let LogQuery { key: _, replica, tail, since, grep, follow, access } = self;
+        let LogQuery {
+            key: _,
+            replica,
+            tail,
+            since,
+            grep,
+            follow,
+            access,
+        } = self;
         query.extend(access.then(|| ("access", "true".to_owned())));
         query.extend(follow.then(|| ("follow", "true".to_owned())));
         query.extend(tail.map(|tail| ("tail", tail.to_string())));
@@ -107,7 +122,13 @@ impl LogQuery {
     }
 
     async fn open(&self, client: &Client) -> Result<JsonLines, Failure> {
-        client.stream(&format!("{}/logs", target::path(&self.key)), &self.query(), &format!("cannot read the logs of {}", self.key)).await
+        client
+            .stream(
+                &format!("{}/logs", target::path(&self.key)),
+                &self.query(),
+                &format!("cannot read the logs of {}", self.key),
+            )
+            .await
     }
 }
 
@@ -117,9 +138,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if args.access
         && let Some((key, Some(replica))) = targets.first()
     {
-        return Err(Failure::usage(format!("cannot read the access log of replica {replica}"))
-            .because("a workload has one access log for all its replicas")
-            .hint(format!("optimus logs --access {key} --grep {replica}")));
+        return Err(
+            Failure::usage(format!("cannot read the access log of replica {replica}"))
+                .because("a workload has one access log for all its replicas")
+                .hint(format!("optimus logs --access {key} --grep {replica}")),
+        );
     }
     let tail = match args.tail {
         Some(Tail::Last(lines)) => Some(lines),
@@ -138,42 +161,75 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         follow: args.follow,
         access: args.access,
     });
-    let mut printer = Printer { terminal, several, timestamps: args.timestamps, replicas: BTreeMap::new() };
+    let mut printer = Printer {
+        terminal,
+        several,
+        timestamps: args.timestamps,
+        replicas: BTreeMap::new(),
+    };
     if args.follow {
         return follow(&session.client, log_queries.collect(), &mut printer).await;
     }
     merge(&session.client, log_queries.collect(), &mut printer).await
 }
 
-async fn resolve_targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Option<String>)>, Failure> {
+async fn resolve_targets(
+    args: &Args,
+    session: &Session,
+) -> Result<Vec<(WorkloadKey, Option<String>)>, Failure> {
     if let Some(text) = &args.target {
-        let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
-        return Ok(vec![(found.key, found.replica.map(|replica| replica.to_string()))]);
+        let found =
+            target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
+        return Ok(vec![(
+            found.key,
+            found.replica.map(|replica| replica.to_string()),
+        )]);
     }
     // In a project directory, default to that project's workloads if it has any.
     let default_scope = session.scope.intersect(&session.defaults);
-    let mut found = list_first_workloads(session, default_scope.as_ref().unwrap_or(&session.scope)).await?;
-    if found.items.is_empty() && default_scope.is_some_and(|default_scope| default_scope != session.scope) {
+    let mut found =
+        list_first_workloads(session, default_scope.as_ref().unwrap_or(&session.scope)).await?;
+    if found.items.is_empty()
+        && default_scope.is_some_and(|default_scope| default_scope != session.scope)
+    {
         found = list_first_workloads(session, &session.scope).await?;
     }
     match found.items.len() {
-        0 => Err(Failure::new(Exit::NotFound, "cannot read logs").because("there are no workloads").hint("optimus status")),
+        0 => Err(Failure::new(Exit::NotFound, "cannot read logs")
+            .because("there are no workloads")
+            .hint("optimus status")),
         1..=WORKLOADS_MAX => Ok(found.items.into_iter().map(|key| (key, None)).collect()),
-        more => Err(Failure::usage("cannot read the logs of all workloads at once")
-            .because(format!("there are {} workloads, and the limit is {WORKLOADS_MAX}", found.total_size_estimate.max(more as u64)))
-            .hint("name a workload, or filter with --project and --env")),
+        more => Err(
+            Failure::usage("cannot read the logs of all workloads at once")
+                .because(format!(
+                    "there are {} workloads, and the limit is {WORKLOADS_MAX}",
+                    found.total_size_estimate.max(more as u64)
+                ))
+                .hint("name a workload, or filter with --project and --env"),
+        ),
     }
 }
 
 /// Lists up to [`WORKLOADS_MAX`] + 1 workloads, enough to detect that there are too many.
-async fn list_first_workloads(session: &Session, scope: &Scope) -> Result<Page<WorkloadKey>, Failure> {
+async fn list_first_workloads(
+    session: &Session,
+    scope: &Scope,
+) -> Result<Page<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("page_size", (WORKLOADS_MAX + 1).to_string()));
-    Ok(session.client.get("/v1/workloads", &query, "cannot list the workloads").await?.value)
+    Ok(session
+        .client
+        .get("/v1/workloads", &query, "cannot list the workloads")
+        .await?
+        .value)
 }
 
 /// Prints the existing logs of all workloads, merged by time.
-async fn merge(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Printer) -> Result<(), Failure> {
+async fn merge(
+    client: &Client,
+    log_queries: Vec<LogQuery>,
+    printer: &mut Printer,
+) -> Result<(), Failure> {
     let is_single = log_queries.len() == 1;
     let mut heads: Vec<(LogRecord, WorkloadKey, JsonLines)> = Vec::new();
     for log_query in log_queries {
@@ -200,11 +256,19 @@ async fn merge(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Printe
 }
 
 /// Prints new lines as they arrive. Interrupted streams resume where they stopped.
-async fn follow(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Printer) -> Result<(), Failure> {
+async fn follow(
+    client: &Client,
+    log_queries: Vec<LogQuery>,
+    printer: &mut Printer,
+) -> Result<(), Failure> {
     let (sender, mut records) = mpsc::channel(QUEUE_MAX);
     let mut readers = JoinSet::new();
     for log_query in log_queries {
-        readers.spawn(read_with_reconnect(client.clone(), log_query, sender.clone()));
+        readers.spawn(read_with_reconnect(
+            client.clone(),
+            log_query,
+            sender.clone(),
+        ));
     }
     drop(sender);
     let interrupt = tokio::signal::ctrl_c();
@@ -223,7 +287,11 @@ async fn follow(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Print
 
 type Received = Result<(WorkloadKey, LogRecord), Failure>;
 
-async fn read_with_reconnect(client: Client, mut log_query: LogQuery, records: mpsc::Sender<Received>) {
+async fn read_with_reconnect(
+    client: Client,
+    mut log_query: LogQuery,
+    records: mpsc::Sender<Received>,
+) {
     let mut cursor = LogResume::new(now(), log_query.since.as_deref(), log_query.tail);
     let mut broken_since: Option<Instant> = None;
     loop {
@@ -253,7 +321,12 @@ enum StreamEnd {
     Broken(Failure),
 }
 
-async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut LogResume, records: &mpsc::Sender<Received>) -> StreamEnd {
+async fn read_once(
+    client: &Client,
+    log_query: &LogQuery,
+    cursor: &mut LogResume,
+    records: &mpsc::Sender<Received>,
+) -> StreamEnd {
     let mut lines = match log_query.open(client).await {
         Ok(lines) => lines,
         Err(failure) => return StreamEnd::NotOpened(failure),
@@ -261,12 +334,22 @@ async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut LogResume
     loop {
         match lines.next::<LogRecord>().await {
             Ok(Some(record)) => {
-                if cursor.is_new(&record) && records.send(Ok((log_query.key.clone(), record))).await.is_err() {
+                if cursor.is_new(&record)
+                    && records
+                        .send(Ok((log_query.key.clone(), record)))
+                        .await
+                        .is_err()
+                {
                     return StreamEnd::Done;
                 }
             }
             // Either the workload was removed or the server is shutting down. Reconnecting shows which.
-            Ok(None) => return StreamEnd::Broken(Failure::new(Exit::Unreachable, format!("the log stream of {} ended", log_query.key))),
+            Ok(None) => {
+                return StreamEnd::Broken(Failure::new(
+                    Exit::Unreachable,
+                    format!("the log stream of {} ended", log_query.key),
+                ));
+            }
             Err(failure) => return StreamEnd::Broken(failure),
         }
     }
@@ -289,17 +372,39 @@ impl Printer {
         }
         if record.stream == NOTICE_STREAM {
             let paint = self.terminal.stderr_paint();
-            self.terminal.note(&paint.dim(&format!("{}: {}", record.copy, clean_line(&record.text, Paint(false)))));
+            self.terminal.note(&paint.dim(&format!(
+                "{}: {}",
+                record.copy,
+                clean_line(&record.text, Paint(false))
+            )));
             return Ok(());
         }
-        let name = if self.several { format!("{}/{}", key.environment, record.copy) } else { record.copy.clone() };
+        let name = if self.several {
+            format!("{}/{}", key.environment, record.copy)
+        } else {
+            record.copy.clone()
+        };
         let order = self.replicas.len();
-        let colour = *self.replicas.entry(format!("{key} {}", record.copy)).or_insert(order);
+        let colour = *self
+            .replicas
+            .entry(format!("{key} {}", record.copy))
+            .or_insert(order);
         let paint = self.terminal.stdout_paint();
-        let time = if self.timestamps { format!("{} ", clock_time(record.at)) } else { String::new() };
+        let time = if self.timestamps {
+            format!("{} ", clock_time(record.at))
+        } else {
+            String::new()
+        };
         // Pass the text unchanged to a pipe. On a terminal, allow only colour escape sequences.
-        let text = if self.terminal.stdout_tty { clean_line(&record.text, paint) } else { record.text.clone() };
-        self.terminal.line(&format!("{} {time}{text}", paint.replica(colour, &format!("{name} |"))))?;
+        let text = if self.terminal.stdout_tty {
+            clean_line(&record.text, paint)
+        } else {
+            record.text.clone()
+        };
+        self.terminal.line(&format!(
+            "{} {time}{text}",
+            paint.replica(colour, &format!("{name} |"))
+        ))?;
         Ok(())
     }
 }

@@ -101,6 +101,7 @@ pub mod wal;
 mod unavailable;
 #[cfg(not(feature = "host"))]
 use self::{
-    unavailable as agent, unavailable as dev, unavailable as doctor, unavailable as healthcheck, unavailable as proxy,
-    unavailable as server, unavailable as setup, unavailable as teardown, unavailable as wal,
+    unavailable as agent, unavailable as dev, unavailable as doctor, unavailable as healthcheck,
+    unavailable as proxy, unavailable as server, unavailable as setup, unavailable as teardown,
+    unavailable as wal,
 };

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use optimus_api_types::v1::{DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, NodePhase, PoolRequest};
+use optimus_api_types::v1::{
+    DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, NodePhase, PoolRequest,
+};
 use optimus_common::protocol::ProxyFacts;
 use optimus_common::{Name, Span};
 
@@ -54,7 +56,11 @@ async fn post_node_action(
     body: &impl serde::Serialize,
     headline: &str,
 ) -> Result<Node, Failure> {
-    Ok(session.client.post::<Node>(&format!("/v1/nodes/{node}:{action}"), body, headline).await?.value)
+    Ok(session
+        .client
+        .post::<Node>(&format!("/v1/nodes/{node}:{action}"), body, headline)
+        .await?
+        .value)
 }
 
 fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Failure> {
@@ -62,22 +68,43 @@ fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Fai
         session.terminal.json_document(node)?;
         return Ok(());
     }
-    session.terminal.note(&format!("{} {message}", escape_control(&node.name)));
+    session
+        .terminal
+        .note(&format!("{} {message}", escape_control(&node.name)));
     Ok(())
 }
 
 pub async fn cordon(session: &Session, node: &NodeArg, on: bool) -> Result<(), Failure> {
     let (action, message) = if on {
-        ("cordon", "is cordoned; no new replicas will be scheduled on it")
+        (
+            "cordon",
+            "is cordoned; no new replicas will be scheduled on it",
+        )
     } else {
         ("uncordon", "is uncordoned and accepts new replicas")
     };
-    let row = post_node_action(session, node, action, &serde_json::json!({}), &format!("cannot {action} the node")).await?;
+    let row = post_node_action(
+        session,
+        node,
+        action,
+        &serde_json::json!({}),
+        &format!("cannot {action} the node"),
+    )
+    .await?;
     print_result(session, &row, message)
 }
 
 pub async fn pool(session: &Session, node: &NodeArg, pool: &Name) -> Result<(), Failure> {
-    let row = post_node_action(session, node, "pool", &PoolRequest { pool: Some(pool.clone()) }, "cannot set the pool of the node").await?;
+    let row = post_node_action(
+        session,
+        node,
+        "pool",
+        &PoolRequest {
+            pool: Some(pool.clone()),
+        },
+        "cannot set the pool of the node",
+    )
+    .await?;
     print_result(session, &row, &format!("is in pool {}", row.pool))
 }
 
@@ -95,12 +122,26 @@ pub async fn label(session: &Session, node: &NodeArg, changes: &[String]) -> Res
         };
         labels.insert(key.to_owned(), value);
     }
-    let row = post_node_action(session, node, "label", &LabelRequest { labels }, "cannot label the node").await?;
+    let row = post_node_action(
+        session,
+        node,
+        "label",
+        &LabelRequest { labels },
+        "cannot label the node",
+    )
+    .await?;
     let shown: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
     print_result(
         session,
         &row,
-        &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { format!("labels {}", shown.join(" ")) }),
+        &format!(
+            "has {}",
+            if shown.is_empty() {
+                "no labels".to_owned()
+            } else {
+                format!("labels {}", shown.join(" "))
+            }
+        ),
     )
 }
 
@@ -117,23 +158,43 @@ pub fn format_status(node: &Node, paint: Paint) -> String {
 
 /// Returns one line with the proxy's ports, and one for each of its problems.
 fn describe_proxy(proxy: &ProxyFacts) -> Vec<String> {
-    let port = |port: Option<u16>| port.map_or_else(|| "closed".to_owned(), |port| port.to_string());
+    let port =
+        |port: Option<u16>| port.map_or_else(|| "closed".to_owned(), |port| port.to_string());
     let http = port(proxy.http_port);
     let https = port(proxy.https_port);
     let tunnel = port(proxy.tunnel_port);
-    let names = if proxy.service_names { "available" } else { "unavailable" };
+    let names = if proxy.service_names {
+        "available"
+    } else {
+        "unavailable"
+    };
     let summary = format!("http {http}, https {https}, tunnel {tunnel}; service names {names}");
-    std::iter::once(summary).chain(proxy.problems.iter().map(|problem| format!("problem: {}", escape_control(problem)))).collect()
+    std::iter::once(summary)
+        .chain(
+            proxy
+                .problems
+                .iter()
+                .map(|problem| format!("problem: {}", escape_control(problem))),
+        )
+        .collect()
 }
 
 pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
-    let row = session.client.get::<Node>(&format!("/v1/nodes/{node}"), &[], "cannot read the node").await?.value;
+    let row = session
+        .client
+        .get::<Node>(&format!("/v1/nodes/{node}"), &[], "cannot read the node")
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&row)?;
         return Ok(());
     }
-    let labels: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={}", escape_control(v))).collect();
+    let labels: Vec<String> = row
+        .labels
+        .iter()
+        .map(|(k, v)| format!("{k}={}", escape_control(v)))
+        .collect();
     let reserve = row.host_reserve;
     for (key, value) in [
         ("node", escape_control(&row.name)),
@@ -143,21 +204,64 @@ pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
         ("labels", labels.join(" ")),
         ("status", format_status(&row, terminal.stdout_paint())),
         ("replicas", row.copies.to_string()),
-        ("cpu", format!("{} of {} reserved", row.cpu_reserved, row.cpu)),
-        ("memory", format!("{} of {} reserved", row.memory_reserved.human(), row.memory.human())),
-        ("disk", format!("{} of {} reserved, {} free", row.disk_reserved.human(), row.disk.human(), row.disk_free.human())),
-        ("system", format!("{} CPU, {} memory, {} disk reserved for the host", reserve.cpu, reserve.memory.human(), reserve.disk.human())),
+        (
+            "cpu",
+            format!("{} of {} reserved", row.cpu_reserved, row.cpu),
+        ),
+        (
+            "memory",
+            format!(
+                "{} of {} reserved",
+                row.memory_reserved.human(),
+                row.memory.human()
+            ),
+        ),
+        (
+            "disk",
+            format!(
+                "{} of {} reserved, {} free",
+                row.disk_reserved.human(),
+                row.disk.human(),
+                row.disk_free.human()
+            ),
+        ),
+        (
+            "system",
+            format!(
+                "{} CPU, {} memory, {} disk reserved for the host",
+                reserve.cpu,
+                reserve.memory.human(),
+                reserve.disk.human()
+            ),
+        ),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
     let holders = |device: &NodeDevice| {
-        device.holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("used by {}", escape_control(holder)))
+        device.holder.as_ref().map_or_else(
+            || "free".to_owned(),
+            |holder| format!("used by {}", escape_control(holder)),
+        )
     };
-    let devices = row.devices.iter().map(|d| format!("{} {} {}", escape_control(&d.kind), escape_control(&d.id), holders(d)));
-    let attributes = row.attributes.iter().map(|(k, v)| format!("{k} = {}", escape_control(v)));
+    let devices = row.devices.iter().map(|d| {
+        format!(
+            "{} {} {}",
+            escape_control(&d.kind),
+            escape_control(&d.id),
+            holders(d)
+        )
+    });
+    let attributes = row
+        .attributes
+        .iter()
+        .map(|(k, v)| format!("{k} = {}", escape_control(v)));
     let proxy = row.proxy.as_ref().map(describe_proxy).unwrap_or_default();
-    let groups: [(&str, Vec<String>); 4] =
-        [("proxy", proxy), ("devices", devices.collect()), ("volumes", row.volumes.clone()), ("facts", attributes.collect())];
+    let groups: [(&str, Vec<String>); 4] = [
+        ("proxy", proxy),
+        ("devices", devices.collect()),
+        ("volumes", row.volumes.clone()),
+        ("facts", attributes.collect()),
+    ];
     for (key, lines) in groups {
         for (n, line) in lines.iter().enumerate() {
             terminal.line(&format!("{:<8} {line}", if n == 0 { key } else { "" }))?;
@@ -166,31 +270,65 @@ pub async fn show(session: &Session, node: &NodeArg) -> Result<(), Failure> {
     if let Some(drain) = &row.drain {
         let state = match (drain.done_at, drain.deadline) {
             (Some(at), _) => format!("drained at {}", local_time(at)),
-            (None, Some(at)) => format!("draining since {}, deadline {}", local_time(drain.started_at), local_time(at)),
+            (None, Some(at)) => format!(
+                "draining since {}, deadline {}",
+                local_time(drain.started_at),
+                local_time(at)
+            ),
             (None, None) => format!("draining since {}", local_time(drain.started_at)),
         };
         terminal.line(&format!("{:<8} {state}", "drain"))?;
         for remaining in &drain.left {
-            terminal.line(&format!("{:<8} {}: {}", "", escape_control(&remaining.copy), escape_control(&remaining.why)))?;
+            terminal.line(&format!(
+                "{:<8} {}: {}",
+                "",
+                escape_control(&remaining.copy),
+                escape_control(&remaining.why)
+            ))?;
         }
     }
     Ok(())
 }
 
 pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
-    let DrainArgs { node, preview: preview_only, deadline, force, keep_daemons, move_volumes, cancel, wait } = args;
+    let DrainArgs {
+        node,
+        preview: preview_only,
+        deadline,
+        force,
+        keep_daemons,
+        move_volumes,
+        cancel,
+        wait,
+    } = args;
     if *preview_only {
         return preview(session, node, *keep_daemons).await;
     }
     if *cancel {
-        let row = post_node_action(session, node, "cancel-drain", &serde_json::json!({}), "cannot cancel the drain").await?;
+        let row = post_node_action(
+            session,
+            node,
+            "cancel-drain",
+            &serde_json::json!({}),
+            "cannot cancel the drain",
+        )
+        .await?;
         return print_result(
             session,
             &row,
-            if row.cordoned { "is no longer draining; it stays cordoned" } else { "is no longer draining" },
+            if row.cordoned {
+                "is no longer draining; it stays cordoned"
+            } else {
+                "is no longer draining"
+            },
         );
     }
-    let request = DrainRequest { deadline: *deadline, force: *force, keep_daemons: *keep_daemons, move_volumes: *move_volumes };
+    let request = DrainRequest {
+        deadline: *deadline,
+        force: *force,
+        keep_daemons: *keep_daemons,
+        move_volumes: *move_volumes,
+    };
     let row = post_node_action(session, node, "drain", &request, "cannot drain the node").await?;
     match wait.limit() {
         Some(limit) => wait_until_drained(session, row, limit).await,
@@ -198,7 +336,11 @@ pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
     }
 }
 
-async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -> Result<(), Failure> {
+async fn wait_until_drained(
+    session: &Session,
+    mut row: Node,
+    limit: Duration,
+) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     let resume = format!("optimus nodes show {}", row.name);
     let interrupt = tokio::signal::ctrl_c();
@@ -206,25 +348,41 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
     let mut last_status = String::new();
     let mut notice = WaitNotice::start();
     loop {
-        let Some(drain) = &row.drain else { return Err(Failure::new(Exit::Failed, "the drain was cancelled")) };
+        let Some(drain) = &row.drain else {
+            return Err(Failure::new(Exit::Failed, "the drain was cancelled"));
+        };
         if let Some(at) = drain.done_at {
             let message = format!("drained in {}", format_elapsed(at.since(drain.started_at)));
             return print_result(session, &row, &message);
         }
         let status = match drain.left.as_slice() {
             [] => "finishing the drain".to_owned(),
-            [first, ..] if first.copy.starts_with("volume ") => format!("{}: {}", first.copy, first.why),
-            [first, ..] => format!("{} left; {}: {}", pluralize(drain.left.len() as u64, "replica", "replicas"), first.copy, first.why),
+            [first, ..] if first.copy.starts_with("volume ") => {
+                format!("{}: {}", first.copy, first.why)
+            }
+            [first, ..] => format!(
+                "{} left; {}: {}",
+                pluralize(drain.left.len() as u64, "replica", "replicas"),
+                first.copy,
+                first.why
+            ),
         };
         if status != last_status {
             session.terminal.note(&escape_control(&status));
             last_status = status.clone();
         }
-        notice.report(&escape_control(&format!("waiting for {} to drain: {status}", row.name)));
+        notice.report(&escape_control(&format!(
+            "waiting for {} to drain: {status}",
+            row.name
+        )));
         if started.elapsed() >= limit {
             let failure = Failure::new(
                 Exit::TimedOut,
-                format!("timed out after {}s waiting for {} to drain; the drain continues", limit.as_secs(), row.name),
+                format!(
+                    "timed out after {}s waiting for {} to drain; the drain continues",
+                    limit.as_secs(),
+                    row.name
+                ),
             );
             return Err(failure.because(status).hint(resume));
         }
@@ -235,31 +393,59 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
                 return Err(Failure::quiet(Exit::Interrupted));
             }
         }
-        row = session.client.get::<Node>(&format!("/v1/nodes/{}", row.id), &[], "cannot follow the drain").await?.value;
+        row = session
+            .client
+            .get::<Node>(
+                &format!("/v1/nodes/{}", row.id),
+                &[],
+                "cannot follow the drain",
+            )
+            .await?
+            .value;
     }
 }
 
 async fn preview(session: &Session, node: &NodeArg, keep_daemons: bool) -> Result<(), Failure> {
     let query = [("keep_daemons", keep_daemons.to_string())];
     let path = format!("/v1/nodes/{node}:preview-drain");
-    let preview = session.client.get::<DrainPreview>(&path, &query, "cannot preview the drain").await?.value;
+    let preview = session
+        .client
+        .get::<DrainPreview>(&path, &query, "cannot preview the drain")
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&preview)?;
         return Ok(());
     }
     if preview.copies.is_empty() {
-        terminal.note(&format!("{node} has no replicas; it would drain immediately"));
+        terminal.note(&format!(
+            "{node} has no replicas; it would drain immediately"
+        ));
         return Ok(());
     }
-    let outcome = |entry: &optimus_api_types::v1::DrainPreviewEntry| match (entry.fate.as_str(), &entry.to, &entry.reason) {
+    let outcome = |entry: &optimus_api_types::v1::DrainPreviewEntry| match (
+        entry.fate.as_str(),
+        &entry.to,
+        &entry.reason,
+    ) {
         ("moves", Some(to), _) => format!("moves to {}", escape_control(to)),
         ("waits", _, Some(reason)) => format!("waits: {}", escape_control(&reason.message)),
         ("finishes", ..) => "finishes its run".to_owned(),
         ("stops_last", ..) => "stops last".to_owned(),
         (other, ..) => escape_control(other),
     };
-    terminal.table(&["REPLICA", "OUTCOME"], preview.copies.iter().map(|entry| vec![entry.copy.clone(), outcome(entry)]).collect())?;
-    terminal.note(&format!("the drain would take at most {}; nothing was changed", pluralize(preview.waves.into(), "wave", "waves")));
+    terminal.table(
+        &["REPLICA", "OUTCOME"],
+        preview
+            .copies
+            .iter()
+            .map(|entry| vec![entry.copy.clone(), outcome(entry)])
+            .collect(),
+    )?;
+    terminal.note(&format!(
+        "the drain would take at most {}; nothing was changed",
+        pluralize(preview.waves.into(), "wave", "waves")
+    ));
     Ok(())
 }

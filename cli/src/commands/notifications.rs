@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use optimus_api_types::notifications::{Receiver, ReceiverKind, ReceiverRequest, ReceiverRoute, ReceiverSettings, ReceiverTestResult};
+use optimus_api_types::notifications::{
+    Receiver, ReceiverKind, ReceiverRequest, ReceiverRoute, ReceiverSettings, ReceiverTestResult,
+};
 use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::alert::Severity;
 use optimus_common::secret::SecretValue;
@@ -108,9 +110,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         NotificationsCommand::Add(args) => add(&session, args).await,
         NotificationsCommand::Test { name } => test(&session, name).await,
         NotificationsCommand::Rm { name, yes } => {
-            let warning = format!("This will permanently remove receiver {name}, including its URL and undelivered notifications.");
+            let warning = format!(
+                "This will permanently remove receiver {name}, including its URL and undelivered notifications."
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            session.client.delete::<RemoveResponse>(&format!("{PATH}/{name}"), "cannot remove the receiver").await?;
+            session
+                .client
+                .delete::<RemoveResponse>(&format!("{PATH}/{name}"), "cannot remove the receiver")
+                .await?;
             terminal.note(&format!("removed receiver {name}"));
             Ok(())
         }
@@ -127,44 +134,94 @@ fn format_status(receiver: &Receiver, terminal: Terminal) -> String {
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Receiver> = session.client.list(PATH, &[], "cannot list the notification receivers").await?;
+    let page: Page<Receiver> = session
+        .client
+        .list(PATH, &[], "cannot list the notification receivers")
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("no notification receivers\n  hint: optimus notifications add chat --kind slack");
+        terminal
+            .note("no notification receivers\n  hint: optimus notifications add chat --kind slack");
         return Ok(());
     }
     let row = |receiver: &Receiver| {
-        let Receiver { name, host, settings, failure_reason, dropped, .. } = receiver;
+        let Receiver {
+            name,
+            host,
+            settings,
+            failure_reason,
+            dropped,
+            ..
+        } = receiver;
         let status = format_status(receiver, terminal);
         let errors = format_errors(failure_reason.as_deref(), dropped.as_ref());
-        vec![name.to_string(), settings.kind.to_string(), status, escape_control(host), settings.describe_traffic(), errors]
+        vec![
+            name.to_string(),
+            settings.kind.to_string(),
+            status,
+            escape_control(host),
+            settings.describe_traffic(),
+            errors,
+        ]
     };
-    terminal.table(&["RECEIVER", "KIND", "STATUS", "HOST", "RECEIVES", "ERROR"], page.items.iter().map(row).collect())?;
+    terminal.table(
+        &["RECEIVER", "KIND", "STATUS", "HOST", "RECEIVES", "ERROR"],
+        page.items.iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
 async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let receiver = session.client.get::<Receiver>(&format!("{PATH}/{name}"), &[], &format!("cannot read the receiver {name}")).await?.value;
+    let receiver = session
+        .client
+        .get::<Receiver>(
+            &format!("{PATH}/{name}"),
+            &[],
+            &format!("cannot read the receiver {name}"),
+        )
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&receiver)?;
         return Ok(());
     }
     let settings = &receiver.settings;
     let lines = [
-        ("receiver", format!("{name} at {}", escape_control(&receiver.host))),
+        (
+            "receiver",
+            format!("{name} at {}", escape_control(&receiver.host)),
+        ),
         ("kind", settings.kind.to_string()),
         ("receives", settings.describe_traffic()),
-        ("group wait", settings.group_wait.map(|wait| wait.to_string()).unwrap_or_default()),
-        ("from", escape_control(settings.from.as_deref().unwrap_or_default())),
+        (
+            "group wait",
+            settings
+                .group_wait
+                .map(|wait| wait.to_string())
+                .unwrap_or_default(),
+        ),
+        (
+            "from",
+            escape_control(settings.from.as_deref().unwrap_or_default()),
+        ),
         ("to", escape_control(&settings.to.join(", "))),
-        ("console", escape_control(settings.console_url.as_deref().unwrap_or_default())),
+        (
+            "console",
+            escape_control(settings.console_url.as_deref().unwrap_or_default()),
+        ),
         ("status", format_status(&receiver, terminal)),
         ("updated", local_time(receiver.changed_at)),
-        ("error", format_errors(receiver.failure_reason.as_deref(), receiver.dropped.as_ref())),
+        (
+            "error",
+            format_errors(
+                receiver.failure_reason.as_deref(),
+                receiver.dropped.as_ref(),
+            ),
+        ),
     ];
     for (key, value) in lines.iter().filter(|(_, value)| !value.is_empty()) {
         terminal.line(&format!("{key:<10} {value}"))?;
@@ -173,8 +230,11 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
 }
 
 fn read_url_file(path: &Path) -> Result<SecretValue, Failure> {
-    let failure = |cause: String| Failure::usage(format!("cannot read a URL from {}", path.display())).because(cause);
-    let text = Zeroizing::new(std::fs::read_to_string(path).map_err(|error| failure(error.to_string()))?);
+    let failure = |cause: String| {
+        Failure::usage(format!("cannot read a URL from {}", path.display())).because(cause)
+    };
+    let text =
+        Zeroizing::new(std::fs::read_to_string(path).map_err(|error| failure(error.to_string()))?);
     SecretValue::new(text.trim().to_owned()).map_err(|error| failure(error.to_string()))
 }
 
@@ -184,7 +244,11 @@ async fn add(session: &Session, args: &AddArgs) -> Result<(), Failure> {
     let headline = format!("cannot add the receiver {name}");
     let settings = ReceiverSettings {
         kind: args.kind,
-        route: ReceiverRoute { projects: args.projects.clone(), environments: args.environments.clone(), min_severity: args.min_severity },
+        route: ReceiverRoute {
+            projects: args.projects.clone(),
+            environments: args.environments.clone(),
+            min_severity: args.min_severity,
+        },
         group_wait: args.group_wait,
         from: args.from.clone(),
         to: args.to.clone(),
@@ -198,30 +262,54 @@ async fn add(session: &Session, args: &AddArgs) -> Result<(), Failure> {
         Some(path) => read_url_file(path)?,
         None => read_password(&format!("URL for receiver {name}: "), &terminal)?,
     };
-    let secret = args.sign.then(|| generate_signing_secret(&headline)).transpose()?;
-    let request = ReceiverRequest { url, secret, settings };
-    let receiver = session.client.put::<Receiver>(&format!("{PATH}/{name}"), &request, &headline).await?.value;
+    let secret = args
+        .sign
+        .then(|| generate_signing_secret(&headline))
+        .transpose()?;
+    let request = ReceiverRequest {
+        url,
+        secret,
+        settings,
+    };
+    let receiver = session
+        .client
+        .put::<Receiver>(&format!("{PATH}/{name}"), &request, &headline)
+        .await?
+        .value;
     if let Some(secret) = &request.secret {
         terminal.line(secret.reveal())?;
     } else if terminal.json {
         terminal.json_document(&receiver)?;
     }
     let traffic = receiver.settings.describe_traffic();
-    terminal.note(&format!("receiver {name} at {} receives {traffic}\n  hint: optimus notifications test {name}", receiver.host));
+    terminal.note(&format!(
+        "receiver {name} at {} receives {traffic}\n  hint: optimus notifications test {name}",
+        receiver.host
+    ));
     Ok(())
 }
 
 async fn test(session: &Session, name: &Name) -> Result<(), Failure> {
     let path = format!("{PATH}/{name}:test");
-    let tested = session.client.post::<ReceiverTestResult>(&path, &serde_json::json!({}), "cannot test the receiver").await?.value;
+    let tested = session
+        .client
+        .post::<ReceiverTestResult>(&path, &serde_json::json!({}), "cannot test the receiver")
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&tested)?;
     }
     match tested.reason {
         None => {
-            session.terminal.note(&format!("receiver {name} accepted the test notification"));
+            session
+                .terminal
+                .note(&format!("receiver {name} accepted the test notification"));
             Ok(())
         }
-        Some(cause) => Err(Failure::new(Exit::Failed, format!("cannot deliver the test notification to receiver {name}")).because(cause)),
+        Some(cause) => Err(Failure::new(
+            Exit::Failed,
+            format!("cannot deliver the test notification to receiver {name}"),
+        )
+        .because(cause)),
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use optimus_api_types::otlp::{OtlpExport, OtlpNodeStatus, OtlpRequest, OtlpScope, OtlpSignalStatus, OtlpStatus};
+use optimus_api_types::otlp::{
+    OtlpExport, OtlpNodeStatus, OtlpRequest, OtlpScope, OtlpSignalStatus, OtlpStatus,
+};
 use optimus_api_types::v1::RemoveResponse;
 use optimus_common::secret::{SECRET_MAX, SecretValue};
 use zeroize::Zeroizing;
@@ -36,7 +38,9 @@ enum OtlpCommand {
     #[command(after_help = "Examples:\n  optimus otlp show --json")]
     Show,
     /// Start the export, or replace its settings
-    #[command(after_help = "Examples:\n  optimus otlp set https://otlp.example.com --header-file headers.txt --only shop/prod")]
+    #[command(
+        after_help = "Examples:\n  optimus otlp set https://otlp.example.com --header-file headers.txt --only shop/prod"
+    )]
     Set(SetArgs),
     /// Stop the export
     #[command(after_help = "Examples:\n  optimus otlp rm")]
@@ -85,7 +89,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 *yes,
                 "This will stop the OTLP export and delete its headers. Pending logs will not be sent.",
             )?;
-            let removed = session.client.delete::<RemoveResponse>(PATH, "cannot remove the OTLP export").await?.value;
+            let removed = session
+                .client
+                .delete::<RemoveResponse>(PATH, "cannot remove the OTLP export")
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&removed)?;
             }
@@ -96,19 +104,42 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
-    let SetArgs { url, header, header_file, no_headers, logs, metrics, delta, only } = args;
+    let SetArgs {
+        url,
+        header,
+        header_file,
+        no_headers,
+        logs,
+        metrics,
+        delta,
+        only,
+    } = args;
     let terminal = session.terminal;
     let mut headers = BTreeMap::new();
-    let file = header_file.as_deref().map(read_header_file).transpose()?.unwrap_or_default();
-    for line in file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (name, value) = line.split_once('=').ok_or_else(|| Failure::usage("each line of the header file must be NAME=VALUE"))?;
+    let file = header_file
+        .as_deref()
+        .map(read_header_file)
+        .transpose()?
+        .unwrap_or_default();
+    for line in file
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
+        let (name, value) = line
+            .split_once('=')
+            .ok_or_else(|| Failure::usage("each line of the header file must be NAME=VALUE"))?;
         headers.insert(name.trim().to_owned(), header_value(value)?);
     }
     for text in header {
-        let (name, value) = text.split_once('=').map_or((text.as_str(), None), |(name, value)| (name, Some(value)));
+        let (name, value) = text
+            .split_once('=')
+            .map_or((text.as_str(), None), |(name, value)| (name, Some(value)));
         // In curl's `Name: value` form, the name holds the secret, which the prompt would print.
         if name.contains([':', ' ']) {
-            return Err(Failure::usage("--header takes NAME=VALUE, or NAME to be prompted for the value"));
+            return Err(Failure::usage(
+                "--header takes NAME=VALUE, or NAME to be prompted for the value",
+            ));
         }
         let value = match value {
             Some(value) => header_value(value)?,
@@ -124,38 +155,64 @@ async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
         delta: *delta,
         only: only.clone(),
     };
-    let export = session.client.put::<OtlpExport>(PATH, &request, "cannot set the OTLP export").await?.value;
+    let export = session
+        .client
+        .put::<OtlpExport>(PATH, &request, "cannot set the OTLP export")
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&export)?;
     }
     let signals = export.signals();
     let headers = list_or(&export.header_names, "none");
-    terminal.note(&format!("exporting {signals} to {} (headers: {headers})\n  hint: `optimus otlp` shows the status", export.url));
+    terminal.note(&format!(
+        "exporting {signals} to {} (headers: {headers})\n  hint: `optimus otlp` shows the status",
+        export.url
+    ));
     Ok(())
 }
 
 fn read_header_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let mut text = Zeroizing::new(String::new());
     let mut read = |source: &mut dyn Read| source.take(SECRET_MAX as u64).read_to_string(&mut text);
-    let result =
-        if path == Path::new("-") { read(&mut io::stdin()) } else { std::fs::File::open(path).and_then(|mut file| read(&mut file)) };
-    result.map_err(|error| Failure::new(Exit::Failed, format!("cannot read {}", path.display())).because(error.to_string()))?;
+    let result = if path == Path::new("-") {
+        read(&mut io::stdin())
+    } else {
+        std::fs::File::open(path).and_then(|mut file| read(&mut file))
+    };
+    result.map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot read {}", path.display()))
+            .because(error.to_string())
+    })?;
     Ok(text)
 }
 
 fn header_value(text: &str) -> Result<SecretValue, Failure> {
-    SecretValue::new(text.trim().to_owned()).map_err(|error| Failure::usage(format!("invalid header value: {error}")))
+    SecretValue::new(text.trim().to_owned())
+        .map_err(|error| Failure::usage(format!("invalid header value: {error}")))
 }
 
 fn list_or(items: &[impl ToString], empty: &str) -> String {
-    if items.is_empty() { empty.to_owned() } else { items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ") }
+    if items.is_empty() {
+        empty.to_owned()
+    } else {
+        items
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
 }
 
 async fn show(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let headline = "cannot read the OTLP export";
     // Requested first: it exists even without an export, so a server that lacks the feature is reported as an error.
-    let OtlpStatus { nodes } = session.client.get("/v1/otlp/status", &[], headline).await?.value;
+    let OtlpStatus { nodes } = session
+        .client
+        .get("/v1/otlp/status", &[], headline)
+        .await?
+        .value;
     let export = match session.client.get::<OtlpExport>(PATH, &[], headline).await {
         Err(failure) if failure.exit == Exit::NotFound => None,
         other => Some(other?.value),
@@ -171,14 +228,39 @@ async fn show(session: &Session) -> Result<(), Failure> {
     for (key, value) in [
         ("receiver", escape_control(&export.url)),
         ("headers", list_or(&export.header_names, "none")),
-        ("signals", format!("{}{}", export.signals(), if export.delta { ", with delta temporality" } else { "" })),
+        (
+            "signals",
+            format!(
+                "{}{}",
+                export.signals(),
+                if export.delta {
+                    ", with delta temporality"
+                } else {
+                    ""
+                }
+            ),
+        ),
         ("projects", list_or(&export.only, "all")),
     ] {
         terminal.line(&format!("{key:<9} {value}"))?;
     }
     terminal.line("")?;
-    let rows = nodes.iter().flat_map(|node| node_rows(node, &export, terminal)).collect();
-    terminal.table(&["NODE", "SIGNAL", "STATUS", "SENT", "PENDING", "DROPPED", "LAST ERROR"], rows)?;
+    let rows = nodes
+        .iter()
+        .flat_map(|node| node_rows(node, &export, terminal))
+        .collect();
+    terminal.table(
+        &[
+            "NODE",
+            "SIGNAL",
+            "STATUS",
+            "SENT",
+            "PENDING",
+            "DROPPED",
+            "LAST ERROR",
+        ],
+        rows,
+    )?;
     Ok(())
 }
 
@@ -189,18 +271,54 @@ fn node_rows(node: &OtlpNodeStatus, export: &OtlpExport, terminal: Terminal) -> 
     let Some(progress) = &node.progress else {
         let reason = escape_control(node.unavailable.as_deref().unwrap_or_default());
         let dash = || "-".to_owned();
-        return vec![vec![name, dash(), paint.bad("unknown"), dash(), dash(), dash(), reason]];
+        return vec![vec![
+            name,
+            dash(),
+            paint.bad("unknown"),
+            dash(),
+            dash(),
+            dash(),
+            reason,
+        ]];
     };
     let row = |signal: &str, status: &OtlpSignalStatus| {
-        let OtlpSignalStatus { sent, dropped, pending, last_sent_at, failing_since, last_error, last_error_at } = status;
+        let OtlpSignalStatus {
+            sent,
+            dropped,
+            pending,
+            last_sent_at,
+            failing_since,
+            last_error,
+            last_error_at,
+        } = status;
         let state = match (failing_since, last_sent_at) {
-            (Some(since), _) => paint.bad(&format!("failing for {}", format_age(now.since(*since)))),
+            (Some(since), _) => {
+                paint.bad(&format!("failing for {}", format_age(now.since(*since))))
+            }
             (None, Some(at)) => format!("sent {}", ago(*at, now)),
             (None, None) => paint.dim("nothing sent yet"),
         };
-        let error = last_error.as_ref().zip(*last_error_at).map(|(error, at)| format!("{} ({})", escape_control(error), ago(at, now)));
-        vec![name.clone(), signal.to_owned(), state, sent.to_string(), pending.to_string(), dropped.to_string(), error.unwrap_or_default()]
+        let error = last_error
+            .as_ref()
+            .zip(*last_error_at)
+            .map(|(error, at)| format!("{} ({})", escape_control(error), ago(at, now)));
+        vec![
+            name.clone(),
+            signal.to_owned(),
+            state,
+            sent.to_string(),
+            pending.to_string(),
+            dropped.to_string(),
+            error.unwrap_or_default(),
+        ]
     };
-    let signals = [("logs", export.logs, &progress.logs), ("metrics", export.metrics, &progress.metrics)];
-    signals.into_iter().filter(|(_, is_exported, _)| *is_exported).map(|(signal, _, status)| row(signal, status)).collect()
+    let signals = [
+        ("logs", export.logs, &progress.logs),
+        ("metrics", export.metrics, &progress.metrics),
+    ];
+    signals
+        .into_iter()
+        .filter(|(_, is_exported, _)| *is_exported)
+        .map(|(signal, _, status)| row(signal, status))
+        .collect()
 }

@@ -6,12 +6,68 @@ use clap::Command;
 
 /// Every visible command belongs to exactly one group.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Get started", &["setup", "dev", "init", "import", "validate", "login", "console"]),
-    ("Deploy", &["deploy", "plan", "repo", "pipelines", "scale", "restart", "run", "stop", "rm"]),
-    ("Control a deployment", &["rollback", "promote", "approve", "pause", "resume", "abort", "retry"]),
-    ("Inspect", &["status", "alerts", "council", "ps", "top", "events", "deployments", "releases", "builds", "jobs", "runs", "projects"]),
-    ("Debug", &["logs", "diagnose", "explain", "exec", "action", "port-forward", "cp", "signal", "doctor", "support-bundle"]),
-    ("Data and configuration", &["secret", "config", "env", "domains", "volume", "backup"]),
+    (
+        "Get started",
+        &[
+            "setup", "dev", "init", "import", "validate", "login", "console",
+        ],
+    ),
+    (
+        "Deploy",
+        &[
+            "deploy",
+            "plan",
+            "repo",
+            "pipelines",
+            "scale",
+            "restart",
+            "run",
+            "stop",
+            "rm",
+        ],
+    ),
+    (
+        "Control a deployment",
+        &[
+            "rollback", "promote", "approve", "pause", "resume", "abort", "retry",
+        ],
+    ),
+    (
+        "Inspect",
+        &[
+            "status",
+            "alerts",
+            "council",
+            "ps",
+            "top",
+            "events",
+            "deployments",
+            "releases",
+            "builds",
+            "jobs",
+            "runs",
+            "projects",
+        ],
+    ),
+    (
+        "Debug",
+        &[
+            "logs",
+            "diagnose",
+            "explain",
+            "exec",
+            "action",
+            "port-forward",
+            "cp",
+            "signal",
+            "doctor",
+            "support-bundle",
+        ],
+    ),
+    (
+        "Data and configuration",
+        &["secret", "config", "env", "domains", "volume", "backup"],
+    ),
     (
         "Cluster",
         &[
@@ -29,7 +85,10 @@ const GROUPS: &[(&str, &[&str])] = &[
             "teardown",
         ],
     ),
-    ("Access", &["whoami", "logout", "context", "access", "audit"]),
+    (
+        "Access",
+        &["whoami", "logout", "context", "access", "audit"],
+    ),
     ("Other", &["api", "completion", "version", "help"]),
 ];
 
@@ -46,18 +105,33 @@ Help topics: exit-codes, environment, credentials";
 pub fn with_grouped_help(root: Command) -> Command {
     let header = root.get_styles().get_header();
     let literal = root.get_styles().get_literal();
-    let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
+    let width = GROUPS
+        .iter()
+        .flat_map(|(_, names)| names.iter())
+        .map(|name| name.len())
+        .max()
+        .unwrap_or(0);
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     // Writing to a String cannot fail.
     for (title, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{title}:{header:#}");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let name = command.get_name();
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(template, "  {literal}{name}{literal:#}{}  {about}", " ".repeat(width - name.len()));
+            let about = command
+                .get_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let _ = writeln!(
+                template,
+                "  {literal}{name}{literal:#}{}  {about}",
+                " ".repeat(width - name.len())
+            );
         }
     }
-    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}\n\n{header}Examples:{header:#}\n{EXAMPLES}\n\n{FOOTER}");
+    let _ = write!(
+        template,
+        "\n{header}Options:{header:#}\n{{options}}\n\n{header}Examples:{header:#}\n{EXAMPLES}\n\n{FOOTER}"
+    );
     root.help_template(template)
 }
 
@@ -69,8 +143,15 @@ mod tests {
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
         let root = parse::command();
-        let mut visible: Vec<&str> = root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut visible: Vec<&str> = root
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set())
+            .map(Command::get_name)
+            .collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible, "update GROUPS");

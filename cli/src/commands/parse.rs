@@ -17,9 +17,13 @@ pub fn command() -> Command {
 }
 
 /// Parses a command line, whose first word is the program name.
-pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
+pub fn parse(
+    words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+) -> Result<Cli, clap::Error> {
     let mut root = command();
-    let matches = root.try_get_matches_from_mut(words).map_err(|error| without_hidden_suggestions(error, &root))?;
+    let matches = root
+        .try_get_matches_from_mut(words)
+        .map_err(|error| without_hidden_suggestions(error, &root))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
     let format = aliases::output_format(&matches);
     cli.global.json |= format == Some("json");
@@ -30,11 +34,20 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Re
 /// Removes internal commands from the suggestions for a typo, because clap offers hidden commands too.
 fn without_hidden_suggestions(mut error: clap::Error, root: &Command) -> clap::Error {
     if let Some(ContextValue::Strings(names)) = error.remove(ContextKind::SuggestedSubcommand) {
-        let is_visible = |name: &String| !root.find_subcommand(name).is_some_and(Command::is_hide_set);
+        let is_visible =
+            |name: &String| !root.find_subcommand(name).is_some_and(Command::is_hide_set);
         // clap puts the closest match last.
-        let names: Vec<String> = names.into_iter().rev().filter(is_visible).take(SUGGESTIONS_MAX).collect();
+        let names: Vec<String> = names
+            .into_iter()
+            .rev()
+            .filter(is_visible)
+            .take(SUGGESTIONS_MAX)
+            .collect();
         if !names.is_empty() {
-            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
+            error.insert(
+                ContextKind::SuggestedSubcommand,
+                ContextValue::Strings(names),
+            );
         }
     }
     error
@@ -47,7 +60,11 @@ mod tests {
 
     /// Returns the parsed command line in a form that can be compared.
     fn parsed(line: &str) -> String {
-        format!("{:?}", parse(format!("optimus {line}").split(' ')).unwrap_or_else(|error| panic!("{line}: {error}")))
+        format!(
+            "{:?}",
+            parse(format!("optimus {line}").split(' '))
+                .unwrap_or_else(|error| panic!("{line}: {error}"))
+        )
     }
 
     #[test]
@@ -72,7 +89,10 @@ mod tests {
             ("-o json ps", "ps --json"),
             ("nodes --output json ls", "nodes ls --json"),
             ("secret ls -o wide", "secret ls --wide"),
-            ("deploy --image nginx --copies 2", "deploy --image nginx --replicas 2"),
+            (
+                "deploy --image nginx --copies 2",
+                "deploy --image nginx --replicas 2",
+            ),
         ] {
             assert_eq!(parsed(typed), parsed(canonical), "{typed}");
         }
@@ -80,9 +100,17 @@ mod tests {
 
     #[test]
     fn released_arguments_keep_their_meaning() {
-        for (line, value) in [("builds ls", "ls"), ("runs list", "list"), ("logs delete", "delete"), ("plan -o json", "json")] {
+        for (line, value) in [
+            ("builds ls", "ls"),
+            ("runs list", "list"),
+            ("logs delete", "delete"),
+            ("plan -o json", "json"),
+        ] {
             let cli = parsed(line);
-            assert!(cli.contains(&format!("\"{value}\"")) && cli.contains("json: false"), "{line}: {cli}");
+            assert!(
+                cli.contains(&format!("\"{value}\"")) && cli.contains("json: false"),
+                "{line}: {cli}"
+            );
         }
         assert!(parse(["optimus", "cluster", "services"]).is_err());
         assert!(parse(["optimus", "ps", "-o", "yaml"]).is_err());

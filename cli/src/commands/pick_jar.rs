@@ -15,7 +15,9 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
-    let failed = |cause: String| Failure::new(Exit::Failed, "cannot select the executable jar").because(cause);
+    let failed = |cause: String| {
+        Failure::new(Exit::Failed, "cannot select the executable jar").because(cause)
+    };
     let jar = jar::runnable(&args.dir).map_err(|error| {
         let failure = failed(error.to_string());
         match std::error::Error::source(&error) {
@@ -23,6 +25,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
             None => failure.hint("specify the jar in optimus.toml: `run = \"java -jar FILE\"`"),
         }
     })?;
-    std::fs::copy(&jar, &args.to).map_err(|error| failed(format!("{}: {error}", args.to.display())))?;
+    std::fs::copy(&jar, &args.to)
+        .map_err(|error| failed(format!("{}: {error}", args.to.display())))?;
     Ok(())
 }

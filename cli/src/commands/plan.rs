@@ -47,13 +47,28 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal);
-    let (mut request, sources) = deploy::build_request(&args.path, &args.scope, session.as_ref().ok(), &terminal).await?;
+    let (mut request, sources) =
+        deploy::build_request(&args.path, &args.scope, session.as_ref().ok(), &terminal).await?;
     let session = session?;
     upload::upload_sources(&session, &mut request.spec, &sources).await?;
-    let plan = session.client.post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy").await?.value;
-    let file = PlanFile { plan, source: request.source, file: request.file };
+    let plan = session
+        .client
+        .post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy")
+        .await?
+        .value;
+    let file = PlanFile {
+        plan,
+        source: request.source,
+        file: request.file,
+    };
     if let Some(path) = &args.out {
-        let failed = |cause: String| Failure::new(Exit::Failed, format!("cannot write the plan to {}", path.display())).because(cause);
+        let failed = |cause: String| {
+            Failure::new(
+                Exit::Failed,
+                format!("cannot write the plan to {}", path.display()),
+            )
+            .because(cause)
+        };
         let text = serde_json::to_vec_pretty(&file).map_err(|error| failed(error.to_string()))?;
         fs::write(path, text).map_err(|error| failed(error.to_string()))?;
     }
@@ -70,15 +85,34 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.note("the plan is truncated; the deploy will make more changes than shown");
     }
     match &args.out {
-        Some(path) => terminal.note(&format!("nothing was deployed; apply this plan with `optimus deploy --plan {}`", path.display())),
-        None => terminal.note(&format!("nothing was deployed; planned at revision {}", plan.index)),
+        Some(path) => terminal.note(&format!(
+            "nothing was deployed; apply this plan with `optimus deploy --plan {}`",
+            path.display()
+        )),
+        None => terminal.note(&format!(
+            "nothing was deployed; planned at revision {}",
+            plan.index
+        )),
     }
     Ok(())
 }
 
 pub fn print_workload_plan(workload: &PlannedWorkload, terminal: &Terminal) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
-    let PlannedWorkload { key, action, release, strategy, changes, placed, stopped, in_place, moves, waits, unplaced, .. } = workload;
+    let PlannedWorkload {
+        key,
+        action,
+        release,
+        strategy,
+        changes,
+        placed,
+        stopped,
+        in_place,
+        moves,
+        waits,
+        unplaced,
+        ..
+    } = workload;
     let action = action.replace('_', " ");
     if action == "unchanged" {
         terminal.line(&format!("{} {key}", paint.dim(&action)))?;
@@ -86,25 +120,54 @@ pub fn print_workload_plan(workload: &PlannedWorkload, terminal: &Terminal) -> R
     }
     let replicas = |n: &u32| pluralize(u64::from(*n), "replica", "replicas");
     let mut summary = vec![format!("release {release}, {strategy}")];
-    summary.extend(workload.replica_range.as_ref().map(|range| format!("autoscales within {} replicas", escape_control(range))));
+    summary.extend(
+        workload
+            .replica_range
+            .as_ref()
+            .map(|range| format!("autoscales within {} replicas", escape_control(range))),
+    );
     summary.extend((*placed > 0).then(|| format!("places {}", replicas(placed))));
     summary.extend((*stopped > 0).then(|| format!("stops {}", replicas(stopped))));
     summary.extend((*in_place > 0).then(|| format!("changes {} in place", replicas(in_place))));
-    terminal.line(&format!("{} {key}: {}", paint.bold(&action), summary.join("; ")))?;
+    terminal.line(&format!(
+        "{} {key}: {}",
+        paint.bold(&action),
+        summary.join("; ")
+    ))?;
     env::print_changes(terminal, changes)?;
     for step in moves.iter().take(MOVES_SHOWN) {
-        let node = step.node_name.clone().unwrap_or_else(|| step.node.to_string());
-        let reason = step.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        terminal.line(&format!("  {} {} (release {}) on {node}{reason}", step.action.replace('_', " "), step.copy, step.release))?;
+        let node = step
+            .node_name
+            .clone()
+            .unwrap_or_else(|| step.node.to_string());
+        let reason = step
+            .reason
+            .as_ref()
+            .map(|reason| format!(" ({reason})"))
+            .unwrap_or_default();
+        terminal.line(&format!(
+            "  {} {} (release {}) on {node}{reason}",
+            step.action.replace('_', " "),
+            step.copy,
+            step.release
+        ))?;
     }
     if moves.len() > MOVES_SHOWN {
         terminal.line(&format!("  and {} more", moves.len() - MOVES_SHOWN))?;
     }
     if let Some(reason) = waits {
-        terminal.line(&format!("  {} {}", paint.busy("waiting:"), reason_text(reason)))?;
+        terminal.line(&format!(
+            "  {} {}",
+            paint.busy("waiting:"),
+            reason_text(reason)
+        ))?;
     }
     for reason in unplaced {
-        terminal.line(&format!("  {} {}", paint.bad("cannot place:"), escape_control(reason)))?;
+        terminal.line(&format!(
+            "  {} {}",
+            paint.bad("cannot place:"),
+            escape_control(reason)
+        ))?;
     }
     Ok(())
 }

@@ -29,7 +29,9 @@ enum PoolCommand {
     #[command(after_help = "Examples:\n  optimus pool show gpu")]
     Show { pool: Name },
     /// Set the placement strategy of a pool; running replicas are not moved
-    #[command(after_help = "Examples:\n  optimus pool set gpu --layout bin-pack\n  optimus pool set default --layout spread")]
+    #[command(
+        after_help = "Examples:\n  optimus pool set gpu --layout bin-pack\n  optimus pool set default --layout spread"
+    )]
     Set {
         pool: Name,
         /// `spread` picks the node with the most free capacity; `bin-pack` picks the fullest node that fits, keeping
@@ -53,24 +55,43 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     match &args.what {
         None | Some(PoolCommand::Ls) => list(&session).await,
         Some(PoolCommand::Show { pool }) => {
-            let pool = session.client.get::<Pool>(&path(pool), &[], "cannot read the pool").await?.value;
+            let pool = session
+                .client
+                .get::<Pool>(&path(pool), &[], "cannot read the pool")
+                .await?
+                .value;
             show(&session, &pool)
         }
         Some(PoolCommand::Set { pool, layout }) => {
-            let layout = if layout == "bin-pack" { PoolLayout::BinPack } else { PoolLayout::Spread };
-            let pool = session.client.put::<Pool>(&path(pool), &PoolSettings { layout }, "cannot set the pool").await?.value;
+            let layout = if layout == "bin-pack" {
+                PoolLayout::BinPack
+            } else {
+                PoolLayout::Spread
+            };
+            let pool = session
+                .client
+                .put::<Pool>(&path(pool), &PoolSettings { layout }, "cannot set the pool")
+                .await?
+                .value;
             show(&session, &pool)
         }
         Some(PoolCommand::Rm { pool, yes }) => {
-            let warning =
-                format!("This will delete the settings of pool {pool}. Its nodes will stay in the pool and use the default layout.");
+            let warning = format!(
+                "This will delete the settings of pool {pool}. Its nodes will stay in the pool and use the default layout."
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let response = session.client.delete::<RemoveResponse>(&path(pool), "cannot reset the pool").await?.value;
+            let response = session
+                .client
+                .delete::<RemoveResponse>(&path(pool), "cannot reset the pool")
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&response)?;
                 return Ok(());
             }
-            terminal.note(&format!("reset the settings of pool {pool}; its nodes stay in the pool"));
+            terminal.note(&format!(
+                "reset the settings of pool {pool}; its nodes stay in the pool"
+            ));
             Ok(())
         }
     }
@@ -89,29 +110,59 @@ fn show(session: &Session, pool: &Pool) -> Result<(), Failure> {
         terminal.json_document(pool)?;
         return Ok(());
     }
-    let mut names: Vec<String> = pool.node_names.iter().map(|name| escape_control(name)).collect();
+    let mut names: Vec<String> = pool
+        .node_names
+        .iter()
+        .map(|name| escape_control(name))
+        .collect();
     if pool.nodes as usize > names.len() {
         names.push(format!("and {} more", pool.nodes as usize - names.len()));
     }
     for (key, value) in [
         ("pool", escape_control(&pool.name)),
-        ("layout", format!("{}{}", layout_label(pool.layout), if pool.set { "" } else { " (default)" })),
-        ("nodes", format!("{}, {} up: {}", pool.nodes, pool.nodes_up, names.join(", "))),
+        (
+            "layout",
+            format!(
+                "{}{}",
+                layout_label(pool.layout),
+                if pool.set { "" } else { " (default)" }
+            ),
+        ),
+        (
+            "nodes",
+            format!("{}, {} up: {}", pool.nodes, pool.nodes_up, names.join(", ")),
+        ),
         ("replicas", pool.copies.to_string()),
-        ("cpu", format!("{} of {} reserved", pool.cpu_reserved, pool.cpu)),
-        ("memory", format!("{} of {} reserved", pool.memory_reserved.human(), pool.memory.human())),
+        (
+            "cpu",
+            format!("{} of {} reserved", pool.cpu_reserved, pool.cpu),
+        ),
+        (
+            "memory",
+            format!(
+                "{} of {} reserved",
+                pool.memory_reserved.human(),
+                pool.memory.human()
+            ),
+        ),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
     if pool.nodes == 0 {
-        terminal.note(&format!("the pool has no nodes\n  hint: optimus nodes pool NODE {}", escape_control(&pool.name)));
+        terminal.note(&format!(
+            "the pool has no nodes\n  hint: optimus nodes pool NODE {}",
+            escape_control(&pool.name)
+        ));
     }
     Ok(())
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let pools: Page<Pool> = session.client.list("/v1/pools", &[], "cannot list the pools").await?;
+    let pools: Page<Pool> = session
+        .client
+        .list("/v1/pools", &[], "cannot list the pools")
+        .await?;
     if terminal.json {
         terminal.json_document(&pools)?;
         return Ok(());
@@ -127,6 +178,9 @@ async fn list(session: &Session) -> Result<(), Failure> {
             format!("{}/{}", pool.memory_reserved.human(), pool.memory.human()),
         ]
     });
-    terminal.table(&["POOL", "LAYOUT", "NODES", "UP", "REPLICAS", "CPU", "MEMORY"], rows.collect())?;
+    terminal.table(
+        &["POOL", "LAYOUT", "NODES", "UP", "REPLICAS", "CPU", "MEMORY"],
+        rows.collect(),
+    )?;
     Ok(())
 }

@@ -24,7 +24,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let projects = match &args.project {
         Some(name) => {
-            let project = session.client.get::<Project>(&format!("/v1/projects/{name}"), &[], "cannot read the project").await?.value;
+            let project = session
+                .client
+                .get::<Project>(
+                    &format!("/v1/projects/{name}"),
+                    &[],
+                    "cannot read the project",
+                )
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&project)?;
                 return Ok(());
@@ -32,7 +40,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             vec![project]
         }
         None => {
-            let page: Page<Project> = session.client.list("/v1/projects", &[], "cannot list the projects").await?;
+            let page: Page<Project> = session
+                .client
+                .list("/v1/projects", &[], "cannot list the projects")
+                .await?;
             if terminal.json {
                 terminal.json_document(&page)?;
                 return Ok(());
@@ -41,7 +52,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
     };
     let row = |project: &Project| {
-        let environments: Vec<String> = project.environments.iter().map(|name| escape_control(name.as_str())).collect();
+        let environments: Vec<String> = project
+            .environments
+            .iter()
+            .map(|name| escape_control(name.as_str()))
+            .collect();
         vec![
             escape_control(project.name.as_str()),
             environments.join(", "),
@@ -50,6 +65,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             format_age(now().since(project.created_at)),
         ]
     };
-    terminal.table(&["PROJECT", "ENVIRONMENTS", "WORKLOADS", "READY", "AGE"], projects.iter().map(row).collect())?;
+    terminal.table(
+        &["PROJECT", "ENVIRONMENTS", "WORKLOADS", "READY", "AGE"],
+        projects.iter().map(row).collect(),
+    )?;
     Ok(())
 }

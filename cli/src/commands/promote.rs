@@ -43,13 +43,29 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let Args { workloads, from, to, release, dry_run, reason, scope, wait } = args;
+    let Args {
+        workloads,
+        from,
+        to,
+        release,
+        dry_run,
+        reason,
+        scope,
+        wait,
+    } = args;
     let Some((from, to)) = from.as_ref().zip(to.as_ref()) else {
         let [workload] = workloads.as_slice() else {
-            return Err(Failure::new(Exit::Usage, "only one deployment can be promoted at a time")
-                .hint("to promote releases to another environment, use --from and --to"));
+            return Err(
+                Failure::new(Exit::Usage, "only one deployment can be promoted at a time")
+                    .hint("to promote releases to another environment, use --from and --to"),
+            );
         };
-        let args = rollout::Args::new(workload.clone(), reason.clone(), scope.clone(), wait.clone());
+        let args = rollout::Args::new(
+            workload.clone(),
+            reason.clone(),
+            scope.clone(),
+            wait.clone(),
+        );
         return rollout::run(rollout::RolloutAction::Promote, &args, global, terminal).await;
     };
     let session = Session::open(global, scope, terminal)?;
@@ -60,29 +76,70 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let name = |text: &String| {
         Name::new(text.as_str()).map_err(|error| {
-            Failure::new(Exit::Usage, format!("`{}` is not a valid workload name", escape_control(text))).because(error.to_string())
+            Failure::new(
+                Exit::Usage,
+                format!("`{}` is not a valid workload name", escape_control(text)),
+            )
+            .because(error.to_string())
         })
     };
     let workloads = workloads.iter().map(name).collect::<Result<Vec<_>, _>>()?;
-    let request = PromoteRequest { from: from.clone(), workloads, release: *release, releases: Default::default(), if_plan: None };
+    let request = PromoteRequest {
+        from: from.clone(),
+        workloads,
+        release: *release,
+        releases: Default::default(),
+        if_plan: None,
+    };
     let path = format!("/v1/projects/{project}/envs/{to}:promote");
     let headline = format!("cannot promote from {from} to {to}");
-    let query = if *dry_run { vec![("dry_run", "true".to_owned())] } else { vec![] };
-    let response = session.client.post_query::<PromoteResponse>(&path, &query, &request, &headline).await?;
+    let query = if *dry_run {
+        vec![("dry_run", "true".to_owned())]
+    } else {
+        vec![]
+    };
+    let response = session
+        .client
+        .post_query::<PromoteResponse>(&path, &query, &request, &headline)
+        .await?;
     for warning in &response.value.warnings {
-        terminal.note(&format!("{} {}", terminal.stderr_paint().busy("warning:"), escape_control(warning)));
+        terminal.note(&format!(
+            "{} {}",
+            terminal.stderr_paint().busy("warning:"),
+            escape_control(warning)
+        ));
     }
     if *dry_run {
         return print_dry_run(&terminal, &response.value);
     }
-    let PromoteResponse { releases, deployments, unchanged, index, .. } = response.value;
+    let PromoteResponse {
+        releases,
+        deployments,
+        unchanged,
+        index,
+        ..
+    } = response.value;
     for (name, origin) in &releases {
         if let Some(key) = unchanged.iter().find(|key| key.workload == *name) {
-            terminal.note(&format!("{key}: already runs release {} from {}", origin.release, origin.environment));
+            terminal.note(&format!(
+                "{key}: already runs release {} from {}",
+                origin.release, origin.environment
+            ));
         }
     }
-    let started = DeployResponse { deployments, unchanged, index, ..DeployResponse::default() };
-    deploy::follow_and_report(&session, started, wait.limit(), response.request_id.as_deref()).await
+    let started = DeployResponse {
+        deployments,
+        unchanged,
+        index,
+        ..DeployResponse::default()
+    };
+    deploy::follow_and_report(
+        &session,
+        started,
+        wait.limit(),
+        response.request_id.as_deref(),
+    )
+    .await
 }
 
 fn print_dry_run(terminal: &Terminal, response: &PromoteResponse) -> Result<(), Failure> {
@@ -91,7 +148,10 @@ fn print_dry_run(terminal: &Terminal, response: &PromoteResponse) -> Result<(), 
         return Ok(());
     }
     for (name, origin) in &response.releases {
-        terminal.line(&format!("{name}: release {} from {}", origin.release, origin.environment))?;
+        terminal.line(&format!(
+            "{name}: release {} from {}",
+            origin.release, origin.environment
+        ))?;
     }
     for workload in response.plan.iter().flat_map(|plan| &plan.workloads) {
         plan::print_workload_plan(workload, terminal)?;

@@ -82,15 +82,31 @@ pub struct SetArgs {
 impl SetArgs {
     fn request(&self, session: &Session) -> Result<IdentityProviderRequest, Failure> {
         let pair = |text: &String| match text.split_once('=') {
-            Some((claim, value)) if !claim.is_empty() && !value.is_empty() => Ok((claim.to_owned(), value.to_owned())),
-            _ => {
-                Err(Failure::usage(format!("invalid claim requirement `{text}`")).hint("use CLAIM=VALUE, such as --require hd=example.com"))
+            Some((claim, value)) if !claim.is_empty() && !value.is_empty() => {
+                Ok((claim.to_owned(), value.to_owned()))
             }
+            _ => Err(
+                Failure::usage(format!("invalid claim requirement `{text}`"))
+                    .hint("use CLAIM=VALUE, such as --require hd=example.com"),
+            ),
         };
-        let require = self.require.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?;
+        let require = self
+            .require
+            .iter()
+            .map(pair)
+            .collect::<Result<BTreeMap<_, _>, _>>()?;
         let ca_pem = self.ca_file.as_deref().map(read_ca).transpose()?;
-        let prompt_secret = || read_password(&format!("Client secret for {} at {}: ", self.client_id, self.issuer), &session.terminal);
-        let client_secret = if self.no_secret || self.acts_as.is_some() { None } else { Some(prompt_secret()?) };
+        let prompt_secret = || {
+            read_password(
+                &format!("Client secret for {} at {}: ", self.client_id, self.issuer),
+                &session.terminal,
+            )
+        };
+        let client_secret = if self.no_secret || self.acts_as.is_some() {
+            None
+        } else {
+            Some(prompt_secret()?)
+        };
         Ok(IdentityProviderRequest {
             label: self.label.clone(),
             issuer: self.issuer.clone(),
@@ -107,9 +123,22 @@ impl SetArgs {
 }
 
 fn describe_admission(provider: &IdentityProvider) -> String {
-    let requirements: Vec<String> = provider.require.iter().map(|(claim, value)| format!("{claim}={value}")).collect();
-    let requirements = if requirements.is_empty() { "all users".into() } else { requirements.join(", ") };
-    provider.acts_as.as_ref().map_or(requirements.clone(), |user| format!("programs acting as {user}: {requirements}"))
+    let requirements: Vec<String> = provider
+        .require
+        .iter()
+        .map(|(claim, value)| format!("{claim}={value}"))
+        .collect();
+    let requirements = if requirements.is_empty() {
+        "all users".into()
+    } else {
+        requirements.join(", ")
+    };
+    provider
+        .acts_as
+        .as_ref()
+        .map_or(requirements.clone(), |user| {
+            format!("programs acting as {user}: {requirements}")
+        })
 }
 
 pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failure> {
@@ -117,7 +146,13 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
     let client = &session.client;
     match what {
         ProvidersCommand::Ls => {
-            let page: Page<IdentityProvider> = client.list("/v1/identity-providers", &[], "cannot list the identity providers").await?;
+            let page: Page<IdentityProvider> = client
+                .list(
+                    "/v1/identity-providers",
+                    &[],
+                    "cannot list the identity providers",
+                )
+                .await?;
             if terminal.json {
                 terminal.json_document(&page)?;
                 return Ok(());
@@ -136,24 +171,51 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
                 ]
             };
             let rows = page.items.iter().map(row);
-            terminal.table(&["PROVIDER", "ISSUER", "NAME CLAIM", "GROUPS CLAIM", "ALLOWS"], rows.collect())?;
+            terminal.table(
+                &["PROVIDER", "ISSUER", "NAME CLAIM", "GROUPS CLAIM", "ALLOWS"],
+                rows.collect(),
+            )?;
             Ok(())
         }
         ProvidersCommand::Show { name } => {
             let path = format!("/v1/identity-providers/{name}");
-            let provider = client.get::<IdentityProvider>(&path, &[], &format!("cannot read the identity provider {name}")).await?.value;
+            let provider = client
+                .get::<IdentityProvider>(
+                    &path,
+                    &[],
+                    &format!("cannot read the identity provider {name}"),
+                )
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&provider)?;
                 return Ok(());
             }
             for (key, value) in [
-                ("provider", format!("{}, `{}`", provider.name, provider.label)),
+                (
+                    "provider",
+                    format!("{}, `{}`", provider.name, provider.label),
+                ),
                 ("issuer", provider.issuer.clone()),
                 (
                     "client",
-                    format!("{}, {}", provider.client_id, if provider.client_secret { "with a secret" } else { "without a secret" }),
+                    format!(
+                        "{}, {}",
+                        provider.client_id,
+                        if provider.client_secret {
+                            "with a secret"
+                        } else {
+                            "without a secret"
+                        }
+                    ),
                 ),
-                ("scopes", std::iter::once("openid").chain(provider.scopes.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")),
+                (
+                    "scopes",
+                    std::iter::once("openid")
+                        .chain(provider.scopes.iter().map(String::as_str))
+                        .collect::<Vec<_>>()
+                        .join(" "),
+                ),
                 ("name claim", provider.name_claim.clone()),
                 ("groups claim", provider.groups_claim.clone()),
                 ("allows", describe_admission(&provider)),
@@ -166,13 +228,20 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
         ProvidersCommand::Set(set_args) => {
             let path = format!("/v1/identity-providers/{}", set_args.name);
             let what = format!("cannot set the identity provider {}", set_args.name);
-            let provider = client.put::<IdentityProvider>(&path, &set_args.request(session)?, &what).await?.value;
+            let provider = client
+                .put::<IdentityProvider>(&path, &set_args.request(session)?, &what)
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&provider)?;
                 return Ok(());
             }
             if let Some(user) = &provider.acts_as {
-                terminal.note(&format!("programs log in as {user} with: optimus login {} --ca ... --with {}", client.url(), provider.name));
+                terminal.note(&format!(
+                    "programs log in as {user} with: optimus login {} --ca ... --with {}",
+                    client.url(),
+                    provider.name
+                ));
                 return Ok(());
             }
             terminal.note(&format!(
@@ -183,9 +252,16 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
             Ok(())
         }
         ProvidersCommand::Rm { name, yes } => {
-            let warning = format!("This will permanently remove identity provider {name}. Its users will no longer be able to log in.");
+            let warning = format!(
+                "This will permanently remove identity provider {name}. Its users will no longer be able to log in."
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            client.delete::<RemoveResponse>(&format!("/v1/identity-providers/{name}"), "cannot remove the identity provider").await?;
+            client
+                .delete::<RemoveResponse>(
+                    &format!("/v1/identity-providers/{name}"),
+                    "cannot remove the identity provider",
+                )
+                .await?;
             terminal.note(&format!(
                 "removed identity provider {name}; existing sessions stay valid until they expire or are revoked\n  hint: optimus access sessions"
             ));

@@ -1,6 +1,8 @@
 //! Reports the workloads that were dropped from a project file, and removes them for `optimus deploy --prune`.
 
-use optimus_api_types::v1::{ActionResponse, DeployRequest, DeployResponse, DeploymentPhase, Workload};
+use optimus_api_types::v1::{
+    ActionResponse, DeployRequest, DeployResponse, DeploymentPhase, Workload,
+};
 use optimus_common::WorkloadKey;
 
 use crate::client::{Session, target};
@@ -9,22 +11,38 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 fn names(keys: &[WorkloadKey]) -> String {
-    keys.iter().map(WorkloadKey::to_string).collect::<Vec<_>>().join(", ")
+    keys.iter()
+        .map(WorkloadKey::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Warns about dropped workloads that stay deployed.
 pub fn warn(terminal: &Terminal, dropped: &[WorkloadKey]) {
     if !dropped.is_empty() {
         let label = terminal.stderr_paint().busy("warning:");
-        terminal.note(&format!("{label} no longer in the project file, but still deployed: {}", names(dropped)));
-        terminal.note("  hint: `optimus deploy --prune` removes dropped workloads and keeps their volumes");
+        terminal.note(&format!(
+            "{label} no longer in the project file, but still deployed: {}",
+            names(dropped)
+        ));
+        terminal.note(
+            "  hint: `optimus deploy --prune` removes dropped workloads and keeps their volumes",
+        );
     }
 }
 
 /// Returns the workloads that the deploy would drop, once the user has confirmed their removal.
-pub async fn confirm(session: &Session, request: &DeployRequest, yes: bool) -> Result<Vec<WorkloadKey>, Failure> {
+pub async fn confirm(
+    session: &Session,
+    request: &DeployRequest,
+    yes: bool,
+) -> Result<Vec<WorkloadKey>, Failure> {
     let query = [("dry_run", "true".to_owned())];
-    let preview = session.client.post_query::<DeployResponse>("/v1/deploy", &query, request, "cannot preview the deploy").await?.value;
+    let preview = session
+        .client
+        .post_query::<DeployResponse>("/v1/deploy", &query, request, "cannot preview the deploy")
+        .await?
+        .value;
     if !preview.dropped.is_empty() {
         let warning = format!(
             "After the deploy succeeds, this will remove {}, with all releases and logs. Volumes are kept.",
@@ -36,35 +54,69 @@ pub async fn confirm(session: &Session, request: &DeployRequest, yes: bool) -> R
 }
 
 /// Removes the `confirmed` workloads that `response` still reports as dropped, unless a deployment is incomplete.
-pub async fn remove(session: &Session, response: &DeployResponse, confirmed: &[WorkloadKey]) -> Result<(), Failure> {
-    let (removed, kept): (Vec<WorkloadKey>, Vec<WorkloadKey>) = response.dropped.iter().cloned().partition(|key| confirmed.contains(key));
+pub async fn remove(
+    session: &Session,
+    response: &DeployResponse,
+    confirmed: &[WorkloadKey],
+) -> Result<(), Failure> {
+    let (removed, kept): (Vec<WorkloadKey>, Vec<WorkloadKey>) = response
+        .dropped
+        .iter()
+        .cloned()
+        .partition(|key| confirmed.contains(key));
     warn(&session.terminal, &kept);
     if removed.is_empty() {
         return Ok(());
     }
     if let Some(key) = first_incomplete(session, response).await? {
-        session.terminal.note(&format!("not removing {}: the deployment of {key} is not complete", names(&removed)));
-        session.terminal.note("  hint: run `optimus deploy --prune` again when it is");
+        session.terminal.note(&format!(
+            "not removing {}: the deployment of {key} is not complete",
+            names(&removed)
+        ));
+        session
+            .terminal
+            .note("  hint: run `optimus deploy --prune` again when it is");
         return Ok(());
     }
     for key in removed {
-        match session.client.delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}")).await {
+        match session
+            .client
+            .delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}"))
+            .await
+        {
             Err(failure) if failure.exit != Exit::NotFound => return Err(failure),
-            _ => session.terminal.note(&format!("removed {key}, which is no longer in the project file")),
+            _ => session.terminal.note(&format!(
+                "removed {key}, which is no longer in the project file"
+            )),
         }
     }
     Ok(())
 }
 
 /// Returns a workload of the deploy that still waits, for example for promotion or approval, or that was rolled back.
-async fn first_incomplete(session: &Session, response: &DeployResponse) -> Result<Option<WorkloadKey>, Failure> {
-    for key in response.deployments.iter().map(|deployment| &deployment.key).chain(&response.unchanged) {
-        let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot check the deployment").await?.value;
+async fn first_incomplete(
+    session: &Session,
+    response: &DeployResponse,
+) -> Result<Option<WorkloadKey>, Failure> {
+    for key in response
+        .deployments
+        .iter()
+        .map(|deployment| &deployment.key)
+        .chain(&response.unchanged)
+    {
+        let workload = session
+            .client
+            .get::<Workload>(&target::path(key), &[], "cannot check the deployment")
+            .await?
+            .value;
         let is_complete = |phase: DeploymentPhase| match response.unchanged.contains(key) {
             true => phase.is_final(),
             false => phase == DeploymentPhase::Succeeded,
         };
-        if workload.deployment.is_some_and(|deployment| !is_complete(deployment.phase)) {
+        if workload
+            .deployment
+            .is_some_and(|deployment| !is_complete(deployment.phase))
+        {
             return Ok(Some(key.clone()));
         }
     }

@@ -78,23 +78,57 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         None => list(&session, None).await,
         Some(QuotaCommand::Ls { project }) => list(&session, project.as_ref()).await,
         Some(QuotaCommand::Show { scope }) => {
-            let quota = session.client.get::<Quota>(&quota_path(scope)?, &[], "cannot read the quota").await?.value;
+            let quota = session
+                .client
+                .get::<Quota>(&quota_path(scope)?, &[], "cannot read the quota")
+                .await?
+                .value;
             show(&session, &quota)
         }
-        Some(QuotaCommand::Set(SetArgs { scope, cpu, memory, disk, copies: replicas, devices })) => {
-            if cpu.is_none() && memory.is_none() && disk.is_none() && replicas.is_none() && devices.is_none() {
-                return Err(Failure::new(Exit::Usage, "a quota needs at least one limit")
-                    .hint(format!("optimus quota set {scope} --cpu 8 --memory 16G")));
+        Some(QuotaCommand::Set(SetArgs {
+            scope,
+            cpu,
+            memory,
+            disk,
+            copies: replicas,
+            devices,
+        })) => {
+            if cpu.is_none()
+                && memory.is_none()
+                && disk.is_none()
+                && replicas.is_none()
+                && devices.is_none()
+            {
+                return Err(
+                    Failure::new(Exit::Usage, "a quota needs at least one limit")
+                        .hint(format!("optimus quota set {scope} --cpu 8 --memory 16G")),
+                );
             }
-            let limits = QuotaLimits { cpu: *cpu, memory: *memory, disk: *disk, copies: *replicas, devices: *devices };
-            let quota = session.client.put::<Quota>(&quota_path(scope)?, &limits, "cannot set the quota").await?.value;
+            let limits = QuotaLimits {
+                cpu: *cpu,
+                memory: *memory,
+                disk: *disk,
+                copies: *replicas,
+                devices: *devices,
+            };
+            let quota = session
+                .client
+                .put::<Quota>(&quota_path(scope)?, &limits, "cannot set the quota")
+                .await?
+                .value;
             show(&session, &quota)
         }
         Some(QuotaCommand::Rm { scope, yes }) => {
             let path = quota_path(scope)?;
-            let warning = format!("This will remove the quota of {scope}. Its limits will no longer be enforced.");
+            let warning = format!(
+                "This will remove the quota of {scope}. Its limits will no longer be enforced."
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let response = session.client.delete::<RemoveResponse>(&path, "cannot remove the quota").await?.value;
+            let response = session
+                .client
+                .delete::<RemoveResponse>(&path, "cannot remove the quota")
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&response)?;
                 return Ok(());
@@ -110,11 +144,13 @@ fn quota_path(scope: &str) -> Result<String, Failure> {
     let parts: Vec<Option<Name>> = scope.split('/').map(|part| Name::new(part).ok()).collect();
     match parts.as_slice() {
         [Some(project)] => Ok(format!("/v1/projects/{project}/quota")),
-        [Some(project), Some(environment)] => Ok(format!("/v1/projects/{project}/envs/{environment}/quota")),
-        _ => {
-            Err(Failure::new(Exit::Usage, format!("`{scope}` is not a valid scope"))
-                .hint("use PROJECT or PROJECT/ENV, such as `shop/prod`"))
+        [Some(project), Some(environment)] => {
+            Ok(format!("/v1/projects/{project}/envs/{environment}/quota"))
         }
+        _ => Err(
+            Failure::new(Exit::Usage, format!("`{scope}` is not a valid scope"))
+                .hint("use PROJECT or PROJECT/ENV, such as `shop/prod`"),
+        ),
     }
 }
 
@@ -123,12 +159,31 @@ type ResourceUsage = (String, String, bool);
 
 /// Returns the usage of each resource, or `None` for a resource without a limit.
 fn usage_by_resource(quota: &Quota) -> [(&'static str, Option<ResourceUsage>); 5] {
-    let QuotaLimits { cpu, memory, disk, copies: replicas, devices } = quota.limits;
-    let QuotaUsed { cpu: cpu_used, memory: memory_used, disk: disk_used, copies: replicas_used, devices: devices_used } = quota.used;
-    let size = |limit: Option<Bytes>, used: Bytes| limit.map(|limit| (used.human(), limit.human(), used > limit));
-    let number = |limit: Option<u32>, used: u64| limit.map(|limit| (used.to_string(), limit.to_string(), used > u64::from(limit)));
+    let QuotaLimits {
+        cpu,
+        memory,
+        disk,
+        copies: replicas,
+        devices,
+    } = quota.limits;
+    let QuotaUsed {
+        cpu: cpu_used,
+        memory: memory_used,
+        disk: disk_used,
+        copies: replicas_used,
+        devices: devices_used,
+    } = quota.used;
+    let size = |limit: Option<Bytes>, used: Bytes| {
+        limit.map(|limit| (used.human(), limit.human(), used > limit))
+    };
+    let number = |limit: Option<u32>, used: u64| {
+        limit.map(|limit| (used.to_string(), limit.to_string(), used > u64::from(limit)))
+    };
     [
-        ("cpu", cpu.map(|limit| (cpu_used.to_string(), limit.to_string(), cpu_used > limit))),
+        (
+            "cpu",
+            cpu.map(|limit| (cpu_used.to_string(), limit.to_string(), cpu_used > limit)),
+        ),
         ("memory", size(memory, memory_used)),
         ("disk", size(disk, disk_used)),
         ("replicas", number(replicas, replicas_used)),
@@ -137,7 +192,10 @@ fn usage_by_resource(quota: &Quota) -> [(&'static str, Option<ResourceUsage>); 5
 }
 
 fn format_scope(quota: &Quota) -> String {
-    quota.environment.as_ref().map_or_else(|| quota.project.to_string(), |environment| format!("{}/{environment}", quota.project))
+    quota.environment.as_ref().map_or_else(
+        || quota.project.to_string(),
+        |environment| format!("{}/{environment}", quota.project),
+    )
 }
 
 fn show(session: &Session, quota: &Quota) -> Result<(), Failure> {
@@ -149,7 +207,10 @@ fn show(session: &Session, quota: &Quota) -> Result<(), Failure> {
     terminal.line(&format!("{:<8} {}", "quota", format_scope(quota)))?;
     for (resource, limit) in usage_by_resource(quota) {
         let usage = match limit {
-            Some((used, limit, over)) => format!("{used} of {limit} reserved{}", if over { " (over quota)" } else { "" }),
+            Some((used, limit, over)) => format!(
+                "{used} of {limit} reserved{}",
+                if over { " (over quota)" } else { "" }
+            ),
             None => continue,
         };
         terminal.line(&format!("{resource:<8} {usage}"))?;
@@ -159,8 +220,14 @@ fn show(session: &Session, quota: &Quota) -> Result<(), Failure> {
 
 async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let query: Vec<(&str, String)> = project.map(|project| ("project", project.to_string())).into_iter().collect();
-    let quotas: Page<Quota> = session.client.list("/v1/quotas", &query, "cannot list the quotas").await?;
+    let query: Vec<(&str, String)> = project
+        .map(|project| ("project", project.to_string()))
+        .into_iter()
+        .collect();
+    let quotas: Page<Quota> = session
+        .client
+        .list("/v1/quotas", &query, "cannot list the quotas")
+        .await?;
     if terminal.json {
         terminal.json_document(&quotas)?;
         return Ok(());
@@ -177,9 +244,16 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
     };
     let rows = quotas.items.iter().map(|quota| {
         let mut row = vec![format_scope(quota)];
-        row.extend(usage_by_resource(quota).into_iter().map(|(_, limit)| cell(limit)));
+        row.extend(
+            usage_by_resource(quota)
+                .into_iter()
+                .map(|(_, limit)| cell(limit)),
+        );
         row
     });
-    terminal.table(&["SCOPE", "CPU", "MEMORY", "DISK", "REPLICAS", "DEVICES"], rows.collect())?;
+    terminal.table(
+        &["SCOPE", "CPU", "MEMORY", "DISK", "REPLICAS", "DEVICES"],
+        rows.collect(),
+    )?;
     Ok(())
 }

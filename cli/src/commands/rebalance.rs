@@ -33,24 +33,46 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let headline = "cannot rebalance";
     let path = "/v1/rebalance";
-    let Args { dry_run, auto, moves, every } = args;
+    let Args {
+        dry_run,
+        auto,
+        moves,
+        every,
+    } = args;
     let changes_settings = auto.is_some() || moves.is_some() || every.is_some();
     let response = if changes_settings {
-        let current = session.client.get::<RebalanceResponse>(path, &[], headline).await?.value.settings;
+        let current = session
+            .client
+            .get::<RebalanceResponse>(path, &[], headline)
+            .await?
+            .value
+            .settings;
         let settings = RebalanceSettings {
             automatic: auto.as_ref().map_or(current.automatic, |on| on == "on"),
             moves: moves.unwrap_or(current.moves),
             every: every.unwrap_or(current.every),
         };
-        session.client.put::<RebalanceResponse>(path, &settings, headline).await?.value
+        session
+            .client
+            .put::<RebalanceResponse>(path, &settings, headline)
+            .await?
+            .value
     } else {
-        session.client.post::<RebalanceResponse>(path, &RebalanceRequest { dry_run: *dry_run }, headline).await?.value
+        session
+            .client
+            .post::<RebalanceResponse>(path, &RebalanceRequest { dry_run: *dry_run }, headline)
+            .await?
+            .value
     };
     if terminal.json {
         terminal.json_document(&response)?;
         return Ok(());
     }
-    let RebalanceSettings { automatic, moves, every } = response.settings;
+    let RebalanceSettings {
+        automatic,
+        moves,
+        every,
+    } = response.settings;
     if changes_settings {
         let state = if automatic { "on" } else { "off" };
         terminal.note(&format!(
@@ -60,10 +82,23 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     if response.moves.is_empty() {
-        terminal.note("nothing to move: the nodes are balanced, or the budget for this interval is used up");
+        terminal.note(
+            "nothing to move: the nodes are balanced, or the budget for this interval is used up",
+        );
         return Ok(());
     }
-    let rows = response.moves.iter().map(|m| vec![m.copy.clone(), escape_control(&m.from), escape_control(&m.to), m.why.clone()]).collect();
+    let rows = response
+        .moves
+        .iter()
+        .map(|m| {
+            vec![
+                m.copy.clone(),
+                escape_control(&m.from),
+                escape_control(&m.to),
+                m.why.clone(),
+            ]
+        })
+        .collect();
     terminal.table(&["REPLICA", "FROM", "TO", "REASON"], rows)?;
     if !dry_run {
         terminal.note(&format!(

@@ -26,10 +26,22 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let found = target::resolve(&session.client, &args.workload, &session.scope, &session.defaults).await?;
+    let found = target::resolve(
+        &session.client,
+        &args.workload,
+        &session.scope,
+        &session.defaults,
+    )
+    .await?;
     let path = format!("{}/releases", target::path(&found.key));
-    let Some(number) = args.number else { return list(&session, &path).await };
-    let release: Release = session.client.get(&format!("{path}/{number}"), &[], "cannot show the release").await?.value;
+    let Some(number) = args.number else {
+        return list(&session, &path).await;
+    };
+    let release: Release = session
+        .client
+        .get(&format!("{path}/{number}"), &[], "cannot show the release")
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&release)?;
         return Ok(());
@@ -38,22 +50,40 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.note(&format!("commit {}", commit_text(commit)));
     }
     let Some(source) = &release.source else {
-        return Err(Failure::new(Exit::NotFound, format!("release {number} was deployed without a project file"))
-            .hint(format!("optimus releases {} {number} --json", args.workload)));
+        return Err(Failure::new(
+            Exit::NotFound,
+            format!("release {number} was deployed without a project file"),
+        )
+        .hint(format!(
+            "optimus releases {} {number} --json",
+            args.workload
+        )));
     };
     for line in source.lines() {
         terminal.line(&escape_control(line))?;
     }
     for change in release.drift.iter().flatten() {
-        let value = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), escape_control);
-        terminal.note(&format!("{} differs from the project file: now {}, was {}", change.field, value(&change.to), value(&change.from)));
+        let value = |value: &Option<String>| {
+            value
+                .as_deref()
+                .map_or_else(|| "unset".to_owned(), escape_control)
+        };
+        terminal.note(&format!(
+            "{} differs from the project file: now {}, was {}",
+            change.field,
+            value(&change.to),
+            value(&change.from)
+        ));
     }
     Ok(())
 }
 
 async fn list(session: &Session, path: &str) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Release> = session.client.list(path, &[], "cannot list the releases").await?;
+    let page: Page<Release> = session
+        .client
+        .list(path, &[], "cannot list the releases")
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
@@ -63,14 +93,25 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
     let rows = page.items.iter().map(|release| {
         let resources = &release.spec.resources;
         let mut row = vec![
-            if release.current { paint.good(&format!("{} current", release.number)) } else { release.number.to_string() },
+            if release.current {
+                paint.good(&format!("{} current", release.number))
+            } else {
+                release.number.to_string()
+            },
             release.copies.to_string(),
             resources.cpu.to_string(),
             resources.memory_limit.human(),
             format_age(now.since(release.created_at)),
         ];
         if let Some(commit) = &release.commit {
-            row.extend([commit.short(), commit.author.as_str(), commit.message.as_str()].map(escaped_line));
+            row.extend(
+                [
+                    commit.short(),
+                    commit.author.as_str(),
+                    commit.message.as_str(),
+                ]
+                .map(escaped_line),
+            );
         }
         row
     });

@@ -26,10 +26,28 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "restart").await?;
     let path = format!("{}:restart", target::path(&key));
-    let response = session.client.post::<ActionResponse>(&path, &serde_json::json!({}), &format!("cannot restart {key}")).await?;
+    let response = session
+        .client
+        .post::<ActionResponse>(
+            &path,
+            &serde_json::json!({}),
+            &format!("cannot restart {key}"),
+        )
+        .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }
-    let message = if args.wait.no_wait { format!("restarting {key}") } else { format!("restarted {key}") };
-    session.finish_action(response.value, &args.wait, &message, response.request_id.as_deref()).await
+    let message = if args.wait.no_wait {
+        format!("restarting {key}")
+    } else {
+        format!("restarted {key}")
+    };
+    session
+        .finish_action(
+            response.value,
+            &args.wait,
+            &message,
+            response.request_id.as_deref(),
+        )
+        .await
 }

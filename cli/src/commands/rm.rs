@@ -32,9 +32,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "rm").await?;
-    confirm_required(&terminal, args.yes, &warning(&key.to_string()))
-        .map_err(|failure| Failure::new(failure.exit, format!("cancelled; {key} was not removed")))?;
-    let response = session.client.delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}")).await?;
+    confirm_required(&terminal, args.yes, &warning(&key.to_string())).map_err(|failure| {
+        Failure::new(failure.exit, format!("cancelled; {key} was not removed"))
+    })?;
+    let response = session
+        .client
+        .delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}"))
+        .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }
@@ -43,5 +47,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 fn warning(workload: &str) -> String {
-    format!("This will stop all replicas of {workload} and delete its releases and logs. This cannot be undone.")
+    format!(
+        "This will stop all replicas of {workload} and delete its releases and logs. This cannot be undone."
+    )
 }

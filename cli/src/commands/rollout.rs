@@ -48,7 +48,12 @@ pub struct RollbackArgs {
 
 impl Args {
     pub fn new(workload: String, reason: Option<String>, scope: ScopeArgs, wait: WaitArgs) -> Self {
-        Args { workload, reason, scope, wait }
+        Args {
+            workload,
+            reason,
+            scope,
+            wait,
+        }
     }
 }
 
@@ -76,24 +81,49 @@ impl RolloutAction {
     }
 }
 
-pub async fn run(action: RolloutAction, args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(
+    action: RolloutAction,
+    args: &Args,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     send_action(action.as_str(), args, None, global, terminal).await
 }
 
-pub async fn rollback(args: &RollbackArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+pub async fn rollback(
+    args: &RollbackArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     send_action("rollback", &args.args, args.to, global, terminal).await
 }
 
-async fn send_action(action: &str, args: &Args, to: Option<u64>, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn send_action(
+    action: &str,
+    args: &Args,
+    to: Option<u64>,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, action).await?;
     let path = format!("{}:{action}", target::path(&key));
-    let request = DeploymentActionRequest { reason: args.reason.clone(), to };
-    let response = session.client.post::<ActionResponse>(&path, &request, &format!("cannot {action} {key}")).await?;
+    let request = DeploymentActionRequest {
+        reason: args.reason.clone(),
+        to,
+    };
+    let response = session
+        .client
+        .post::<ActionResponse>(&path, &request, &format!("cannot {action} {key}"))
+        .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }
-    let is_new_rollback = response.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
+    let is_new_rollback = response
+        .value
+        .deployment
+        .as_ref()
+        .is_some_and(|d| d.trigger == "rollback");
     let message = match action {
         "approve" => format!("approved the deployment of {key}"),
         "promote" => format!("promoted {key}"),
@@ -106,7 +136,8 @@ async fn send_action(action: &str, args: &Args, to: Option<u64>, global: &Global
     };
     // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
     // succeeds.
-    let can_succeed = matches!(action, "approve" | "promote" | "resume" | "retry") || is_new_rollback;
+    let can_succeed =
+        matches!(action, "approve" | "promote" | "resume" | "retry") || is_new_rollback;
     if action == "pause" || !can_succeed {
         if !response.value.changed {
             terminal.note("nothing to do: already in the requested state");
@@ -114,5 +145,12 @@ async fn send_action(action: &str, args: &Args, to: Option<u64>, global: &Global
         terminal.note(&message);
         return Ok(());
     }
-    session.finish_action(response.value, &args.wait, &message, response.request_id.as_deref()).await
+    session
+        .finish_action(
+            response.value,
+            &args.wait,
+            &message,
+            response.request_id.as_deref(),
+        )
+        .await
 }

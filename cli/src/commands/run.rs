@@ -44,27 +44,46 @@ pub struct Args {
 }
 
 fn parse_param(text: &str) -> Result<(String, String), String> {
-    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "expected NAME=VALUE".to_owned())
+    text.split_once('=')
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .ok_or_else(|| "expected NAME=VALUE".to_owned())
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let scope = ScopeArgs { project: args.project.clone(), environment: args.environment.clone() };
+    let scope = ScopeArgs {
+        project: args.project.clone(),
+        environment: args.environment.clone(),
+    };
     let session = Session::open(global, &scope, terminal)?;
     let key = resolve_workload(&session, &args.job, "run").await?;
     let params: BTreeMap<String, String> = args.params.iter().cloned().collect();
     let payload = args.payload.as_ref().map(read_payload).transpose()?;
     let path = target::path(&key);
     let request = RunRequest { params, payload };
-    let response = session.client.post::<RunResponse>(&format!("{path}:run"), &request, &format!("cannot run {key}")).await?;
+    let response = session
+        .client
+        .post::<RunResponse>(
+            &format!("{path}:run"),
+            &request,
+            &format!("cannot run {key}"),
+        )
+        .await?;
     let RunResponse { run, index, .. } = response.value;
     let Some(limit) = args.wait.limit() else {
         if terminal.json {
             terminal.json_document(&run)?;
         }
-        terminal.note(&format!("run {} of {key} is {}", run.number, phase_label(run.phase)));
+        terminal.note(&format!(
+            "run {} of {key} is {}",
+            run.number,
+            phase_label(run.phase)
+        ));
         return Ok(());
     };
-    terminal.note(&format!("started run {} of {key}; press Ctrl-C to detach", run.number));
+    terminal.note(&format!(
+        "started run {} of {key}; press Ctrl-C to detach",
+        run.number
+    ));
     let run = wait_for_run(&session, &path, run, index, limit).await?;
     if terminal.json {
         terminal.json_document(&run)?;
@@ -84,23 +103,40 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 fn read_payload(path: &PathBuf) -> Result<String, Failure> {
-    let failed = |reason: String| Failure::new(Exit::Usage, format!("cannot read the payload {}", path.display())).because(reason);
+    let failed = |reason: String| {
+        Failure::new(
+            Exit::Usage,
+            format!("cannot read the payload {}", path.display()),
+        )
+        .because(reason)
+    };
     let reader: Box<dyn std::io::Read> = if path.as_os_str() == "-" {
         Box::new(std::io::stdin())
     } else {
         Box::new(std::fs::File::open(path).map_err(|e| failed(e.to_string()))?)
     };
     let mut bytes = Vec::new();
-    reader.take(PAYLOAD_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|e| failed(e.to_string()))?;
+    reader
+        .take(PAYLOAD_MAX as u64 + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|e| failed(e.to_string()))?;
     if bytes.len() > PAYLOAD_MAX {
-        return Err(failed(format!("the payload is larger than {PAYLOAD_MAX} bytes"))
-            .hint("store large data elsewhere and pass its URL to the job"));
+        return Err(
+            failed(format!("the payload is larger than {PAYLOAD_MAX} bytes"))
+                .hint("store large data elsewhere and pass its URL to the job"),
+        );
     }
     Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
 }
 
 /// Waits for a run to finish. Ctrl-C stops the wait, not the run.
-async fn wait_for_run(session: &Session, path: &str, mut run: JobRun, mut index: u64, limit: Duration) -> Result<JobRun, Failure> {
+async fn wait_for_run(
+    session: &Session,
+    path: &str,
+    mut run: JobRun,
+    mut index: u64,
+    limit: Duration,
+) -> Result<JobRun, Failure> {
     let resume = format!("optimus runs {}", run.key);
     let deadline = tokio::time::Instant::now() + limit;
     let interrupt = tokio::signal::ctrl_c();
@@ -110,12 +146,26 @@ async fn wait_for_run(session: &Session, path: &str, mut run: JobRun, mut index:
     while !run.phase.is_final() {
         let reason = run.reason.as_ref().map(reason_text);
         if reason.is_some() && reason != last_reason {
-            session.terminal.note(&format!("{}: {}", phase_label(run.phase), reason.clone().unwrap_or_default()));
+            session.terminal.note(&format!(
+                "{}: {}",
+                phase_label(run.phase),
+                reason.clone().unwrap_or_default()
+            ));
             last_reason.clone_from(&reason);
             heartbeat.reset();
         }
-        let detail = reason.unwrap_or_else(|| format!("{}/{} replicas finished", run.copies_done, run.copies_wanted));
-        let waiting = format!("run {} of {} is {}; {detail}", run.number, run.key, phase_label(run.phase));
+        let detail = reason.unwrap_or_else(|| {
+            format!(
+                "{}/{} replicas finished",
+                run.copies_done, run.copies_wanted
+            )
+        });
+        let waiting = format!(
+            "run {} of {} is {}; {detail}",
+            run.number,
+            run.key,
+            phase_label(run.phase)
+        );
         let run_path = format!("{path}/runs/{}", run.number);
         tokio::select! {
             response = heartbeat.during(&waiting, session.client.long_poll::<JobRun>(&run_path, index, "cannot follow the run")) => {
@@ -147,7 +197,11 @@ pub(super) fn phase_label(phase: RunPhase) -> &'static str {
 }
 
 fn describe_outcome(run: &JobRun) -> String {
-    let duration = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.started_at.unwrap_or(run.created_at)));
+    let duration = format_elapsed(
+        run.ended_at
+            .unwrap_or_else(now)
+            .since(run.started_at.unwrap_or(run.created_at)),
+    );
     match run.phase {
         RunPhase::Succeeded => format!("succeeded in {duration}"),
         RunPhase::Failed => format!("failed after {duration}"),

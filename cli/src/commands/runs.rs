@@ -35,23 +35,38 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let key = resolve_workload(&session, &args.job, "runs").await?;
     let path = target::path(&key);
     if let Some(number) = args.cancel {
-        confirm_if_interactive(&terminal, args.yes, &format!("This will stop run {number} of {key}. A cancelled run cannot be resumed."))?;
+        confirm_if_interactive(
+            &terminal,
+            args.yes,
+            &format!("This will stop run {number} of {key}. A cancelled run cannot be resumed."),
+        )?;
         let at = format!("{path}/runs/{number}:cancel");
-        let response =
-            session.client.post::<RunResponse>(&at, &serde_json::json!({}), &format!("cannot cancel run {number} of {key}")).await?;
+        let response = session
+            .client
+            .post::<RunResponse>(
+                &at,
+                &serde_json::json!({}),
+                &format!("cannot cancel run {number} of {key}"),
+            )
+            .await?;
         if terminal.json {
             terminal.json_document(&response.value)?;
         }
         terminal.note(&format!("cancelled run {number} of {key}"));
         return Ok(());
     }
-    let runs: Page<JobRun> = session.client.list(&format!("{path}/runs"), &[], "cannot list the runs").await?;
+    let runs: Page<JobRun> = session
+        .client
+        .list(&format!("{path}/runs"), &[], "cannot list the runs")
+        .await?;
     if terminal.json {
         terminal.json_document(&runs)?;
         return Ok(());
     }
     if runs.items.is_empty() {
-        terminal.note(&format!("{key} has not run yet; start it with `optimus run {key}`"));
+        terminal.note(&format!(
+            "{key} has not run yet; start it with `optimus run {key}`"
+        ));
         return Ok(());
     }
     let now = now();
@@ -71,7 +86,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 RunTrigger::Deploy => "deploy",
                 RunTrigger::Request => "request",
             };
-            let duration = run.started_at.map_or_else(|| "-".to_owned(), |at| format_elapsed(run.ended_at.unwrap_or(now).since(at)));
+            let duration = run.started_at.map_or_else(
+                || "-".to_owned(),
+                |at| format_elapsed(run.ended_at.unwrap_or(now).since(at)),
+            );
             vec![
                 run.number.to_string(),
                 phase,
@@ -81,11 +99,26 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 duration,
                 format!("{}/{}", run.copies_done, run.copies_wanted),
                 run.failures.to_string(),
-                run.exit.map_or_else(|| "-".to_owned(), |code| code.to_string()),
+                run.exit
+                    .map_or_else(|| "-".to_owned(), |code| code.to_string()),
                 run.reason.as_ref().map(reason_text).unwrap_or_default(),
             ]
         })
         .collect();
-    terminal.table(&["RUN", "STATUS", "TRIGGER", "SCHEDULED", "AGE", "DURATION", "DONE", "FAILED", "EXIT", "REASON"], rows)?;
+    terminal.table(
+        &[
+            "RUN",
+            "STATUS",
+            "TRIGGER",
+            "SCHEDULED",
+            "AGE",
+            "DURATION",
+            "DONE",
+            "FAILED",
+            "EXIT",
+            "REASON",
+        ],
+        rows,
+    )?;
     Ok(())
 }

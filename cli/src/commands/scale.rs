@@ -39,30 +39,63 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "scale").await?;
     let path = format!("{}:scale", target::path(&key));
-    let (memory_request, memory_limit) = args.memory.map_or((None, None), |(request, limit)| (request, Some(limit)));
+    let (memory_request, memory_limit) = args
+        .memory
+        .map_or((None, None), |(request, limit)| (request, Some(limit)));
     let replicas = args.count.or(args.replicas);
-    let request = ScaleRequest { copies: replicas, cpu: args.cpu, memory_request, memory_limit };
+    let request = ScaleRequest {
+        copies: replicas,
+        cpu: args.cpu,
+        memory_request,
+        memory_limit,
+    };
     let resizes = request.cpu.is_some() || memory_limit.is_some();
-    let response = session.client.post::<ActionResponse>(&path, &request, &format!("cannot scale {key}")).await?;
+    let response = session
+        .client
+        .post::<ActionResponse>(&path, &request, &format!("cannot scale {key}"))
+        .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }
     let message = match replicas {
-        Some(count) if !resizes => format!("scaled {key} to {}", pluralize(count.into(), "replica", "replicas")),
+        Some(count) if !resizes => format!(
+            "scaled {key} to {}",
+            pluralize(count.into(), "replica", "replicas")
+        ),
         _ => format!("updated the resources of {key}"),
     };
     let no_deployment = response.value.deployment.is_none();
-    session.finish_action(response.value, &args.wait, &message, response.request_id.as_deref()).await?;
+    session
+        .finish_action(
+            response.value,
+            &args.wait,
+            &message,
+            response.request_id.as_deref(),
+        )
+        .await?;
     match (args.wait.limit().filter(|_| no_deployment), replicas) {
         // Scaling down creates no deployment, so wait for the excess replicas to stop.
-        (Some(limit), Some(count)) => session.wait_until_scaled(&target::path(&key), count, limit, &format!("optimus ps {key}")).await,
+        (Some(limit), Some(count)) => {
+            session
+                .wait_until_scaled(
+                    &target::path(&key),
+                    count,
+                    limit,
+                    &format!("optimus ps {key}"),
+                )
+                .await
+        }
         _ => Ok(()),
     }
 }
 
 /// Parses `128M` or `64M..128M` into a request and a limit. A single value is used for both.
 pub fn parse_memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
-    let size = |part: &str| part.trim().parse::<Bytes>().map_err(|error| error.to_string());
+    let size = |part: &str| {
+        part.trim()
+            .parse::<Bytes>()
+            .map_err(|error| error.to_string())
+    };
     match text.split_once("..") {
         Some((request, limit)) => Ok((Some(size(request)?), size(limit)?)),
         None => size(text).map(|limit| (Some(limit), limit)),
@@ -70,12 +103,19 @@ pub fn parse_memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
 }
 
 /// Resolves `text` to a workload. Rejects a replica name, because the calling command acts on whole workloads.
-pub async fn resolve_workload(session: &Session, text: &str, command: &str) -> Result<optimus_common::WorkloadKey, Failure> {
+pub async fn resolve_workload(
+    session: &Session,
+    text: &str,
+    command: &str,
+) -> Result<optimus_common::WorkloadKey, Failure> {
     let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
     match found.replica {
         None => Ok(found.key),
-        Some(replica) => Err(Failure::new(Exit::Usage, format!("{replica} is a replica, not a workload"))
-            .because(format!("`optimus {command}` acts on a whole workload"))
-            .hint(format!("optimus {command} {}", found.key))),
+        Some(replica) => Err(Failure::new(
+            Exit::Usage,
+            format!("{replica} is a replica, not a workload"),
+        )
+        .because(format!("`optimus {command}` acts on a whole workload"))
+        .hint(format!("optimus {command} {}", found.key))),
     }
 }

@@ -37,13 +37,17 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum SecretCommand {
     /// List secrets and the workloads that use them
-    #[command(after_help = "Examples:\n  optimus secret ls\n  optimus secret ls --project shop --env prod")]
+    #[command(
+        after_help = "Examples:\n  optimus secret ls\n  optimus secret ls --project shop --env prod"
+    )]
     Ls {
         #[command(flatten)]
         scope: ScopeArgs,
     },
     /// Show the versions of a secret and the workloads that use it
-    #[command(after_help = "Examples:\n  optimus secret show DATABASE_URL\n  optimus secret show shop/prod/DATABASE_URL")]
+    #[command(
+        after_help = "Examples:\n  optimus secret show DATABASE_URL\n  optimus secret show shop/prod/DATABASE_URL"
+    )]
     Show {
         /// `NAME`, or `project/env/NAME`
         secret: String,
@@ -68,7 +72,9 @@ enum SecretCommand {
         scope: ScopeArgs,
     },
     /// Set a secret for each variable of an env file; nothing is set if any variable is invalid
-    #[command(after_help = "Examples:\n  optimus secret import .env --env prod\n  sops -d prod.env | optimus secret import - --restart")]
+    #[command(
+        after_help = "Examples:\n  optimus secret import .env --env prod\n  sops -d prod.env | optimus secret import - --restart"
+    )]
     Import {
         /// File of `NAME=value` lines, or `-` for standard input
         file: PathBuf,
@@ -99,7 +105,9 @@ enum SecretCommand {
         scope: ScopeArgs,
     },
     /// Remove a secret that no workload uses and no kept release needs
-    #[command(after_help = "Examples:\n  optimus secret rm DATABASE_URL\n  optimus secret rm OLD_TOKEN --force")]
+    #[command(
+        after_help = "Examples:\n  optimus secret rm DATABASE_URL\n  optimus secret rm OLD_TOKEN --force"
+    )]
     Rm {
         /// `NAME`, or `project/env/NAME`
         secret: String,
@@ -132,30 +140,72 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         None | Some(SecretCommand::Ls { .. }) => list(&session).await,
         Some(SecretCommand::Show { secret, .. }) => {
             let (name, path) = resolve_secret(&session, secret)?;
-            let secret = session.client.get::<Secret>(&path, &[], &format!("cannot read secret {name}")).await?.value;
+            let secret = session
+                .client
+                .get::<Secret>(&path, &[], &format!("cannot read secret {name}"))
+                .await?
+                .value;
             show(&session, &secret)
         }
-        Some(SecretCommand::Set { secret, file, restart, .. }) => {
+        Some(SecretCommand::Set {
+            secret,
+            file,
+            restart,
+            ..
+        }) => {
             let (name, path) = resolve_secret(&session, secret)?;
             let value = read_value(&name, file.as_ref(), &terminal)?;
             set(&session, &name, &path, value, *restart).await
         }
-        Some(SecretCommand::Import { file, restart, .. }) => secret_import::run(&session, file, *restart).await,
-        Some(SecretCommand::Rotate { secret, file, random, yes, .. }) => {
+        Some(SecretCommand::Import { file, restart, .. }) => {
+            secret_import::run(&session, file, *restart).await
+        }
+        Some(SecretCommand::Rotate {
+            secret,
+            file,
+            random,
+            yes,
+            ..
+        }) => {
             let (name, path) = resolve_secret(&session, secret)?;
-            let warning = format!("This will replace the value of secret {name} and restart or signal the workloads that use it.");
+            let warning = format!(
+                "This will replace the value of secret {name} and restart or signal the workloads that use it."
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let value = if *random { generate_random() } else { read_value(&name, file.as_ref(), &terminal)? };
+            let value = if *random {
+                generate_random()
+            } else {
+                read_value(&name, file.as_ref(), &terminal)?
+            };
             set(&session, &name, &path, value, true).await
         }
-        Some(SecretCommand::Rm { secret, force, yes, .. }) => {
+        Some(SecretCommand::Rm {
+            secret, force, yes, ..
+        }) => {
             let (name, path) = resolve_secret(&session, secret)?;
-            let rollbacks = if *force { " A rollback to a release that needs it will fail." } else { "" };
-            let warning = format!("This will permanently delete secret {name} and all its versions.{rollbacks}");
+            let rollbacks = if *force {
+                " A rollback to a release that needs it will fail."
+            } else {
+                ""
+            };
+            let warning = format!(
+                "This will permanently delete secret {name} and all its versions.{rollbacks}"
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            let query = if *force { vec![("force", "true".to_owned())] } else { vec![] };
-            let response =
-                session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove secret {name}")).await?.value;
+            let query = if *force {
+                vec![("force", "true".to_owned())]
+            } else {
+                vec![]
+            };
+            let response = session
+                .client
+                .delete_query::<RemoveResponse>(
+                    &path,
+                    &query,
+                    &format!("cannot remove secret {name}"),
+                )
+                .await?
+                .value;
             if terminal.json {
                 terminal.json_document(&response)?;
                 return Ok(());
@@ -166,9 +216,19 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
 }
 
-async fn set(session: &Session, name: &str, path: &str, value: SecretValue, restart: bool) -> Result<(), Failure> {
+async fn set(
+    session: &Session,
+    name: &str,
+    path: &str,
+    value: SecretValue,
+    restart: bool,
+) -> Result<(), Failure> {
     let request = SecretRequest { value, restart };
-    let response = session.client.put::<SecretResponse>(path, &request, &format!("cannot set secret {name}")).await?.value;
+    let response = session
+        .client
+        .put::<SecretResponse>(path, &request, &format!("cannot set secret {name}"))
+        .await?
+        .value;
     print_set_result(session, &response)
 }
 
@@ -188,8 +248,14 @@ fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Fa
     let scope = session.scope.or(&session.defaults);
     let parts: Vec<&str> = input.split('/').collect();
     let found = match parts.as_slice() {
-        [name] => scope.project.zip(scope.environment).map(|(project, environment)| (project, environment, *name)),
-        [project, environment, name] => Name::new(*project).ok().zip(Name::new(*environment).ok()).map(|(p, e)| (p, e, *name)),
+        [name] => scope
+            .project
+            .zip(scope.environment)
+            .map(|(project, environment)| (project, environment, *name)),
+        [project, environment, name] => Name::new(*project)
+            .ok()
+            .zip(Name::new(*environment).ok())
+            .map(|(p, e)| (p, e, *name)),
         _ => None,
     };
     let Some((project, environment, name)) = found else {
@@ -199,16 +265,29 @@ fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Fa
     if let Some(cause) = optimus_common::spec::secret_name_error(name) {
         return Err(Failure::usage(cause));
     }
-    Ok((format!("{project}/{environment}/{name}"), format!("/v1/projects/{project}/envs/{environment}/secrets/{name}")))
+    Ok((
+        format!("{project}/{environment}/{name}"),
+        format!("/v1/projects/{project}/envs/{environment}/secrets/{name}"),
+    ))
 }
 
 /// Reads the value from the file, a prompt or standard input. A single trailing newline on standard input is dropped.
-fn read_value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result<SecretValue, Failure> {
+fn read_value(
+    name: &str,
+    file: Option<&PathBuf>,
+    terminal: &Terminal,
+) -> Result<SecretValue, Failure> {
     let bad = |cause: String| Failure::usage(format!("cannot set secret {name}")).because(cause);
     let text = match file {
-        Some(path) => read_bounded(std::fs::File::open(path).map_err(|e| bad(format!("{}: {e}", path.display())))?),
+        Some(path) => read_bounded(
+            std::fs::File::open(path).map_err(|e| bad(format!("{}: {e}", path.display())))?,
+        ),
         None if terminal.stdin_tty => {
-            return to_secret_value(password_prompt::prompt_hidden(&format!("Value for {name}: "), terminal)?).map_err(bad);
+            return to_secret_value(password_prompt::prompt_hidden(
+                &format!("Value for {name}: "),
+                terminal,
+            )?)
+            .map_err(bad);
         }
         None => read_bounded(std::io::stdin().lock()).map(|mut text| {
             let end = text.trim_end_matches(['\r', '\n']).len();
@@ -227,9 +306,12 @@ fn to_secret_value(text: impl Into<Zeroizing<String>>) -> Result<SecretValue, St
 
 fn read_bounded(from: impl Read) -> Result<Zeroizing<String>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_MAX + 3)); // never reallocates, so no unzeroized copy remains
-    from.take(SECRET_MAX as u64 + 3).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-    let text = std::str::from_utf8(&bytes)
-        .map_err(|_| "the value is not UTF-8 text; encode binary data first, for example with base64".to_owned())?;
+    from.take(SECRET_MAX as u64 + 3)
+        .read_to_end(&mut bytes)
+        .map_err(|e| e.to_string())?;
+    let text = std::str::from_utf8(&bytes).map_err(|_| {
+        "the value is not UTF-8 text; encode binary data first, for example with base64".to_owned()
+    })?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
@@ -244,11 +326,17 @@ fn print_set_result(session: &Session, response: &SecretResponse) -> Result<(), 
     if response.changed {
         terminal.note(&format!("set secret {name} to version {}", secret.version));
     } else {
-        terminal.note(&format!("secret {name} is unchanged (version {})", secret.version));
+        terminal.note(&format!(
+            "secret {name} is unchanged (version {})",
+            secret.version
+        ));
     }
     let names = |list: Vec<String>| list.join(", ");
     if !response.restarted.is_empty() {
-        terminal.note(&format!("restarting {}", names(response.restarted.iter().map(Name::to_string).collect())));
+        terminal.note(&format!(
+            "restarting {}",
+            names(response.restarted.iter().map(Name::to_string).collect())
+        ));
     }
     if !response.refreshed.is_empty() {
         terminal.note(&format!(
@@ -256,8 +344,13 @@ fn print_set_result(session: &Session, response: &SecretResponse) -> Result<(), 
             names(response.refreshed.iter().map(Name::to_string).collect())
         ));
     }
-    let is_updated = |workload: &Name| response.restarted.contains(workload) || response.refreshed.contains(workload);
-    let outdated = secret.readers.iter().filter(|r| r.version.is_some_and(|v| v < secret.version) && !is_updated(&r.workload));
+    let is_updated = |workload: &Name| {
+        response.restarted.contains(workload) || response.refreshed.contains(workload)
+    };
+    let outdated = secret
+        .readers
+        .iter()
+        .filter(|r| r.version.is_some_and(|v| v < secret.version) && !is_updated(&r.workload));
     let outdated: Vec<String> = outdated.map(|reader| reader.workload.to_string()).collect();
     if let Some(first) = outdated.first() {
         terminal.note(&format!(
@@ -276,7 +369,16 @@ fn format_readers(secret: &Secret) -> String {
         Some(_) => reader.workload.to_string(),
         None => format!("{} (pending)", reader.workload),
     };
-    if secret.readers.is_empty() { "-".to_owned() } else { secret.readers.iter().map(reader).collect::<Vec<_>>().join(", ") }
+    if secret.readers.is_empty() {
+        "-".to_owned()
+    } else {
+        secret
+            .readers
+            .iter()
+            .map(reader)
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
 }
 
 fn show(session: &Session, secret: &Secret) -> Result<(), Failure> {
@@ -285,9 +387,16 @@ fn show(session: &Session, secret: &Secret) -> Result<(), Failure> {
         terminal.json_document(secret)?;
         return Ok(());
     }
-    let versions: Vec<String> = secret.versions.iter().map(|v| format!("{} ({})", v.version, local_time(v.created_at))).collect();
+    let versions: Vec<String> = secret
+        .versions
+        .iter()
+        .map(|v| format!("{} ({})", v.version, local_time(v.created_at)))
+        .collect();
     for (key, value) in [
-        ("secret", format!("{}/{}/{}", secret.project, secret.environment, secret.name)),
+        (
+            "secret",
+            format!("{}/{}/{}", secret.project, secret.environment, secret.name),
+        ),
         ("version", secret.version.to_string()),
         ("used by", format_readers(secret)),
         ("history", versions.join(", ")),
@@ -299,18 +408,28 @@ fn show(session: &Session, secret: &Secret) -> Result<(), Failure> {
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Secret> = session.client.list("/v1/secrets", &session.scope.query(), "cannot list secrets").await?;
+    let page: Page<Secret> = session
+        .client
+        .list("/v1/secrets", &session.scope.query(), "cannot list secrets")
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("no secrets yet\n  hint: optimus secret set DATABASE_URL --project shop --env prod");
+        terminal.note(
+            "no secrets yet\n  hint: optimus secret set DATABASE_URL --project shop --env prod",
+        );
         return Ok(());
     }
     let rows = page.items.iter().map(|secret| {
         let name = format!("{}/{}/{}", secret.project, secret.environment, secret.name);
-        vec![name, secret.version.to_string(), ago(secret.created_at, now()), format_readers(secret)]
+        vec![
+            name,
+            secret.version.to_string(),
+            ago(secret.created_at, now()),
+            format_readers(secret),
+        ]
     });
     terminal.table(&["SECRET", "VERSION", "UPDATED", "USED BY"], rows.collect())?;
     Ok(())

@@ -22,43 +22,83 @@ const PROBLEMS_MAX: usize = 20;
 pub async fn run(session: &Session, file: &Path, restart: bool) -> Result<(), Failure> {
     let scope = session.scope.or(&session.defaults);
     let Some((project, environment)) = scope.project.zip(scope.environment) else {
-        return Err(Failure::usage("cannot determine the project and environment of the secrets")
-            .hint("pass --project and --env, or run this in the project's directory"));
+        return Err(
+            Failure::usage("cannot determine the project and environment of the secrets")
+                .hint("pass --project and --env, or run this in the project's directory"),
+        );
     };
     let secrets = read(file)
         .and_then(|bytes| validate(&bytes))
-        .map_err(|cause| Failure::usage(format!("cannot import {}; no secret was set", file.display())).because(escape_control(&cause)))?;
+        .map_err(|cause| {
+            Failure::usage(format!(
+                "cannot import {}; no secret was set",
+                file.display()
+            ))
+            .because(escape_control(&cause))
+        })?;
     let base = format!("/v1/projects/{project}/envs/{environment}/secrets");
     let mut responses = Vec::new();
     for (name, value) in &secrets {
-        let headline = format!("cannot set secret {name}; {} of {} secrets were imported", responses.len(), secrets.len());
-        let request = SecretRequest { value: value.clone(), restart: false };
-        responses.push(session.client.put::<SecretResponse>(&format!("{base}/{name}"), &request, &headline).await?.value);
+        let headline = format!(
+            "cannot set secret {name}; {} of {} secrets were imported",
+            responses.len(),
+            secrets.len()
+        );
+        let request = SecretRequest {
+            value: value.clone(),
+            restart: false,
+        };
+        responses.push(
+            session
+                .client
+                .put::<SecretResponse>(&format!("{base}/{name}"), &request, &headline)
+                .await?
+                .value,
+        );
     }
     // A restart picks up the newest version of every secret, so restarting only after all are stored takes one
     // deployment per workload. Sending the same value again creates no version.
     for ((name, value), response) in secrets.into_iter().zip(&mut responses) {
         if restart && outdated_readers(response).next().is_some() {
-            let headline = format!("the secrets were imported, but the workloads that use {name} could not be restarted");
+            let headline = format!(
+                "the secrets were imported, but the workloads that use {name} could not be restarted"
+            );
             let request = SecretRequest { value, restart };
-            let rolled_out = session.client.put::<SecretResponse>(&format!("{base}/{name}"), &request, &headline).await?.value;
-            *response = SecretResponse { changed: response.changed, ..rolled_out };
+            let rolled_out = session
+                .client
+                .put::<SecretResponse>(&format!("{base}/{name}"), &request, &headline)
+                .await?
+                .value;
+            *response = SecretResponse {
+                changed: response.changed,
+                ..rolled_out
+            };
         }
     }
     report(session, &format!("{project}/{environment}"), &responses)
 }
 
 fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-    let from: Box<dyn Read> =
-        if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(std::fs::File::open(file).map_err(|e| e.to_string())?) };
+    let from: Box<dyn Read> = if file == Path::new("-") {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(file).map_err(|e| e.to_string())?)
+    };
     let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_MAX + 1)); // never reallocates, so no unzeroized copy remains
-    from.take(FILE_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-    if bytes.len() > FILE_MAX { Err(format!("it is larger than {} KiB", FILE_MAX / 1024)) } else { Ok(bytes) }
+    from.take(FILE_MAX as u64 + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|e| e.to_string())?;
+    if bytes.len() > FILE_MAX {
+        Err(format!("it is larger than {} KiB", FILE_MAX / 1024))
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Returns the secrets of an env file, or all of its problems. The last assignment to a name counts.
 fn validate(bytes: &[u8]) -> Result<BTreeMap<String, SecretValue>, String> {
-    let variables: BTreeMap<String, String> = optimus_import::envfile::parse(bytes)?.into_iter().collect();
+    let variables: BTreeMap<String, String> =
+        optimus_import::envfile::parse(bytes)?.into_iter().collect();
     let mut secrets = BTreeMap::new();
     let mut problems = Vec::new();
     for (name, value) in variables {
@@ -81,7 +121,15 @@ fn validate(bytes: &[u8]) -> Result<BTreeMap<String, SecretValue>, String> {
 
 fn outdated_readers(response: &SecretResponse) -> impl Iterator<Item = &Name> {
     let secret = &response.secret;
-    secret.readers.iter().filter(|reader| reader.version.is_some_and(|version| version < secret.version)).map(|reader| &reader.workload)
+    secret
+        .readers
+        .iter()
+        .filter(|reader| {
+            reader
+                .version
+                .is_some_and(|version| version < secret.version)
+        })
+        .map(|reader| &reader.workload)
 }
 
 fn report(session: &Session, scope: &str, responses: &[SecretResponse]) -> Result<(), Failure> {
@@ -90,19 +138,44 @@ fn report(session: &Session, scope: &str, responses: &[SecretResponse]) -> Resul
         terminal.json_document(&serde_json::json!({ "items": responses }))?;
         return Ok(());
     }
-    for SecretResponse { changed, secret, .. } in responses {
+    for SecretResponse {
+        changed, secret, ..
+    } in responses
+    {
         let outcome = if *changed { "set" } else { "unchanged" };
-        terminal.note(&format!("{outcome:<9} {} (version {})", secret.name, secret.version));
+        terminal.note(&format!(
+            "{outcome:<9} {} (version {})",
+            secret.name, secret.version
+        ));
     }
-    terminal.note(&format!("imported {} into {scope}", pluralize(responses.len() as u64, "secret", "secrets")));
-    let updated: BTreeSet<&Name> = responses.iter().flat_map(|response| response.restarted.iter().chain(&response.refreshed)).collect();
-    let outdated: BTreeSet<&Name> = responses.iter().flat_map(outdated_readers).filter(|name| !updated.contains(name)).collect();
-    let list = |names: &BTreeSet<&Name>| names.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+    terminal.note(&format!(
+        "imported {} into {scope}",
+        pluralize(responses.len() as u64, "secret", "secrets")
+    ));
+    let updated: BTreeSet<&Name> = responses
+        .iter()
+        .flat_map(|response| response.restarted.iter().chain(&response.refreshed))
+        .collect();
+    let outdated: BTreeSet<&Name> = responses
+        .iter()
+        .flat_map(outdated_readers)
+        .filter(|name| !updated.contains(name))
+        .collect();
+    let list = |names: &BTreeSet<&Name>| {
+        names
+            .iter()
+            .map(|name| name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     if !updated.is_empty() {
         terminal.note(&format!("rolling out the new values to {}", list(&updated)));
     }
     if let Some(first) = outdated.first() {
-        terminal.note(&format!("older versions are still in use by {}\n  hint: optimus restart {scope}/{first}", list(&outdated)));
+        terminal.note(&format!(
+            "older versions are still in use by {}\n  hint: optimus restart {scope}/{first}",
+            list(&outdated)
+        ));
     }
     Ok(())
 }

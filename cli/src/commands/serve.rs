@@ -39,32 +39,51 @@ struct Site {
 
 pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     let Args { dir, app, port } = args;
-    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot serve {}", dir.display())).because(error.to_string());
+    let failed = |error: std::io::Error| {
+        Failure::new(Exit::Failed, format!("cannot serve {}", dir.display()))
+            .because(error.to_string())
+    };
     let root = dir.canonicalize().map_err(failed)?;
     if !root.is_dir() {
-        return Err(Failure::usage(format!("cannot serve {}", dir.display())).because("not a directory"));
+        return Err(
+            Failure::usage(format!("cannot serve {}", dir.display())).because("not a directory")
+        );
     }
-    let listener = tokio::net::TcpListener::bind(("0.0.0.0", port)).await.map_err(failed)?;
+    let listener = tokio::net::TcpListener::bind(("0.0.0.0", port))
+        .await
+        .map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     terminal.note(&format!("serving {} on http://{address}", dir.display()));
     let stop = async {
         let term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
-        let Ok(mut term) = term else { return std::future::pending().await };
+        let Ok(mut term) = term else {
+            return std::future::pending().await;
+        };
         tokio::select! {
             _ = term.recv() => {}
             _ = tokio::signal::ctrl_c() => {}
         }
     };
-    axum::serve(listener, router(Site { dir: root, app })).with_graceful_shutdown(stop).await.map_err(failed)
+    axum::serve(listener, router(Site { dir: root, app }))
+        .with_graceful_shutdown(stop)
+        .await
+        .map_err(failed)
 }
 
 fn router(site: Site) -> Router {
-    Router::new().fallback(handle_request).with_state(Arc::new(site)).layer(CompressionLayer::new())
+    Router::new()
+        .fallback(handle_request)
+        .with_state(Arc::new(site))
+        .layer(CompressionLayer::new())
 }
 
 async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Response {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")]).into_response();
+        return (
+            StatusCode::METHOD_NOT_ALLOWED,
+            [(header::ALLOW, "GET, HEAD")],
+        )
+            .into_response();
     }
     let path = request.uri().path().to_owned();
     if is_hidden(&path) {
@@ -79,19 +98,33 @@ async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Resp
         return not_found(&site.dir, request).await; // a missing asset gets no page fallback
     }
     if !last.is_empty() {
-        let page = serve_file(&site.dir, clone_request(&request, Some(&format!("{path}.html")))).await;
+        let page = serve_file(
+            &site.dir,
+            clone_request(&request, Some(&format!("{path}.html"))),
+        )
+        .await;
         if page.status() != StatusCode::NOT_FOUND {
             return page;
         }
     }
-    if site.app { serve_file(&site.dir, clone_request(&request, Some("/index.html"))).await } else { not_found(&site.dir, request).await }
+    if site.app {
+        serve_file(&site.dir, clone_request(&request, Some("/index.html"))).await
+    } else {
+        not_found(&site.dir, request).await
+    }
 }
 
 /// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
 fn is_hidden(path: &str) -> bool {
     // `ServeDir` percent-decodes the path before it splits it, so an encoded dot or slash counts as a plain one.
-    let decoded = path.replace("%2e", ".").replace("%2E", ".").replace("%2f", "/").replace("%2F", "/");
-    decoded.split(['/', '\\']).any(|part| part.starts_with('.') && part != ".well-known")
+    let decoded = path
+        .replace("%2e", ".")
+        .replace("%2E", ".")
+        .replace("%2f", "/")
+        .replace("%2F", "/");
+    decoded
+        .split(['/', '\\'])
+        .any(|part| part.starts_with('.') && part != ".well-known")
 }
 
 /// Copies the request without its body, optionally with another path.
@@ -99,7 +132,9 @@ fn clone_request(request: &Request, path: Option<&str>) -> Request {
     let mut cloned = Request::new(Body::empty());
     *cloned.method_mut() = request.method().clone();
     *cloned.headers_mut() = request.headers().clone();
-    *cloned.uri_mut() = path.and_then(|path| path.parse::<Uri>().ok()).unwrap_or_else(|| request.uri().clone());
+    *cloned.uri_mut() = path
+        .and_then(|path| path.parse::<Uri>().ok())
+        .unwrap_or_else(|| request.uri().clone());
     cloned
 }
 
@@ -131,9 +166,17 @@ mod tests {
 
     async fn get(site: &Path, app: bool, path: &str) -> (u16, String) {
         let request = Request::builder().uri(path).body(Body::empty()).unwrap();
-        let response = router(Site { dir: site.to_owned(), app }).oneshot(request).await.unwrap();
+        let response = router(Site {
+            dir: site.to_owned(),
+            app,
+        })
+        .oneshot(request)
+        .await
+        .unwrap();
         let status = response.status().as_u16();
-        let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
+        let body = axum::body::to_bytes(response.into_body(), 1 << 20)
+            .await
+            .unwrap();
         (status, String::from_utf8_lossy(&body).into_owned())
     }
 
@@ -171,9 +214,16 @@ mod tests {
             ("/.well-known/x", 200, "known"),
             ("/none", 404, "not found\n"),
         ] {
-            assert_eq!(get(&root, false, path).await, (status, text.to_owned()), "{path}");
+            assert_eq!(
+                get(&root, false, path).await,
+                (status, text.to_owned()),
+                "{path}"
+            );
         }
-        assert_eq!(get(&root, true, "/orders/7").await, (200, "home".to_owned()));
+        assert_eq!(
+            get(&root, true, "/orders/7").await,
+            (200, "home".to_owned())
+        );
         assert_eq!(get(&root, true, "/assets/gone.js").await.0, 404);
         std::fs::write(root.join("404.html"), "lost").unwrap();
         assert_eq!(get(&root, false, "/none").await, (404, "lost".to_owned()));

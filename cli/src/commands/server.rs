@@ -136,22 +136,40 @@ struct RecoveryArgs {
     #[arg(long, value_name = "DIR", requires = "snapshot_recipients")]
     snapshot_dir: Option<PathBuf>,
     /// Interval between snapshots, at least 10s
-    #[arg(long, value_name = "TIME", default_value = "1h", requires = "snapshot_dir")]
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "1h",
+        requires = "snapshot_dir"
+    )]
     snapshot_every: Span,
     /// Number of snapshots to keep
     #[arg(long, value_name = "N", default_value = "24", requires = "snapshot_dir", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     snapshot_keep: u16,
     /// age recipient (age1...) to encrypt snapshots to (repeatable)
-    #[arg(long = "snapshot-recipient", value_name = "AGE1", requires = "snapshot_dir")]
+    #[arg(
+        long = "snapshot-recipient",
+        value_name = "AGE1",
+        requires = "snapshot_dir"
+    )]
     snapshot_recipients: Vec<String>,
     /// Archive every change to this directory, for point-in-time recovery between snapshots
     #[arg(long, value_name = "DIR", requires = "archive_recipients")]
     archive_dir: Option<PathBuf>,
     /// Retention of the archive, at least 1d
-    #[arg(long, value_name = "TIME", default_value = "7d", requires = "archive_dir")]
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "7d",
+        requires = "archive_dir"
+    )]
     archive_keep: Span,
     /// age recipient (age1...) to encrypt the archive to (repeatable)
-    #[arg(long = "archive-recipient", value_name = "AGE1", requires = "archive_dir")]
+    #[arg(
+        long = "archive-recipient",
+        value_name = "AGE1",
+        requires = "archive_dir"
+    )]
     archive_recipients: Vec<String>,
 }
 
@@ -160,23 +178,45 @@ const ARCHIVE_KEEP_MIN: Span = archiver::BASE_EVERY;
 
 impl RecoveryArgs {
     fn options(self) -> Result<RecoveryOptions, Failure> {
-        let invalid_recipient = |flag: &str, error: CryptError| Failure::usage(format!("cannot use {flag}")).because(error.to_string());
-        let too_short = |flag: &str, given: Span, min: Span| Failure::usage(format!("{flag} {given} is below the minimum of {min}"));
+        let invalid_recipient = |flag: &str, error: CryptError| {
+            Failure::usage(format!("cannot use {flag}")).because(error.to_string())
+        };
+        let too_short = |flag: &str, given: Span, min: Span| {
+            Failure::usage(format!("{flag} {given} is below the minimum of {min}"))
+        };
         let mut options = RecoveryOptions::default();
         if let Some(dir) = self.snapshot_dir {
             if self.snapshot_every < EVERY_MIN {
-                return Err(too_short("--snapshot-every", self.snapshot_every, EVERY_MIN));
+                return Err(too_short(
+                    "--snapshot-every",
+                    self.snapshot_every,
+                    EVERY_MIN,
+                ));
             }
-            let key = EncryptionKey::new(&self.snapshot_recipients, None).map_err(|e| invalid_recipient("--snapshot-recipient", e))?;
-            options.schedule =
-                Some(ScheduleOptions { dir, encryption_key: key, every: self.snapshot_every, keep: self.snapshot_keep.into() });
+            let key = EncryptionKey::new(&self.snapshot_recipients, None)
+                .map_err(|e| invalid_recipient("--snapshot-recipient", e))?;
+            options.schedule = Some(ScheduleOptions {
+                dir,
+                encryption_key: key,
+                every: self.snapshot_every,
+                keep: self.snapshot_keep.into(),
+            });
         }
         if let Some(dir) = self.archive_dir {
             if self.archive_keep < ARCHIVE_KEEP_MIN {
-                return Err(too_short("--archive-keep", self.archive_keep, ARCHIVE_KEEP_MIN));
+                return Err(too_short(
+                    "--archive-keep",
+                    self.archive_keep,
+                    ARCHIVE_KEEP_MIN,
+                ));
             }
-            let key = EncryptionKey::new(&self.archive_recipients, None).map_err(|e| invalid_recipient("--archive-recipient", e))?;
-            options.archive = Some(ArchiveOptions { dir, encryption_key: key, keep: self.archive_keep });
+            let key = EncryptionKey::new(&self.archive_recipients, None)
+                .map_err(|e| invalid_recipient("--archive-recipient", e))?;
+            options.archive = Some(ArchiveOptions {
+                dir,
+                encryption_key: key,
+                keep: self.archive_keep,
+            });
         }
         Ok(options)
     }
@@ -208,7 +248,11 @@ pub struct ServerConfig {
 impl Args {
     /// Returns these arguments with a join token set.
     pub fn with_join_token(self, token: String) -> Self {
-        Args { join: Some(token), join_file: None, ..self }
+        Args {
+            join: Some(token),
+            join_file: None,
+            ..self
+        }
     }
 
     /// Resolves the configuration, reads the join token and unlocks the root key.
@@ -218,7 +262,9 @@ impl Args {
         let join_file = self.join_file.take();
         let config = self.without_secrets()?;
         let join = match join_file {
-            Some(file) => token_file::read_unless_used(&file, || config.data_dir.join(record::FILE).exists())?,
+            Some(file) => {
+                token_file::read_unless_used(&file, || config.data_dir.join(record::FILE).exists())?
+            }
             None => join,
         };
         Ok(ServerConfig { join, ..config })
@@ -258,7 +304,12 @@ impl Args {
             peers,
             allow_hosts,
             join: None,
-            bootstrap: crate::bootstrap::Options { join_via, join_only, server_secret, agent_secret },
+            bootstrap: crate::bootstrap::Options {
+                join_via,
+                join_only,
+                server_secret,
+                agent_secret,
+            },
             recovery: recovery_args.options()?,
             http: http_args.into_options(),
         })

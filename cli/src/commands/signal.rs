@@ -26,9 +26,18 @@ pub struct Args {
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let (path, name) = session.resolve_replica(&args.copy).await?;
-    let request = SignalRequest { signal: args.signal };
+    let request = SignalRequest {
+        signal: args.signal,
+    };
     let signal = args.signal.name();
-    let response = session.client.post::<ActionResponse>(&format!("{path}:signal"), &request, &format!("cannot signal {name}")).await?;
+    let response = session
+        .client
+        .post::<ActionResponse>(
+            &format!("{path}:signal"),
+            &request,
+            &format!("cannot signal {name}"),
+        )
+        .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }

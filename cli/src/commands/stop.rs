@@ -26,8 +26,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "stop").await?;
     let path = target::path(&key);
-    let response =
-        session.client.post::<ActionResponse>(&format!("{path}:stop"), &serde_json::json!({}), &format!("cannot stop {key}")).await?;
+    let response = session
+        .client
+        .post::<ActionResponse>(
+            &format!("{path}:stop"),
+            &serde_json::json!({}),
+            &format!("cannot stop {key}"),
+        )
+        .await?;
     if terminal.json {
         terminal.json_document(&response.value)?;
     }
@@ -36,8 +42,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.note(&format!("nothing to do: {key} was already stopped"));
     }
     if let Some(limit) = args.wait.limit() {
-        session.wait_until_gone(&path, limit, &format!("optimus ps {key}")).await?;
+        session
+            .wait_until_gone(&path, limit, &format!("optimus ps {key}"))
+            .await?;
     }
-    terminal.note(&if args.wait.no_wait { format!("stopping {key}") } else { format!("stopped {key}") });
+    terminal.note(&if args.wait.no_wait {
+        format!("stopping {key}")
+    } else {
+        format!("stopped {key}")
+    });
     Ok(())
 }

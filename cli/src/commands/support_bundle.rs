@@ -39,12 +39,27 @@ const SECTIONS: [(&str, &str, bool); 13] = [
 ];
 
 /// Values under these keys come from the user and may be secret, whatever their names.
-const REDACTED_KEYS: [&str; 9] = ["env", "last_lines", "line", "params", "payload", "secret_values", "source", "template", "token"];
+const REDACTED_KEYS: [&str; 9] = [
+    "env",
+    "last_lines",
+    "line",
+    "params",
+    "payload",
+    "secret_values",
+    "source",
+    "template",
+    "token",
+];
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Output file, or `-` for standard output
-    #[arg(long, short, value_name = "FILE", default_value = "support-bundle.json")]
+    #[arg(
+        long,
+        short,
+        value_name = "FILE",
+        default_value = "support-bundle.json"
+    )]
     out: PathBuf,
     #[command(flatten)]
     scope: ScopeArgs,
@@ -53,19 +68,32 @@ pub struct Args {
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let mut bundle = Map::new();
-    bundle.insert("made".into(), json!({ "at": now(), "by": format!("optimus {}", env!("CARGO_PKG_VERSION")) }));
+    bundle.insert(
+        "made".into(),
+        json!({ "at": now(), "by": format!("optimus {}", env!("CARGO_PKG_VERSION")) }),
+    );
     let mut missing = Vec::new();
     for (name, path, is_scoped) in SECTIONS {
-        let mut query = if is_scoped { session.scope.query() } else { vec![] };
+        let mut query = if is_scoped {
+            session.scope.query()
+        } else {
+            vec![]
+        };
         if is_scoped || path == "/v1/nodes" || path == "/v1/pools" {
             query.push(("page_size", ROWS_MAX.to_string()));
         }
-        let mut section = match session.client.get::<Value>(path, &query, &format!("cannot read {name}")).await {
+        let mut section = match session
+            .client
+            .get::<Value>(path, &query, &format!("cannot read {name}"))
+            .await
+        {
             Ok(response) => response.value,
             // Record the error and continue: it may be the very problem under investigation.
             Err(failure) => {
                 missing.push(name);
-                let causes: Vec<String> = std::iter::once(failure.summary).chain(failure.causes).collect();
+                let causes: Vec<String> = std::iter::once(failure.summary)
+                    .chain(failure.causes)
+                    .collect();
                 json!({ "missing": causes })
             }
         };
@@ -73,22 +101,35 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         bundle.insert(name.into(), section);
     }
     if missing.len() == SECTIONS.len() {
-        return Err(Failure::new(Exit::Unreachable, "cannot create a support bundle")
-            .because("every request to the server failed")
-            .hint("run `optimus status` to see the cause"));
+        return Err(
+            Failure::new(Exit::Unreachable, "cannot create a support bundle")
+                .because("every request to the server failed")
+                .hint("run `optimus status` to see the cause"),
+        );
     }
-    let mut text = serde_json::to_string_pretty(&bundle).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let mut text = serde_json::to_string_pretty(&bundle)
+        .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     text.push('\n');
     if args.out.as_os_str() == "-" {
         terminal.line(text.trim_end())?;
         return Ok(());
     }
-    let failed =
-        |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot write {}", args.out.display())).because(error.to_string());
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&args.out).map_err(failed)?;
+    let failed = |error: std::io::Error| {
+        Failure::new(Exit::Failed, format!("cannot write {}", args.out.display()))
+            .because(error.to_string())
+    };
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&args.out)
+        .map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(failed)?;
     for name in missing {
-        terminal.note(&format!("cannot read {name}; the error is recorded in the bundle"));
+        terminal.note(&format!(
+            "cannot read {name}; the error is recorded in the bundle"
+        ));
     }
     terminal.note(&format!(
         "wrote {}\nIt excludes secrets, environment variable values and workload logs.\nIt includes names, addresses and command lines; review it before sharing.",
@@ -129,7 +170,9 @@ fn redact_url_credentials(text: &str) -> Option<String> {
     while let Some((before, after)) = rest.split_once("://") {
         redacted.push_str(before);
         redacted.push_str("://");
-        let end = after.find(|c: char| c == '/' || c == '"' || c == '\'' || c.is_whitespace()).unwrap_or(after.len());
+        let end = after
+            .find(|c: char| c == '/' || c == '"' || c == '\'' || c.is_whitespace())
+            .unwrap_or(after.len());
         rest = match after[..end].rfind('@') {
             Some(at) => {
                 redacted.push_str(MASK);
@@ -156,7 +199,12 @@ mod tests {
         redact(&mut value);
         let text = value.to_string();
         assert!(!text.contains("hunter2"), "{text}");
-        assert!(text.contains("\"DB\":\"***\"") && text.contains("postgres://***@db/shop") && text.contains("app:1"), "{text}");
+        assert!(
+            text.contains("\"DB\":\"***\"")
+                && text.contains("postgres://***@db/shop")
+                && text.contains("app:1"),
+            "{text}"
+        );
         assert_eq!(redact_url_credentials("see https://example.org/a"), None);
     }
 }

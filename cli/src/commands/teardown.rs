@@ -41,47 +41,83 @@ pub struct Args {
 pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     let configured = config_file::effective_agent().map(|config| config.data_dir);
     let (data_dir, is_configured) = match &args.data_dir {
-        Some(dir) => (dir.clone(), configured.is_ok_and(|configured| is_same_dir(dir, &configured))),
+        Some(dir) => (
+            dir.clone(),
+            configured.is_ok_and(|configured| is_same_dir(dir, &configured)),
+        ),
         None => (configured?, true),
     };
-    let data = if args.purge { "delete its volumes, logs and local backups" } else { "keep its data" };
-    let warning = format!("This will stop the agent of {}, remove all its replicas from this host and {data}.", data_dir.display());
+    let data = if args.purge {
+        "delete its volumes, logs and local backups"
+    } else {
+        "keep its data"
+    };
+    let warning = format!(
+        "This will stop the agent of {}, remove all its replicas from this host and {data}.",
+        data_dir.display()
+    );
     confirm_required(&terminal, args.yes, &warning)?;
     let removed = tear_down(&data_dir, is_configured, args.purge, terminal).await;
     removed.map_err(|error| Failure::from(error).context("cannot tear down the agent"))
 }
 
-async fn tear_down(data_dir: &Path, is_configured: bool, purge: bool, terminal: Terminal) -> anyhow::Result<()> {
+async fn tear_down(
+    data_dir: &Path,
+    is_configured: bool,
+    purge: bool,
+    terminal: Terminal,
+) -> anyhow::Result<()> {
     // The drivers log what they fail to remove.
-    telemetry::init(&telemetry::Options { format: Format::Text, filter: "warn".into() })?;
+    telemetry::init(&telemetry::Options {
+        format: Format::Text,
+        filter: "warn".into(),
+    })?;
     let is_root = rustix::process::geteuid().is_root();
     if is_configured && is_root && sd_notify::booted().unwrap_or(false) {
         stop_units(terminal).await?;
     }
     if !data_dir.try_exists()? {
-        let hint = if is_root { "" } else { "; run as root to tear down the system's agent" };
-        terminal.note(&format!("nothing to remove: {} does not exist{hint}", data_dir.display()));
+        let hint = if is_root {
+            ""
+        } else {
+            "; run as root to tear down the system's agent"
+        };
+        terminal.note(&format!(
+            "nothing to remove: {} does not exist{hint}",
+            data_dir.display()
+        ));
         return Ok(());
     }
     let teardown = Teardown::open(data_dir)?;
     if let Some(identity) = AgentIdentity::open(data_dir)? {
         for owner in [cgroup_owner(identity.node), dev_cgroup_owner(identity.node)] {
-            Box::pin(teardown.remove_workloads(&owner, dirs::container_engine(), HostEnv::new())).await?;
+            Box::pin(teardown.remove_workloads(&owner, dirs::container_engine(), HostEnv::new()))
+                .await?;
         }
     }
     terminal.note("removed the agent's replicas, proxy and cgroups");
     if purge {
         teardown.purge()?;
-        terminal.note(&format!("deleted {}; remove the node from its cluster with `optimus nodes rm NAME`", data_dir.display()));
+        terminal.note(&format!(
+            "deleted {}; remove the node from its cluster with `optimus nodes rm NAME`",
+            data_dir.display()
+        ));
     } else {
-        terminal.note(&format!("kept {}; the replicas will start again with the agent", data_dir.display()));
+        terminal.note(&format!(
+            "kept {}; the replicas will start again with the agent",
+            data_dir.display()
+        ));
     }
     Ok(())
 }
 
 async fn stop_units(terminal: Terminal) -> anyhow::Result<()> {
     for unit in UNITS {
-        let state = systemctl(&["show", "--property=ActiveState", "--value", unit], CALL_TIMEOUT).await?;
+        let state = systemctl(
+            &["show", "--property=ActiveState", "--value", unit],
+            CALL_TIMEOUT,
+        )
+        .await?;
         if !matches!(state.as_str(), "inactive" | "failed") {
             terminal.note(&format!("stopping {unit}"));
             systemctl(&["stop", unit], STOP_TIMEOUT).await?;
@@ -91,5 +127,7 @@ async fn stop_units(terminal: Terminal) -> anyhow::Result<()> {
 }
 
 fn is_same_dir(a: &Path, b: &Path) -> bool {
-    a == b || a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
+    a == b
+        || a.canonicalize()
+            .is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
 }

@@ -36,9 +36,16 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         }
     }
     let mut warned: Vec<String> = Vec::new();
-    for warning in projects.iter().flat_map(|parsed| &parsed.warnings).map(ToString::to_string) {
+    for warning in projects
+        .iter()
+        .flat_map(|parsed| &parsed.warnings)
+        .map(ToString::to_string)
+    {
         if !warned.contains(&warning) {
-            terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
+            terminal.note(&format!(
+                "{} {warning}",
+                terminal.stderr_paint().busy("warning:")
+            ));
             warned.push(warning);
         }
     }
@@ -56,10 +63,15 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         for (workload, spec) in &parsed.spec.workloads {
             let resources = &spec.resources;
             rows.push(vec![
-                format!("{}/{}/{workload}", parsed.spec.project, parsed.spec.environment),
+                format!(
+                    "{}/{}/{workload}",
+                    parsed.spec.project, parsed.spec.environment
+                ),
                 match &spec.autoscale {
                     Some(policy) => format!("{}..{}", policy.min, policy.max),
-                    None => spec.replicas.map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
+                    None => spec
+                        .replicas
+                        .map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
                 },
                 resources.cpu.to_string(),
                 if resources.memory_request == resources.memory_limit {
@@ -76,6 +88,10 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     }
     let workloads = pluralize(rows.len() as u64, "workload", "workloads");
     terminal.table(&["WORKLOAD", "REPLICAS", "CPU", "MEMORY", "COMMAND"], rows)?;
-    terminal.note(&format!("{} {} is valid: {workloads}", terminal.stderr_paint().good("ok:"), source.display_name));
+    terminal.note(&format!(
+        "{} {} is valid: {workloads}",
+        terminal.stderr_paint().good("ok:"),
+        source.display_name
+    ));
     Ok(())
 }

@@ -26,16 +26,29 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let client_version = env!("CARGO_PKG_VERSION");
-    let server = if args.client { Err(None) } else { fetch_server_version(global, terminal).await.map_err(Some) };
+    let server = if args.client {
+        Err(None)
+    } else {
+        fetch_server_version(global, terminal).await.map_err(Some)
+    };
     if terminal.json {
-        terminal.json_document(&serde_json::json!({ "version": client_version, "server": server.as_ref().ok() }))?;
+        terminal.json_document(
+            &serde_json::json!({ "version": client_version, "server": server.as_ref().ok() }),
+        )?;
         return Ok(());
     }
     terminal.line(&format!("optimus {client_version}"))?;
     match server {
         Ok(server) => {
-            let cluster = server.cluster.map(|cluster| format!(", cluster {cluster}")).unwrap_or_default();
-            terminal.line(&format!("server  {} (api {}{cluster})", server.version, server.api.join(", ")))?;
+            let cluster = server
+                .cluster
+                .map(|cluster| format!(", cluster {cluster}"))
+                .unwrap_or_default();
+            terminal.line(&format!(
+                "server  {} (api {}{cluster})",
+                server.version,
+                server.api.join(", ")
+            ))?;
             if upgrade::order(client_version) < upgrade::order(&server.min_client) {
                 terminal.note(&format!(
                     "this client is too old: the server requires version {} or later; upgrade the client",
@@ -43,7 +56,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 ));
             }
         }
-        Err(Some(failure)) => terminal.note(&format!("server  unavailable: {}", failure.causes.first().unwrap_or(&failure.summary))),
+        Err(Some(failure)) => terminal.note(&format!(
+            "server  unavailable: {}",
+            failure.causes.first().unwrap_or(&failure.summary)
+        )),
         Err(None) => {}
     }
     Ok(())
@@ -51,9 +67,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn fetch_server_version(global: &GlobalArgs, terminal: Terminal) -> Result<Version, Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let request = session.client.get::<Version>("/v1/version", &[], "cannot get the server version");
+    let request =
+        session
+            .client
+            .get::<Version>("/v1/version", &[], "cannot get the server version");
     match tokio::time::timeout(SERVER_TIMEOUT, request).await {
         Ok(response) => Ok(response?.value),
-        Err(_) => Err(crate::ui::error::unreachable(session.client.url(), format!("no response within {}s", SERVER_TIMEOUT.as_secs()))),
+        Err(_) => Err(crate::ui::error::unreachable(
+            session.client.url(),
+            format!("no response within {}s", SERVER_TIMEOUT.as_secs()),
+        )),
     }
 }

@@ -68,7 +68,11 @@ enum VolumeCommand {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let no_scope = ScopeArgs::default();
-    let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what { scope } else { &no_scope };
+    let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what {
+        scope
+    } else {
+        &no_scope
+    };
     if let Some(VolumeCommand::Rm { volume, files, yes }) = &args.what {
         let warning = match files {
             true => format!("This will permanently delete volume {volume} and all its files."),
@@ -81,35 +85,61 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         None => list(&session, false).await,
         Some(VolumeCommand::Ls { orphans, .. }) => list(&session, *orphans).await,
         Some(VolumeCommand::Inspect { volume }) => {
-            let volume = session.client.get::<Volume>(&volume_path(volume)?, &[], "cannot read the volume").await?.value;
+            let volume = session
+                .client
+                .get::<Volume>(&volume_path(volume)?, &[], "cannot read the volume")
+                .await?
+                .value;
             show(&session, &volume)
         }
         Some(VolumeCommand::Create { volume, node }) => {
             let request = VolumeRequest { node: node.clone() };
-            let volume = session.client.put::<Volume>(&volume_path(volume)?, &request, "cannot create the volume").await?.value;
+            let volume = session
+                .client
+                .put::<Volume>(&volume_path(volume)?, &request, "cannot create the volume")
+                .await?
+                .value;
             show(&session, &volume)
         }
-        Some(VolumeCommand::Move(args)) => volume_move::run(&session, &volume_path(&args.volume)?, args).await,
+        Some(VolumeCommand::Move(args)) => {
+            volume_move::run(&session, &volume_path(&args.volume)?, args).await
+        }
         Some(VolumeCommand::Rm { volume, files, .. }) => remove(&session, volume, *files).await,
     }
 }
 
 fn volume_path(volume: &str) -> Result<String, Failure> {
-    let names: Vec<Name> = volume.split('/').filter_map(|part| Name::new(part).ok()).collect();
+    let names: Vec<Name> = volume
+        .split('/')
+        .filter_map(|part| Name::new(part).ok())
+        .collect();
     match names.as_slice() {
-        [project, environment, name] if volume.split('/').count() == 3 => {
-            Ok(format!("/v1/projects/{project}/envs/{environment}/volumes/{name}"))
-        }
-        _ => Err(Failure::new(Exit::Usage, format!("`{volume}` is not a valid volume name"))
-            .hint("use `project/env/volume`, such as shop/prod/data")),
+        [project, environment, name] if volume.split('/').count() == 3 => Ok(format!(
+            "/v1/projects/{project}/envs/{environment}/volumes/{name}"
+        )),
+        _ => Err(Failure::new(
+            Exit::Usage,
+            format!("`{volume}` is not a valid volume name"),
+        )
+        .hint("use `project/env/volume`, such as shop/prod/data")),
     }
 }
 
 /// Formats the usage of a volume, such as `3.2G of 10G`.
 fn format_usage(volume: &Volume) -> String {
-    let used = volume.used.map_or_else(|| "-".to_owned(), |used| used.human());
+    let used = volume
+        .used
+        .map_or_else(|| "-".to_owned(), |used| used.human());
     match volume.size {
-        Some(size) => format!("{used} of {}{}", size.human(), if volume.enforced { "" } else { " (not enforced)" }),
+        Some(size) => format!(
+            "{used} of {}{}",
+            size.human(),
+            if volume.enforced {
+                ""
+            } else {
+                " (not enforced)"
+            }
+        ),
         None => used,
     }
 }
@@ -121,13 +151,24 @@ fn qualified_name(volume: &Volume) -> String {
 async fn remove(session: &Session, volume: &str, files: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let path = volume_path(volume)?;
-    let query: Vec<(&str, String)> = files.then(|| ("files", "true".to_owned())).into_iter().collect();
-    let response = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
+    let query: Vec<(&str, String)> = files
+        .then(|| ("files", "true".to_owned()))
+        .into_iter()
+        .collect();
+    let response = session
+        .client
+        .delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}"))
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&response)?;
         return Ok(());
     }
-    let rest = if files { " and deleted its files" } else { "; its files stay on the node" };
+    let rest = if files {
+        " and deleted its files"
+    } else {
+        "; its files stay on the node"
+    };
     terminal.note(&format!("removed volume {volume}{rest}"));
     Ok(())
 }
@@ -138,19 +179,42 @@ fn show(session: &Session, volume: &Volume) -> Result<(), Failure> {
         terminal.json_document(volume)?;
         return Ok(());
     }
-    let or_none = |list: Vec<String>| if list.is_empty() { "-".to_owned() } else { list.join(", ") };
+    let or_none = |list: Vec<String>| {
+        if list.is_empty() {
+            "-".to_owned()
+        } else {
+            list.join(", ")
+        }
+    };
     for (key, value) in [
         ("volume", qualified_name(volume)),
-        ("node", format!("{}{}", escape_control(&volume.node_name), if volume.node_up { "" } else { " (down)" })),
+        (
+            "node",
+            format!(
+                "{}{}",
+                escape_control(&volume.node_name),
+                if volume.node_up { "" } else { " (down)" }
+            ),
+        ),
         ("usage", format_usage(volume)),
         ("used by", or_none(volume.holders.clone())),
-        ("workloads", or_none(volume.workloads.iter().map(|key| key.to_string()).collect())),
+        (
+            "workloads",
+            or_none(volume.workloads.iter().map(|key| key.to_string()).collect()),
+        ),
     ] {
         terminal.line(&format!("{key:<9} {value}"))?;
     }
     if let Some(last) = &volume.last_move {
-        let status = if last.phase == VolumeMovePhase::Failed { "failed: " } else { "" };
-        terminal.line(&escape_control(&format!("{:<9} {} to {}: {status}{}", "move", last.from_name, last.to_name, last.message)))?;
+        let status = if last.phase == VolumeMovePhase::Failed {
+            "failed: "
+        } else {
+            ""
+        };
+        terminal.line(&escape_control(&format!(
+            "{:<9} {} to {}: {status}{}",
+            "move", last.from_name, last.to_name, last.message
+        )))?;
     }
     if volume.orphan {
         terminal.note("the volume is unused; it is kept until you remove it");
@@ -161,19 +225,28 @@ fn show(session: &Session, volume: &Volume) -> Result<(), Failure> {
 async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let scope = &session.scope;
-    let query: Vec<(&str, String)> = [("project", &scope.project), ("environment", &scope.environment)]
-        .into_iter()
-        .filter_map(|(key, value)| Some((key, value.as_ref()?.to_string())))
-        .collect();
-    let mut volumes: Page<Volume> = session.client.list("/v1/volumes", &query, "cannot list the volumes").await?;
+    let query: Vec<(&str, String)> = [
+        ("project", &scope.project),
+        ("environment", &scope.environment),
+    ]
+    .into_iter()
+    .filter_map(|(key, value)| Some((key, value.as_ref()?.to_string())))
+    .collect();
+    let mut volumes: Page<Volume> = session
+        .client
+        .list("/v1/volumes", &query, "cannot list the volumes")
+        .await?;
     volumes.items.retain(|volume| volume.orphan || !orphans);
     if terminal.json {
         terminal.json_document(&volumes)?;
         return Ok(());
     }
     if volumes.items.is_empty() {
-        let message =
-            if orphans { "no orphaned volumes" } else { "no volumes\n  hint: declare one in a project file: volumes = [\"data\"]" };
+        let message = if orphans {
+            "no orphaned volumes"
+        } else {
+            "no volumes\n  hint: declare one in a project file: volumes = [\"data\"]"
+        };
         terminal.note(message);
         return Ok(());
     }
@@ -187,7 +260,11 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
         vec![
             qualified_name(volume),
             escape_control(&volume.node_name),
-            match volume.last_move.as_ref().filter(|last| !last.phase.is_final()) {
+            match volume
+                .last_move
+                .as_ref()
+                .filter(|last| !last.phase.is_final())
+            {
                 Some(_) => paint.busy("moving"),
                 None if volume.node_up => "available".into(),
                 None => paint.bad("node down"),
@@ -196,6 +273,9 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
             holders,
         ]
     });
-    terminal.table(&["VOLUME", "NODE", "STATUS", "USAGE", "USED BY"], rows.collect())?;
+    terminal.table(
+        &["VOLUME", "NODE", "STATUS", "USAGE", "USED BY"],
+        rows.collect(),
+    )?;
     Ok(())
 }

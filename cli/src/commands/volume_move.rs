@@ -55,17 +55,50 @@ pub async fn run(session: &Session, path: &str, args: &MoveArgs) -> Result<(), F
     let client = &session.client;
     let name = &args.volume;
     let Some(to) = args.to.as_ref().filter(|_| !args.cancel) else {
-        let volume = client.post::<Volume>(&format!("{path}:cancel-move"), &serde_json::json!({}), "cannot cancel the move").await?.value;
-        return print_result(session, &volume, &format!("cancelled the move; volume {name} stays on {}", volume.node_name));
+        let volume = client
+            .post::<Volume>(
+                &format!("{path}:cancel-move"),
+                &serde_json::json!({}),
+                "cannot cancel the move",
+            )
+            .await?
+            .value;
+        return print_result(
+            session,
+            &volume,
+            &format!(
+                "cancelled the move; volume {name} stays on {}",
+                volume.node_name
+            ),
+        );
     };
     let headline = format!("cannot move volume {name}");
-    let source = select_source(args, &client.get::<Volume>(path, &[], &headline).await?.value);
+    let source = select_source(
+        args,
+        &client.get::<Volume>(path, &[], &headline).await?.value,
+    );
     let action = format!("{path}:move");
-    let request = VolumeMoveRequest { to: to.to_string(), source, deadline: args.deadline };
-    let preview = client.post_query::<Volume>(&action, &[("dry_run", "true".to_owned())], &request, &headline).await?.value;
+    let request = VolumeMoveRequest {
+        to: to.to_string(),
+        source,
+        deadline: args.deadline,
+    };
+    let preview = client
+        .post_query::<Volume>(
+            &action,
+            &[("dry_run", "true".to_owned())],
+            &request,
+            &headline,
+        )
+        .await?
+        .value;
     let warning = describe(last_move(&preview)?);
     if args.dry_run {
-        return print_result(session, &preview, &format!("{warning} Nothing was changed."));
+        return print_result(
+            session,
+            &preview,
+            &format!("{warning} Nothing was changed."),
+        );
     }
     if source == VolumeSource::Node {
         confirm_if_interactive(&session.terminal, args.yes, &warning)?;
@@ -74,10 +107,17 @@ pub async fn run(session: &Session, path: &str, args: &MoveArgs) -> Result<(), F
     } else {
         confirm_required(&session.terminal, false, &warning)?;
     }
-    let volume = client.post::<Volume>(&action, &request, &headline).await?.value;
+    let volume = client
+        .post::<Volume>(&action, &request, &headline)
+        .await?
+        .value;
     match args.wait.limit() {
         Some(limit) => follow(session, path, name, volume, limit).await,
-        None => print_result(session, &volume, &format!("volume {name} is moving to {to}")),
+        None => print_result(
+            session,
+            &volume,
+            &format!("volume {name} is moving to {to}"),
+        ),
     }
 }
 
@@ -95,14 +135,21 @@ fn select_source(args: &MoveArgs, volume: &Volume) -> VolumeSource {
 }
 
 fn last_move(volume: &Volume) -> Result<&VolumeMove, Failure> {
-    volume.last_move.as_ref().ok_or_else(|| Failure::new(Exit::Failed, format!("volume {} has no move", volume.name)))
+    volume
+        .last_move
+        .as_ref()
+        .ok_or_else(|| Failure::new(Exit::Failed, format!("volume {} has no move", volume.name)))
 }
 
 /// Describes the effects of a move that has not started.
 fn describe(planned: &VolumeMove) -> String {
     let volumes: Vec<&str> = planned.volumes.iter().map(|name| name.as_str()).collect();
     let workloads: Vec<String> = planned.workloads.iter().map(ToString::to_string).collect();
-    let mut text = format!("This will move {} to {}.", volumes.join(", "), planned.to_name);
+    let mut text = format!(
+        "This will move {} to {}.",
+        volumes.join(", "),
+        planned.to_name
+    );
     if !workloads.is_empty() {
         text += &format!(" {} will be stopped meanwhile.", workloads.join(", "));
     }
@@ -121,7 +168,13 @@ fn print_result(session: &Session, volume: &Volume, message: &str) -> Result<(),
     Ok(())
 }
 
-async fn follow(session: &Session, path: &str, name: &str, mut volume: Volume, limit: Duration) -> Result<(), Failure> {
+async fn follow(
+    session: &Session,
+    path: &str,
+    name: &str,
+    mut volume: Volume,
+    limit: Duration,
+) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     let id = last_move(&volume)?.id;
     let resume = format!("optimus volume inspect {name}");
@@ -133,10 +186,25 @@ async fn follow(session: &Session, path: &str, name: &str, mut volume: Volume, l
         let current = last_move(&volume)?;
         let status = escape_control(&current.message);
         match current.phase {
-            _ if current.id != id => return Err(Failure::new(Exit::Failed, format!("another move of {name} has started")).hint(resume)),
-            VolumeMovePhase::Succeeded => return print_result(session, &volume, &format!("volume {name} {}", current.message)),
+            _ if current.id != id => {
+                return Err(Failure::new(
+                    Exit::Failed,
+                    format!("another move of {name} has started"),
+                )
+                .hint(resume));
+            }
+            VolumeMovePhase::Succeeded => {
+                return print_result(
+                    session,
+                    &volume,
+                    &format!("volume {name} {}", current.message),
+                );
+            }
             VolumeMovePhase::Failed => {
-                let headline = format!("volume {name} was not moved; it stays on {}", escape_control(&volume.node_name));
+                let headline = format!(
+                    "volume {name} was not moved; it stays on {}",
+                    escape_control(&volume.node_name)
+                );
                 return Err(Failure::new(Exit::Failed, headline).because(status));
             }
             _ => {}
@@ -147,8 +215,13 @@ async fn follow(session: &Session, path: &str, name: &str, mut volume: Volume, l
         }
         notice.report(&status);
         if started.elapsed() >= limit {
-            let headline = format!("timed out after {}s waiting for volume {name}; the move continues", limit.as_secs());
-            return Err(Failure::new(Exit::TimedOut, headline).because(status).hint(resume));
+            let headline = format!(
+                "timed out after {}s waiting for volume {name}; the move continues",
+                limit.as_secs()
+            );
+            return Err(Failure::new(Exit::TimedOut, headline)
+                .because(status)
+                .hint(resume));
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
@@ -157,6 +230,10 @@ async fn follow(session: &Session, path: &str, name: &str, mut volume: Volume, l
                 return Err(Failure::quiet(Exit::Interrupted));
             }
         }
-        volume = session.client.get::<Volume>(path, &[], "cannot follow the move").await?.value;
+        volume = session
+            .client
+            .get::<Volume>(path, &[], "cannot follow the move")
+            .await?
+            .value;
     }
 }

@@ -32,7 +32,14 @@ enum WalCommand {
 pub fn run(args: &Args) -> Result<(), Failure> {
     let WalCommand::Push { file } = &args.what;
     let failed = |cause: String| {
-        Failure::new(Exit::Failed, format!("cannot archive {}", escape_control(&file.display().to_string()))).because(cause)
+        Failure::new(
+            Exit::Failed,
+            format!(
+                "cannot archive {}",
+                escape_control(&file.display().to_string())
+            ),
+        )
+        .because(cause)
     };
     let socket = std::env::var_os(SOCKET_VARIABLE).map(PathBuf::from).ok_or_else(|| {
         failed(format!("{SOCKET_VARIABLE} is not set"))

@@ -72,12 +72,25 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     match args.what.as_ref().unwrap_or(&WebhooksCommand::Ls) {
         WebhooksCommand::Ls => list(&session).await,
         WebhooksCommand::Show { name } => show(&session, name).await,
-        WebhooksCommand::Set { name, text, filter, sign } => set(&session, name, *text, filter.clone(), *sign).await,
+        WebhooksCommand::Set {
+            name,
+            text,
+            filter,
+            sign,
+        } => set(&session, name, *text, filter.clone(), *sign).await,
         WebhooksCommand::Test { name } => test(&session, name).await,
         WebhooksCommand::Rm { name, yes } => {
-            let warning = format!("This will permanently remove webhook {name}, including its URL and signing secret.");
+            let warning = format!(
+                "This will permanently remove webhook {name}, including its URL and signing secret."
+            );
             confirm_if_interactive(&terminal, *yes, &warning)?;
-            session.client.delete::<RemoveResponse>(&format!("/v1/webhooks/{name}"), "cannot remove the webhook").await?;
+            session
+                .client
+                .delete::<RemoveResponse>(
+                    &format!("/v1/webhooks/{name}"),
+                    "cannot remove the webhook",
+                )
+                .await?;
             terminal.note(&format!("removed webhook {name}"));
             Ok(())
         }
@@ -86,7 +99,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Webhook> = session.client.list("/v1/webhooks", &[], "cannot list the webhooks").await?;
+    let page: Page<Webhook> = session
+        .client
+        .list("/v1/webhooks", &[], "cannot list the webhooks")
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
@@ -105,11 +121,18 @@ async fn list(session: &Session) -> Result<(), Failure> {
             error,
         ]
     };
-    terminal.table(&["WEBHOOK", "STATUS", "HOST", "FILTER", "ERROR"], page.items.iter().map(row).collect())?;
+    terminal.table(
+        &["WEBHOOK", "STATUS", "HOST", "FILTER", "ERROR"],
+        page.items.iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
-pub(super) fn format_delivery_status(failing_since: Option<Timestamp>, delivered_at: Option<Timestamp>, terminal: Terminal) -> String {
+pub(super) fn format_delivery_status(
+    failing_since: Option<Timestamp>,
+    delivered_at: Option<Timestamp>,
+    terminal: Terminal,
+) -> String {
     let now = now();
     let paint = terminal.stdout_paint();
     match (failing_since, delivered_at) {
@@ -121,32 +144,59 @@ pub(super) fn format_delivery_status(failing_since: Option<Timestamp>, delivered
 
 /// Describes the current failure and the dropped messages. Returns an empty string if there are neither.
 pub(super) fn format_errors(failure: Option<&str>, dropped: Option<&DroppedMessages>) -> String {
-    let dropped =
-        dropped.map(|dropped| format!("{} dropped, last {}: {}", dropped.count, ago(dropped.last_at, now()), dropped.last_reason));
-    escape_control(&failure.into_iter().chain(dropped.as_deref()).collect::<Vec<_>>().join("; "))
+    let dropped = dropped.map(|dropped| {
+        format!(
+            "{} dropped, last {}: {}",
+            dropped.count,
+            ago(dropped.last_at, now()),
+            dropped.last_reason
+        )
+    });
+    escape_control(
+        &failure
+            .into_iter()
+            .chain(dropped.as_deref())
+            .collect::<Vec<_>>()
+            .join("; "),
+    )
 }
 
 pub(super) fn generate_signing_secret(headline: &str) -> Result<SecretValue, Failure> {
     let mut bytes = Zeroizing::new([0u8; SECRET_BYTES]);
     HostEnv::new().entropy.fill(bytes.as_mut_slice());
     let text = format!("whsec_{}", STANDARD.encode(bytes.as_slice()));
-    SecretValue::new(text).map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))
+    SecretValue::new(text)
+        .map_err(|error| Failure::new(Exit::Failed, headline).because(error.to_string()))
 }
 
 async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     let terminal = session.terminal;
     let headline = format!("cannot read the webhook {name}");
-    let hook = session.client.get::<Webhook>(&format!("/v1/webhooks/{name}"), &[], &headline).await?.value;
+    let hook = session
+        .client
+        .get::<Webhook>(&format!("/v1/webhooks/{name}"), &[], &headline)
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&hook)?;
         return Ok(());
     }
-    let form = if hook.form == WebhookFormat::Text { "text messages" } else { "JSON events" };
+    let form = if hook.form == WebhookFormat::Text {
+        "text messages"
+    } else {
+        "JSON events"
+    };
     for (key, value) in [
-        ("webhook", format!("{name} at {}", escape_control(&hook.host))),
+        (
+            "webhook",
+            format!("{name} at {}", escape_control(&hook.host)),
+        ),
         ("format", form.to_owned()),
         ("filter", hook.filter.clone()),
-        ("status", format_delivery_status(hook.failing_since, hook.last_told_at, terminal)),
+        (
+            "status",
+            format_delivery_status(hook.failing_since, hook.last_told_at, terminal),
+        ),
         ("updated", local_time(hook.changed_at)),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
@@ -158,35 +208,68 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>, sign: bool) -> Result<(), Failure> {
+async fn set(
+    session: &Session,
+    name: &Name,
+    text: bool,
+    filter: Option<String>,
+    sign: bool,
+) -> Result<(), Failure> {
     let terminal = session.terminal;
     let headline = format!("cannot set the webhook {name}");
     let url = read_password(&format!("URL for webhook {name}: "), &terminal)?;
-    let secret = sign.then(|| generate_signing_secret(&headline)).transpose()?;
-    let form = if text { WebhookFormat::Text } else { WebhookFormat::Json };
-    let request = WebhookRequest { url, form, filter, secret: secret.clone() };
-    let hook = session.client.put::<Webhook>(&format!("/v1/webhooks/{name}"), &request, &headline).await?.value;
+    let secret = sign
+        .then(|| generate_signing_secret(&headline))
+        .transpose()?;
+    let form = if text {
+        WebhookFormat::Text
+    } else {
+        WebhookFormat::Json
+    };
+    let request = WebhookRequest {
+        url,
+        form,
+        filter,
+        secret: secret.clone(),
+    };
+    let hook = session
+        .client
+        .put::<Webhook>(&format!("/v1/webhooks/{name}"), &request, &headline)
+        .await?
+        .value;
     if let Some(secret) = &secret {
         terminal.line(secret.reveal())?;
     } else if terminal.json {
         terminal.json_document(&hook)?;
     }
-    terminal
-        .note(&format!("webhook {name} sends events to {} with filter: {}\n  hint: optimus webhooks test {name}", hook.host, hook.filter));
+    terminal.note(&format!(
+        "webhook {name} sends events to {} with filter: {}\n  hint: optimus webhooks test {name}",
+        hook.host, hook.filter
+    ));
     Ok(())
 }
 
 async fn test(session: &Session, name: &Name) -> Result<(), Failure> {
     let path = format!("/v1/webhooks/{name}:test");
-    let tested = session.client.post::<WebhookTestResult>(&path, &serde_json::json!({}), "cannot test the webhook").await?.value;
+    let tested = session
+        .client
+        .post::<WebhookTestResult>(&path, &serde_json::json!({}), "cannot test the webhook")
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&tested)?;
     }
     match tested.why {
         None => {
-            session.terminal.note(&format!("webhook {name} accepted the test event"));
+            session
+                .terminal
+                .note(&format!("webhook {name} accepted the test event"));
             Ok(())
         }
-        Some(cause) => Err(Failure::new(Exit::Failed, format!("cannot deliver the test event to webhook {name}")).because(cause)),
+        Some(cause) => Err(Failure::new(
+            Exit::Failed,
+            format!("cannot deliver the test event to webhook {name}"),
+        )
+        .because(cause)),
     }
 }

@@ -17,8 +17,8 @@ use optimus_server::Server;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    admin_context, create_agent_dirs, host_name, init_logging, proxy, runner_path, service, shutdown_signal, stop_replicas,
-    sync_context_ca, warn_unenforced,
+    admin_context, create_agent_dirs, host_name, init_logging, proxy, runner_path, service,
+    shutdown_signal, stop_replicas, sync_context_ca, warn_unenforced,
 };
 use crate::client::{Session, context};
 use crate::commands::console;
@@ -44,7 +44,16 @@ const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
 /// Fails if either cannot start or stops unexpectedly.
 pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     init_logging("warn")?;
-    let DevConfig { dirs, data_dir, api_listen, agent_listen, proxy: listen, ports, keep, terminal } = config;
+    let DevConfig {
+        dirs,
+        data_dir,
+        api_listen,
+        agent_listen,
+        proxy: listen,
+        ports,
+        keep,
+        terminal,
+    } = config;
     let env = HostEnv::new();
     let dev_data = DevData::open(&data_dir)?;
     let server_config = optimus_server::ServerConfig {
@@ -71,18 +80,33 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     context::set_current("dev")?;
 
     let shutdown = CancellationToken::new();
-    let (agent, link) = match dev_agent(&server, &data_dir.join("agent"), (*ports.start(), *ports.end()), listen, &env, &shutdown).await {
+    let (agent, link) = match dev_agent(
+        &server,
+        &data_dir.join("agent"),
+        (*ports.start(), *ports.end()),
+        listen,
+        &env,
+        &shutdown,
+    )
+    .await
+    {
         Ok(started) => started,
         Err(error) => {
             server.stop().await;
             return Err(error);
         }
     };
-    let session = Session::from_context(context, Scope::default(), terminal).map_err(|failure| anyhow::anyhow!("{}", failure.summary))?;
+    let session = Session::from_context(context, Scope::default(), terminal)
+        .map_err(|failure| anyhow::anyhow!("{}", failure.summary))?;
     print_banner(&terminal, &server, &data_dir, keep);
     print_console_link(&session).await;
     warn_unenforced(&terminal, &agent.handlers().facts.facts());
-    proxy::report_problems(&agent, move |problem| terminal.note(&format!("{} {problem}", terminal.stderr_paint().error("WARNING:"))));
+    proxy::report_problems(&agent, move |problem| {
+        terminal.note(&format!(
+            "{} {problem}",
+            terminal.stderr_paint().error("WARNING:")
+        ))
+    });
 
     let mut stop_requested = std::pin::pin!(shutdown_signal());
     let deployed = deploy_paths(&session, &dirs, Some(DEPLOY_DEADLINE));
@@ -156,7 +180,11 @@ async fn dev_agent(
     let identity = match link::AgentIdentity::open(dir)? {
         Some(identity) => identity,
         None => {
-            let token = server.gateway.create(Role::Agent, TOKEN_TTL, 1).await.context("failed to create a join token")?;
+            let token = server
+                .gateway
+                .create(Role::Agent, TOKEN_TTL, 1)
+                .await
+                .context("failed to create a join token")?;
             link::join_or_open(Some(&token.token), &name, dir, env).await?
         }
     };
@@ -178,7 +206,12 @@ async fn dev_agent(
         env.clone(),
     )
     .await?;
-    let link = tokio::spawn(link::run(identity, agent.handlers(), env.clone(), shutdown.child_token()));
+    let link = tokio::spawn(link::run(
+        identity,
+        agent.handlers(),
+        env.clone(),
+        shutdown.child_token(),
+    ));
     Ok((agent, link))
 }
 
@@ -193,8 +226,12 @@ const DEV_SUBDIRS: [&str; 2] = ["server", "agent"];
 impl DevData {
     fn open(dir: &Path) -> anyhow::Result<Self> {
         let is_new = !dir.exists();
-        std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
-        Ok(DevData { dir: dir.to_owned(), created: is_new })
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
+        Ok(DevData {
+            dir: dir.to_owned(),
+            created: is_new,
+        })
     }
 
     fn remove(self) {
@@ -223,7 +260,11 @@ fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: boo
         data_dir.display(),
         if keep { ", kept" } else { ", removed on exit" },
     ));
-    let end = if keep && !service::stops_workloads_on_exit() { "leaves the workloads running" } else { "stops everything" };
+    let end = if keep && !service::stops_workloads_on_exit() {
+        "leaves the workloads running"
+    } else {
+        "stops everything"
+    };
     terminal.note(&format!(
         "  next    in another terminal: `optimus status`, `optimus deploy DIR`, `optimus logs -f NAME`; Ctrl-C here {end}\n"
     ));
@@ -233,7 +274,9 @@ fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: boo
 async fn print_console_link(session: &Session) {
     let terminal = session.terminal;
     if !optimus_api::console_is_built() {
-        return terminal.note("  console not included in this binary: run `scripts/web build`, then rebuild\n");
+        return terminal.note(
+            "  console not included in this binary: run `scripts/web build`, then rebuild\n",
+        );
     }
     match console::create_login_link(session).await {
         Ok((link, _)) => {
@@ -244,5 +287,11 @@ async fn print_console_link(session: &Session) {
 }
 
 fn next_steps(dirs: &[PathBuf]) -> String {
-    format!("deployed {}; Ctrl-C stops everything", dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(", "))
+    format!(
+        "deployed {}; Ctrl-C stops everything",
+        dirs.iter()
+            .map(|d| d.display().to_string())
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
 }

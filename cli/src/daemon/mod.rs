@@ -60,11 +60,19 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     let data_dir = config.data_dir.clone();
     let agent_listen = config.agent_listen;
     let bootstrap = config.bootstrap;
-    let socket = std::path::absolute(data_dir.join(SOCKET_FILE)).context("failed to find the data directory")?;
+    let socket = std::path::absolute(data_dir.join(SOCKET_FILE))
+        .context("failed to find the data directory")?;
     parent_dir::create_parent(&data_dir)?;
-    let advertised = config.advertise.as_ref().and_then(|address| address.parse::<SocketAddr>().ok());
-    if let Some(advertised) = advertised.filter(|address| agent_listen.ip().is_loopback() && !address.ip().is_loopback()) {
-        tracing::warn!("this server advertises {advertised} but listens only on {agent_listen}; set --agent-listen, or forward the port");
+    let advertised = config
+        .advertise
+        .as_ref()
+        .and_then(|address| address.parse::<SocketAddr>().ok());
+    if let Some(advertised) =
+        advertised.filter(|address| agent_listen.ip().is_loopback() && !address.ip().is_loopback())
+    {
+        tracing::warn!(
+            "this server advertises {advertised} but listens only on {agent_listen}; set --agent-listen, or forward the port"
+        );
     }
     let mut config = optimus_server::ServerConfig {
         data_dir: config.data_dir,
@@ -77,12 +85,24 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
         recovery: config.recovery,
         http: config.http,
     };
-    signals.exit_during(JOINING, Box::pin(bootstrap.prepare_server(&mut config))).await?;
-    let status = if config.join.is_some() { JOINING } else { "loading the cluster state" };
-    let server = signals.exit_during(status, Server::start(config, HostEnv::new())).await?;
+    signals
+        .exit_during(JOINING, Box::pin(bootstrap.prepare_server(&mut config)))
+        .await?;
+    let status = if config.join.is_some() {
+        JOINING
+    } else {
+        "loading the cluster state"
+    };
+    let server = signals
+        .exit_during(status, Server::start(config, HostEnv::new()))
+        .await?;
     let credentials = write_server_context(&server, socket);
     println!("Optimus server {}", env!("CARGO_PKG_VERSION"));
-    let origin = if server.created_cluster { " (new: this server has just created it)" } else { "" };
+    let origin = if server.created_cluster {
+        " (new: this server has just created it)"
+    } else {
+        ""
+    };
     println!("  cluster      {}{origin}", server.identity.cluster());
     println!("  API          https://{}", server.api_addr);
     println!("  agents       {agent_listen} (UDP)");
@@ -109,11 +129,22 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
 fn write_server_context(server: &Server, socket: PathBuf) -> String {
     let is_default_socket = socket == dirs::system_data_dir("server").join(SOCKET_FILE);
     let token_file = socket.with_file_name(TOKEN_FILE);
-    match context::write_context("server", &Context { socket: Some(socket), ..admin_context(server) }) {
+    match context::write_context(
+        "server",
+        &Context {
+            socket: Some(socket),
+            ..admin_context(server)
+        },
+    ) {
         Ok(path) => format!("{} (read by the CLI)", path.display()),
-        Err(_) if is_default_socket => "not needed on this host, for root and the server's user".to_owned(),
+        Err(_) if is_default_socket => {
+            "not needed on this host, for root and the server's user".to_owned()
+        }
         Err(error) => {
-            tracing::warn!("failed to write the CLI context: {:#}", anyhow::Error::from(error));
+            tracing::warn!(
+                "failed to write the CLI context: {:#}",
+                anyhow::Error::from(error)
+            );
             format!("{} (see `optimus help credentials`)", token_file.display())
         }
     }
@@ -138,14 +169,33 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
             Some(token) => Some(token.clone()),
             None => config.bootstrap.agent_token(&config.data_dir).await?,
         };
-        anyhow::Ok(link::join_or_update(token.as_deref(), &config.servers, &name, &config.data_dir, &env).await?)
+        anyhow::Ok(
+            link::join_or_update(
+                token.as_deref(),
+                &config.servers,
+                &name,
+                &config.data_dir,
+                &env,
+            )
+            .await?,
+        )
     };
     let identity = signals.exit_during(JOINING, Box::pin(join)).await?;
     let address = match config.address {
         Some(ip) => ip.to_string(),
-        None => signals.exit_during("resolving the servers' names", local_address_towards(&identity.servers)).await,
+        None => {
+            signals
+                .exit_during(
+                    "resolving the servers' names",
+                    local_address_towards(&identity.servers),
+                )
+                .await
+        }
     };
-    let workload_user = config.workload_user.map(WorkloadUser::Named).or_else(|| is_root().then_some(WorkloadUser::Own));
+    let workload_user = config
+        .workload_user
+        .map(WorkloadUser::Named)
+        .or_else(|| is_root().then_some(WorkloadUser::Own));
     let starting = Agent::start(
         optimus_agent::agent::AgentConfig {
             data_dir: config.data_dir.clone(),
@@ -164,12 +214,21 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
         env.clone(),
     );
     let agent = service::with_status("recovering replicas", starting).await?;
-    println!("Optimus agent {} on {name}, node {}", env!("CARGO_PKG_VERSION"), identity.node);
+    println!(
+        "Optimus agent {} on {name}, node {}",
+        env!("CARGO_PKG_VERSION"),
+        identity.node
+    );
     println!("  data         {}", config.data_dir.display());
     proxy::report_problems(&agent, |problem| tracing::warn!("proxy: {problem}"));
     service::report_ready(&format!("running as node {name}"));
     let shutdown = CancellationToken::new();
-    let link = tokio::spawn(link::run(identity, agent.handlers(), env, shutdown.child_token()));
+    let link = tokio::spawn(link::run(
+        identity,
+        agent.handlers(),
+        env,
+        shutdown.child_token(),
+    ));
     signals.received().await;
     service::report_stopping();
     let close_link = async move {
@@ -199,7 +258,10 @@ async fn stop_replicas(agent: Agent) {
 /// directory.
 fn create_agent_dirs(dir: &Path) -> anyhow::Result<()> {
     parent_dir::create_parent(dir)?;
-    let created = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(dir);
+    let created = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o711)
+        .create(dir);
     created
         .and_then(|()| optimus_host::files::create_private_dir(&dir.join("identity")))
         .with_context(|| format!("failed to create {}", dir.display()))
@@ -230,11 +292,16 @@ async fn sync_context_ca(server: &Server) -> std::convert::Infallible {
         if ca_pem == stored_pem {
             continue;
         }
-        let is_admin_context = |context: &Context| context.url == admin.url && context.token == admin.token;
+        let is_admin_context =
+            |context: &Context| context.url == admin.url && context.token == admin.token;
         // A user without a home directory has no contexts to update.
-        match context::ContextStore::open().map_or(Ok(()), |store| store.update_ca(is_admin_context, &ca_pem)) {
+        match context::ContextStore::open()
+            .map_or(Ok(()), |store| store.update_ca(is_admin_context, &ca_pem))
+        {
             Ok(()) => stored_pem = ca_pem,
-            Err(error) => tracing::warn!(%error, "failed to update the CA certificates in the CLI context; retrying"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to update the CA certificates in the CLI context; retrying")
+            }
         }
     }
 }
@@ -269,28 +336,40 @@ async fn local_address_towards(servers: &[String]) -> String {
     };
     let mut is_any_resolved = false;
     for server in servers {
-        let Ok(targets) = resolve(server).await else { continue };
+        let Ok(targets) = resolve(server).await else {
+            continue;
+        };
         is_any_resolved = true;
         if let Some(found) = targets.into_iter().find_map(source_towards) {
             return found;
         }
     }
-    let found = if is_any_resolved { None } else { source_towards(BEYOND_DEFAULT_ROUTE.into()) };
+    let found = if is_any_resolved {
+        None
+    } else {
+        source_towards(BEYOND_DEFAULT_ROUTE.into())
+    };
     found.unwrap_or_else(|| "127.0.0.1".into())
 }
 
 /// Returns the path of `optimus-runner`, next to this binary.
 fn runner_path() -> anyhow::Result<PathBuf> {
-    let current_binary = std::env::current_exe().context("failed to find the path of this binary")?;
+    let current_binary =
+        std::env::current_exe().context("failed to find the path of this binary")?;
     let runner = current_binary.with_file_name("optimus-runner");
     if !runner.exists() {
-        bail!("{} is missing; install it in the same directory as {}", runner.display(), current_binary.display());
+        bail!(
+            "{} is missing; install it in the same directory as {}",
+            runner.display(),
+            current_binary.display()
+        );
     }
     Ok(runner)
 }
 
 fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").map_or_else(|_| "localhost".into(), |name| name.trim().to_owned())
+    std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .map_or_else(|_| "localhost".into(), |name| name.trim().to_owned())
 }
 
 fn is_root() -> bool {
@@ -299,7 +378,10 @@ fn is_root() -> bool {
 }
 
 fn init_logging(filter: &str) -> anyhow::Result<()> {
-    telemetry::init(&telemetry::Options { format: Format::Text, filter: filter.into() })?;
+    telemetry::init(&telemetry::Options {
+        format: Format::Text,
+        filter: filter.into(),
+    })?;
     Ok(())
 }
 

@@ -14,8 +14,13 @@ const TRAVERSABLE: u32 = 0o711;
 
 /// Creates the missing parents of a data directory. A server may share them with an agent, so they are traversable.
 pub fn create_parent(data_dir: &Path) -> anyhow::Result<()> {
-    let Some(parent) = data_dir.parent() else { return Ok(()) };
-    let created = fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(parent);
+    let Some(parent) = data_dir.parent() else {
+        return Ok(());
+    };
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(TRAVERSABLE)
+        .create(parent);
     created.with_context(|| format!("failed to create {}", parent.display()))?;
     if parent == Path::new(SYSTEM_DIR)
         && let Err(error) = make_traversable(parent)
@@ -27,7 +32,11 @@ pub fn create_parent(data_dir: &Path) -> anyhow::Result<()> {
 
 /// Repairs the mode 0700 that a server of release 0.1 or a restore gave the directory. Other modes are the operator's choice.
 fn make_traversable(dir: &Path) -> io::Result<()> {
-    if fs::metadata(dir)?.mode() & 0o777 == 0o700 { fs::set_permissions(dir, fs::Permissions::from_mode(TRAVERSABLE)) } else { Ok(()) }
+    if fs::metadata(dir)?.mode() & 0o777 == 0o700 {
+        fs::set_permissions(dir, fs::Permissions::from_mode(TRAVERSABLE))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -15,23 +15,45 @@ use crate::commands::proxy::{Args, ListenAddresses};
 pub async fn proxy(args: Args) -> anyhow::Result<()> {
     detach_from_agent();
     init_logging("info")?;
-    optimus_proxy::run(args.dir).await.context("failed to start the proxy")
+    optimus_proxy::run(args.dir)
+        .await
+        .context("failed to start the proxy")
 }
 
-pub(super) fn config(identity: &AgentIdentity, listen: ListenAddresses, any_ingress_port: bool) -> ProxyConfig {
-    let ListenAddresses { http, https, tunnel } = listen;
-    ProxyConfig { node: identity.node, key: identity.private_key(), http, https, tunnel, any_ingress_port }
+pub(super) fn config(
+    identity: &AgentIdentity,
+    listen: ListenAddresses,
+    any_ingress_port: bool,
+) -> ProxyConfig {
+    let ListenAddresses {
+        http,
+        https,
+        tunnel,
+    } = listen;
+    ProxyConfig {
+        node: identity.node,
+        key: identity.private_key(),
+        http,
+        https,
+        tunnel,
+        any_ingress_port,
+    }
 }
 
 /// Calls `report` for each current problem of the agent's proxy, and from a background task for each new one.
 pub(super) fn report_problems(agent: &Agent, report: impl Fn(&str) + Send + 'static) {
-    let Some(mut facts) = agent.proxy_facts() else { return };
+    let Some(mut facts) = agent.proxy_facts() else {
+        return;
+    };
     let mut known = facts.borrow_and_update().problems.clone();
     known.iter().for_each(|problem| report(problem));
     tokio::spawn(async move {
         while facts.changed().await.is_ok() {
             let current = facts.borrow_and_update().problems.clone();
-            current.iter().filter(|problem| !known.contains(problem)).for_each(|problem| report(problem));
+            current
+                .iter()
+                .filter(|problem| !known.contains(problem))
+                .for_each(|problem| report(problem));
             known = current;
         }
     });

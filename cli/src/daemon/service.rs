@@ -34,7 +34,11 @@ impl StopSignals {
 
     /// Runs a step of the startup that may wait indefinitely. A stop signal ends the process at once, which is as safe as
     /// a crash and does not wait for a DNS lookup.
-    pub(super) async fn exit_during<T>(&mut self, status: &str, step: impl Future<Output = T>) -> T {
+    pub(super) async fn exit_during<T>(
+        &mut self,
+        status: &str,
+        step: impl Future<Output = T>,
+    ) -> T {
         let mut step = pin!(with_status(status, step));
         tokio::select! {
             output = &mut step => output,
@@ -52,7 +56,10 @@ pub(super) fn stops_workloads_on_exit() -> bool {
 pub(super) async fn with_status<T>(status: &str, step: impl Future<Output = T>) -> T {
     let mut step = pin!(step);
     loop {
-        notify(&[NotifyState::Status(status), NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]);
+        notify(&[
+            NotifyState::Status(status),
+            NotifyState::ExtendTimeoutUsec(EXTENSION_USEC),
+        ]);
         if let Ok(output) = tokio::time::timeout(EXTEND_INTERVAL, &mut step).await {
             return output;
         }

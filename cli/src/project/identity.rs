@@ -13,33 +13,67 @@ impl ProjectFile {
     /// Returns `REPOSITORY:PATH` for a file in a git repository, which is the same in every clone. Otherwise returns
     /// the absolute path.
     pub fn identity(&self) -> String {
-        let name = Path::new(&self.display_name).file_name().filter(|_| self.detected.is_none());
+        let name = Path::new(&self.display_name)
+            .file_name()
+            .filter(|_| self.detected.is_none());
         let mut identity = identity_of(&self.base_dir.join(name.unwrap_or(FILE_NAME.as_ref())));
         // A service that a Compose profile leaves out was not dropped, so each selection counts as a separate file.
-        let skipped: Vec<&str> = self.warnings.iter().filter_map(|warning| Some(warning.split_once(".profiles: ")?.0)).collect();
+        let skipped: Vec<&str> = self
+            .warnings
+            .iter()
+            .filter_map(|warning| Some(warning.split_once(".profiles: ")?.0))
+            .collect();
         if !skipped.is_empty() {
             identity.push('#');
-            identity.extend(Sha256::digest(skipped.join(",")).iter().take(8).map(|byte| format!("{byte:02x}")));
+            identity.extend(
+                Sha256::digest(skipped.join(","))
+                    .iter()
+                    .take(8)
+                    .map(|byte| format!("{byte:02x}")),
+            );
         }
         identity
     }
 }
 
 fn identity_of(file: &Path) -> String {
-    let in_repository = file.ancestors().skip(1).find(|dir| dir.join(".git").exists()).and_then(|root| {
-        let repository = origin_name(root).or_else(|| Some(root.file_name()?.to_string_lossy().into_owned()))?;
-        Some(format!("{repository}:{}", file.strip_prefix(root).ok()?.display()))
-    });
+    let in_repository = file
+        .ancestors()
+        .skip(1)
+        .find(|dir| dir.join(".git").exists())
+        .and_then(|root| {
+            let repository = origin_name(root)
+                .or_else(|| Some(root.file_name()?.to_string_lossy().into_owned()))?;
+            Some(format!(
+                "{repository}:{}",
+                file.strip_prefix(root).ok()?.display()
+            ))
+        });
     in_repository.unwrap_or_else(|| file.display().to_string())
 }
 
 /// Returns the last segment of the URL of the remote `origin`. The rest differs by protocol, and may hold credentials.
 fn origin_name(root: &Path) -> Option<String> {
-    let config = String::from_utf8(optimus_host::files::read_bounded(&root.join(".git/config"), GIT_CONFIG_MAX).ok()?).ok()?;
-    let section = config.lines().map(str::trim).skip_while(|line| *line != "[remote \"origin\"]").skip(1);
-    let url =
-        section.take_while(|line| !line.starts_with('[')).find_map(|line| line.strip_prefix("url")?.trim_start().strip_prefix('='))?;
-    Some(url.trim().trim_end_matches('/').rsplit(['/', ':']).next()?.trim_end_matches(".git").to_owned())
+    let config = String::from_utf8(
+        optimus_host::files::read_bounded(&root.join(".git/config"), GIT_CONFIG_MAX).ok()?,
+    )
+    .ok()?;
+    let section = config
+        .lines()
+        .map(str::trim)
+        .skip_while(|line| *line != "[remote \"origin\"]")
+        .skip(1);
+    let url = section
+        .take_while(|line| !line.starts_with('['))
+        .find_map(|line| line.strip_prefix("url")?.trim_start().strip_prefix('='))?;
+    Some(
+        url.trim()
+            .trim_end_matches('/')
+            .rsplit(['/', ':'])
+            .next()?
+            .trim_end_matches(".git")
+            .to_owned(),
+    )
 }
 
 #[cfg(test)]
@@ -52,22 +86,36 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("compose.yaml");
         let identity = |tools: &str| {
-            std::fs::write(&file, format!("name: shop\nservices:\n  web: {{image: nginx}}\n{tools}")).unwrap();
+            std::fs::write(
+                &file,
+                format!("name: shop\nservices:\n  web: {{image: nginx}}\n{tools}"),
+            )
+            .unwrap();
             ProjectFile::read(&file).unwrap().identity()
         };
         let with_tools = identity("  tools: {image: busybox}\n");
         assert_eq!(identity(""), with_tools);
-        assert_ne!(identity("  tools: {image: busybox, profiles: [debug]}\n"), with_tools);
+        assert_ne!(
+            identity("  tools: {image: busybox, profiles: [debug]}\n"),
+            with_tools
+        );
     }
 
     #[test]
     fn clones_of_a_repository_agree_on_the_identity() {
-        for url in ["https://ci:token@git.example/team/shop.git", "git@git.example:shop"] {
+        for url in [
+            "https://ci:token@git.example/team/shop.git",
+            "git@git.example:shop",
+        ] {
             let clone = tempfile::tempdir().unwrap();
             std::fs::create_dir(clone.path().join(".git")).unwrap();
-            let config = format!("[remote \"fork\"]\n\turl = /other\n[remote \"origin\"]\n\turl = {url}\n");
+            let config =
+                format!("[remote \"fork\"]\n\turl = /other\n[remote \"origin\"]\n\turl = {url}\n");
             std::fs::write(clone.path().join(".git/config"), config).unwrap();
-            assert_eq!(identity_of(&clone.path().join("api/optimus.toml")), "shop:api/optimus.toml");
+            assert_eq!(
+                identity_of(&clone.path().join("api/optimus.toml")),
+                "shop:api/optimus.toml"
+            );
         }
     }
 }

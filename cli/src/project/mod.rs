@@ -77,14 +77,20 @@ impl ProjectFile {
     }
 
     fn read_with(path: &Path, repository: Option<&Path>) -> Result<Self, Failure> {
-        let file = if path.is_dir() { path.join(FILE_NAME) } else { path.to_owned() };
+        let file = if path.is_dir() {
+            path.join(FILE_NAME)
+        } else {
+            path.to_owned()
+        };
         if is_compose_file(&file) {
             return compose::project_file(path, repository);
         }
         if path.is_dir() && matches!(file.try_exists(), Ok(false)) {
             match (ProjectFile::from_detection(path, true), find_file(path)) {
                 (Ok(Some(mut found)), compose_file) => {
-                    found.warnings.extend(compose_file.map(|name| format!("{name} is not used; specify that file to deploy its services")));
+                    found.warnings.extend(compose_file.map(|name| {
+                        format!("{name} is not used; specify that file to deploy its services")
+                    }));
                     return Ok(found);
                 }
                 (_, Some(_)) => return compose::project_file(path, repository),
@@ -92,8 +98,14 @@ impl ProjectFile {
                 (Ok(None), None) => {}
             }
         }
-        let display = file.strip_prefix("./").unwrap_or(&file).display().to_string();
-        let fail = |cause: String| Failure::new(Exit::Usage, format!("cannot read {display}")).because(cause);
+        let display = file
+            .strip_prefix("./")
+            .unwrap_or(&file)
+            .display()
+            .to_string();
+        let fail = |cause: String| {
+            Failure::new(Exit::Usage, format!("cannot read {display}")).because(cause)
+        };
         let opened = fs::File::open(&file).map_err(|error| {
             let failure = fail(error.to_string());
             match error.kind() {
@@ -104,26 +116,58 @@ impl ProjectFile {
             }
         })?;
         let mut bytes = Vec::new();
-        opened.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(|error| fail(error.to_string()))?;
+        opened
+            .take(FILE_MAX + 1)
+            .read_to_end(&mut bytes)
+            .map_err(|error| fail(error.to_string()))?;
         if bytes.len() as u64 > FILE_MAX {
             return Err(fail(format!("it is larger than {} KiB", FILE_MAX / 1024)));
         }
         let text = optimus_import::text::decode(&bytes).map_err(fail)?;
-        let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let base_dir = folder.canonicalize().map_err(|error| fail(error.to_string()))?;
+        let folder = file
+            .parent()
+            .filter(|folder| !folder.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let base_dir = folder
+            .canonicalize()
+            .map_err(|error| fail(error.to_string()))?;
         Ok(ProjectFile::new(display, text, base_dir))
     }
 
     /// Generates a project file for a directory. Returns `None` if no project is recognised.
     fn from_detection(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
-        let failed = |cause: String| Failure::usage(format!("cannot detect how to build and run {}", dir.display())).because(cause);
-        match detect::detect(&Directory(dir.to_owned()), &Options { containers, ..Options::default() }) {
+        let failed = |cause: String| {
+            Failure::usage(format!(
+                "cannot detect how to build and run {}",
+                dir.display()
+            ))
+            .because(cause)
+        };
+        match detect::detect(
+            &Directory(dir.to_owned()),
+            &Options {
+                containers,
+                ..Options::default()
+            },
+        ) {
             Ok(found) => {
-                let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
+                let base_dir = dir
+                    .canonicalize()
+                    .map_err(|error| failed(error.to_string()))?;
                 let name = project_name_from_dir(&base_dir).or_else(|| Name::new("app").ok());
-                let text = name.map(|name| detect::project_file(&name, &found)).unwrap_or_default();
-                let file = ProjectFile::new(format!("the project detected in {}", dir.display()), text, base_dir);
-                Ok(Some(ProjectFile { detected: Some(found), containers, ..file }))
+                let text = name
+                    .map(|name| detect::project_file(&name, &found))
+                    .unwrap_or_default();
+                let file = ProjectFile::new(
+                    format!("the project detected in {}", dir.display()),
+                    text,
+                    base_dir,
+                );
+                Ok(Some(ProjectFile {
+                    detected: Some(found),
+                    containers,
+                    ..file
+                }))
             }
             Err(error) if error.nothing => Ok(None),
             Err(error) => Err(failed(error.message).hint(error.hint)),
@@ -132,9 +176,19 @@ impl ProjectFile {
 
     /// Returns whether an image would be built only because a Dockerfile was detected.
     pub fn uses_detected_dockerfile(&self, parsed: &ParsedProject) -> bool {
-        let is_image = |name: &Name| parsed.spec.workloads[name].build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
-        self.detected.as_ref().is_some_and(|found| found.build.dockerfile.is_some())
-            || parsed.sources.iter().any(|(name, source)| source.detect && is_image(name))
+        let is_image = |name: &Name| {
+            parsed.spec.workloads[name]
+                .build
+                .as_ref()
+                .is_some_and(|plan| plan.dockerfile.is_some())
+        };
+        self.detected
+            .as_ref()
+            .is_some_and(|found| found.build.dockerfile.is_some())
+            || parsed
+                .sources
+                .iter()
+                .any(|(name, source)| source.detect && is_image(name))
     }
 
     /// Returns the variant for a cluster without containers, or `None` if the project cannot be built another way.
@@ -143,26 +197,54 @@ impl ProjectFile {
             Some(_) => ProjectFile::from_detection(&self.base_dir, false).ok()??,
             None => self.clone(),
         };
-        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, warnings: self.warnings.clone(), ..variant })
+        Some(ProjectFile {
+            display_name: self.display_name.clone(),
+            containers: false,
+            warnings: self.warnings.clone(),
+            ..variant
+        })
     }
 
     /// Validates the file for one environment and detects how to build its workloads.
     ///
     /// # Errors
     /// Exit code 2, listing every error with its location.
-    pub fn parse(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
+    pub fn parse(
+        &self,
+        environment: Option<&Name>,
+        project: Option<&Name>,
+    ) -> Result<ParsedProject, Failure> {
         let mut parsed = self.parse_declared(environment, project)?;
         parsed.warnings.extend(self.warnings.iter().cloned());
         self.read_templates(&mut parsed)?;
         for (name, source) in &parsed.sources {
-            let Some(spec) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
+            let Some(spec) = parsed
+                .spec
+                .workloads
+                .get_mut(name)
+                .filter(|_| source.detect)
+            else {
+                continue;
+            };
             let language = spec.build.as_ref().and_then(|plan| plan.language.clone());
-            match detect::detect_build(&Directory(source.dir.clone()), &Options { language, containers: self.containers }, source) {
+            match detect::detect_build(
+                &Directory(source.dir.clone()),
+                &Options {
+                    language,
+                    containers: self.containers,
+                },
+                source,
+            ) {
                 Ok(found) => detect::complete(spec, source, found),
                 Err(_) if source.has_explicit_steps() => {}
                 Err(error) => {
-                    let headline = format!("cannot detect how to build {name} from {}", source.dir.display());
-                    return Err(Failure::usage(headline).because(error.message).hint(error.hint));
+                    let headline = format!(
+                        "cannot detect how to build {name} from {}",
+                        source.dir.display()
+                    );
+                    return Err(Failure::usage(headline)
+                        .because(error.message)
+                        .hint(error.hint));
                 }
             }
         }
@@ -172,18 +254,36 @@ impl ProjectFile {
     /// Loads templates from their own files into the spec.
     fn read_templates(&self, parsed: &mut ParsedProject) -> Result<(), Failure> {
         for spec in parsed.spec.workloads.values_mut() {
-            for file in spec.runtime.files.values_mut().filter(|file| file.is_unread()) {
+            for file in spec
+                .runtime
+                .files
+                .values_mut()
+                .filter(|file| file.is_unread())
+            {
                 let path = file.source.clone().unwrap_or_default();
                 let failed = |cause: String| {
-                    Failure::usage(format!("cannot use template {path} referenced by {}", self.display_name)).because(cause)
+                    Failure::usage(format!(
+                        "cannot use template {path} referenced by {}",
+                        self.display_name
+                    ))
+                    .because(cause)
                 };
                 // Resolve symlinks first: one could point to any file that is readable on this machine.
-                let resolved = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
+                let resolved = self
+                    .base_dir
+                    .join(&path)
+                    .canonicalize()
+                    .map_err(|error| failed(error.to_string()))?;
                 if !resolved.starts_with(&self.base_dir) {
-                    return Err(failed(format!("it is outside of {}", self.base_dir.display())));
+                    return Err(failed(format!(
+                        "it is outside of {}",
+                        self.base_dir.display()
+                    )));
                 }
-                let bytes = optimus_host::files::read_bounded(&resolved, spec::TEMPLATE_MAX).map_err(|error| failed(error.to_string()))?;
-                let text = String::from_utf8(bytes).map_err(|_| failed("it is not UTF-8 text".into()))?;
+                let bytes = optimus_host::files::read_bounded(&resolved, spec::TEMPLATE_MAX)
+                    .map_err(|error| failed(error.to_string()))?;
+                let text =
+                    String::from_utf8(bytes).map_err(|_| failed("it is not UTF-8 text".into()))?;
                 if text.is_empty() {
                     return Err(failed("it is empty".into()));
                 }
@@ -194,17 +294,28 @@ impl ProjectFile {
     }
 
     /// Parses only what the file states, without build detection.
-    pub fn parse_declared(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
+    pub fn parse_declared(
+        &self,
+        environment: Option<&Name>,
+        project: Option<&Name>,
+    ) -> Result<ParsedProject, Failure> {
         let context = spec::ParseContext {
             default_project: project_name_from_dir(&self.base_dir),
             base_dir: self.base_dir.clone(),
             environment: environment.cloned(),
         };
-        let mut parsed = spec::parse_toml(&self.display_name, &self.text, &context).map_err(|errors| {
-            let mut failure = Failure::usage(format!("{} is not valid", self.display_name)).with_code(&code::INVALID_SPEC);
-            failure.detail = errors.to_string().trim_end().lines().map(str::to_owned).collect();
-            failure.hint("`optimus explain FIELD` documents each field")
-        })?;
+        let mut parsed =
+            spec::parse_toml(&self.display_name, &self.text, &context).map_err(|errors| {
+                let mut failure = Failure::usage(format!("{} is not valid", self.display_name))
+                    .with_code(&code::INVALID_SPEC);
+                failure.detail = errors
+                    .to_string()
+                    .trim_end()
+                    .lines()
+                    .map(str::to_owned)
+                    .collect();
+                failure.hint("`optimus explain FIELD` documents each field")
+            })?;
         if let Some(project) = project {
             parsed.spec.project = project.clone();
         }
@@ -215,17 +326,38 @@ impl ProjectFile {
 /// Derives the default project name from a directory name, if possible.
 pub fn project_name_from_dir(folder: &Path) -> Option<Name> {
     let text = folder.file_name()?.to_str()?.to_lowercase();
-    let text: String = text.chars().map(|c| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' }).collect();
+    let text: String = text
+        .chars()
+        .map(|c| {
+            if c.is_ascii_lowercase() || c.is_ascii_digit() {
+                c
+            } else {
+                '-'
+            }
+        })
+        .collect();
     let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase());
-    Name::new(text.chars().take(optimus_common::ids::NAME_MAX).collect::<String>().trim_end_matches('-')).ok()
+    Name::new(
+        text.chars()
+            .take(optimus_common::ids::NAME_MAX)
+            .collect::<String>()
+            .trim_end_matches('-'),
+    )
+    .ok()
 }
 
 /// Returns the project and environment of the project file in the working directory, if it exists and is valid.
 pub fn current_dir_scope() -> Scope {
     let file = Path::new(FILE_NAME);
-    let parsed =
-        file.is_file().then(|| ProjectFile::read(file)).and_then(Result::ok).and_then(|source| source.parse_declared(None, None).ok());
-    parsed.map_or_else(Scope::default, |parsed| Scope { project: Some(parsed.spec.project), environment: Some(parsed.spec.environment) })
+    let parsed = file
+        .is_file()
+        .then(|| ProjectFile::read(file))
+        .and_then(Result::ok)
+        .and_then(|source| source.parse_declared(None, None).ok());
+    parsed.map_or_else(Scope::default, |parsed| Scope {
+        project: Some(parsed.spec.project),
+        environment: Some(parsed.spec.environment),
+    })
 }
 
 #[cfg(test)]
@@ -234,10 +366,20 @@ mod tests {
 
     #[test]
     fn project_name_is_derived_from_directory() {
-        for (folder, name) in
-            [("/a/shop", Some("shop")), ("/a/My Shop_2", Some("my-shop-2")), ("/a/2048", None), ("/", None), ("/a/9-x-", Some("x"))]
-        {
-            assert_eq!(project_name_from_dir(Path::new(folder)).as_ref().map(Name::as_str), name, "{folder}");
+        for (folder, name) in [
+            ("/a/shop", Some("shop")),
+            ("/a/My Shop_2", Some("my-shop-2")),
+            ("/a/2048", None),
+            ("/", None),
+            ("/a/9-x-", Some("x")),
+        ] {
+            assert_eq!(
+                project_name_from_dir(Path::new(folder))
+                    .as_ref()
+                    .map(Name::as_str),
+                name,
+                "{folder}"
+            );
         }
     }
 }

@@ -11,8 +11,13 @@ pub struct Scope {
 
 impl Scope {
     pub fn contains(&self, key: &WorkloadKey) -> bool {
-        self.project.as_ref().is_none_or(|project| *project == key.project)
-            && self.environment.as_ref().is_none_or(|environment| *environment == key.environment)
+        self.project
+            .as_ref()
+            .is_none_or(|project| *project == key.project)
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|environment| *environment == key.environment)
     }
 
     /// Returns the query parameters that filter a list to this scope.
@@ -29,8 +34,11 @@ impl Scope {
 
     /// Returns the intersection of two scopes, or `None` if they are disjoint.
     pub fn intersect(&self, other: &Scope) -> Option<Scope> {
-        let conflict = |a: &Option<Name>, b: &Option<Name>| a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| a != b);
-        let disjoint = conflict(&self.project, &other.project) || conflict(&self.environment, &other.environment);
+        let conflict = |a: &Option<Name>, b: &Option<Name>| {
+            a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| a != b)
+        };
+        let disjoint = conflict(&self.project, &other.project)
+            || conflict(&self.environment, &other.environment);
         (!disjoint).then(|| self.or(other))
     }
 
@@ -39,7 +47,10 @@ impl Scope {
     pub fn or(&self, other: &Scope) -> Scope {
         Scope {
             project: self.project.clone().or_else(|| other.project.clone()),
-            environment: self.environment.clone().or_else(|| other.environment.clone()),
+            environment: self
+                .environment
+                .clone()
+                .or_else(|| other.environment.clone()),
         }
     }
 }

@@ -20,12 +20,26 @@ fn reference_page_errors_is_current() {
     let mut codes = CODES.to_vec();
     codes.sort_by_key(|code| code.code);
     let mut page = INTRODUCTION.to_owned();
-    page += &code_block("text", EXIT_CODES.split_once("\n\n").map_or(EXIT_CODES, |(_title, list)| list));
+    page += &code_block(
+        "text",
+        EXIT_CODES
+            .split_once("\n\n")
+            .map_or(EXIT_CODES, |(_title, list)| list),
+    );
     page += "## Codes\n\n";
-    let index = codes.iter().map(|Code { code, title, .. }| [format!("[{code}](#{})", code.to_lowercase()), markdown(title)]);
+    let index = codes.iter().map(|Code { code, title, .. }| {
+        [
+            format!("[{code}](#{})", code.to_lowercase()),
+            markdown(title),
+        ]
+    });
     page += &table(["Code", "Meaning"], index);
     for Code { code, title, about } in codes {
-        page += &format!("### {code}\n\n**{}**\n\n{}\n\n", markdown(title), markdown(about));
+        page += &format!(
+            "### {code}\n\n**{}**\n\n{}\n\n",
+            markdown(title),
+            markdown(about)
+        );
     }
     check_page("errors.md", &page);
 }

@@ -16,23 +16,55 @@ has a section for each: `[service.NAME]`, `[job.NAME]` or `[daemon.NAME]`.
 
 #[test]
 fn reference_page_project_file_is_current() {
-    let mut fields: Vec<_> = spec::field_names().into_iter().filter_map(spec::field).collect();
+    let mut fields: Vec<_> = spec::field_names()
+        .into_iter()
+        .filter_map(spec::field)
+        .collect();
     // Keep the order of the table, but put each nested field under its parent.
     let names = spec::field_names();
     fields.sort_by_key(|field| names.iter().position(|name| *name == parent(field.name)));
-    let index = fields.iter().filter(|field| parent(field.name) == field.name);
-    let index: Vec<String> = index.map(|field| format!("[`{}`](#{})", field.name, field.name.replace('.', "").to_lowercase())).collect();
+    let index = fields
+        .iter()
+        .filter(|field| parent(field.name) == field.name);
+    let index: Vec<String> = index
+        .map(|field| {
+            format!(
+                "[`{}`](#{})",
+                field.name,
+                field.name.replace('.', "").to_lowercase()
+            )
+        })
+        .collect();
     let mut page = format!("{INTRODUCTION}Fields: {}.\n\n", index.join(", "));
     for field in fields {
-        let level = if parent(field.name) == field.name { "##" } else { "###" };
+        let level = if parent(field.name) == field.name {
+            "##"
+        } else {
+            "###"
+        };
         page += &format!("{level} `{}`\n\n{}\n\n", field.name, markdown(field.about));
-        page += &format!("- Type: {}\n- Default: {}\n", markdown(field.takes), markdown(field.default));
+        page += &format!(
+            "- Type: {}\n- Default: {}\n",
+            markdown(field.takes),
+            markdown(field.default)
+        );
         if let Some(alias) = field.alias() {
             page += &format!("- Alias: `{alias}`\n");
         }
         let kinds = field.kinds();
-        if !kinds.is_empty() && [Kind::Service, Kind::Job, Kind::Daemon].iter().any(|kind| !kinds.contains(kind)) {
-            page += &format!("- Only for: {}\n", kinds.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", "));
+        if !kinds.is_empty()
+            && [Kind::Service, Kind::Job, Kind::Daemon]
+                .iter()
+                .any(|kind| !kinds.contains(kind))
+        {
+            page += &format!(
+                "- Only for: {}\n",
+                kinds
+                    .iter()
+                    .map(|kind| kind.as_str())
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            );
         }
         if !field.available {
             page += "- Not available yet: a deploy that uses this field is rejected.\n";
@@ -44,5 +76,7 @@ fn reference_page_project_file_is_current() {
 
 /// Returns the top-level field that a field belongs to. `env.NAME` is the overlay section, not a key of `env`.
 fn parent(name: &str) -> &str {
-    name.split_once('.').filter(|_| name != "env.NAME").map_or(name, |(parent, _)| parent)
+    name.split_once('.')
+        .filter(|_| name != "env.NAME")
+        .map_or(name, |(parent, _)| parent)
 }

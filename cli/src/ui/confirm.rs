@@ -6,8 +6,16 @@ use super::error::{Exit, Failure, escape_control};
 use super::output::Terminal;
 
 /// Prints `warning` and asks for confirmation, unless `yes` is set or there is no terminal. Scripts are never blocked.
-pub fn confirm_if_interactive(terminal: &Terminal, yes: bool, warning: &str) -> Result<(), Failure> {
-    if yes || !is_interactive(terminal) { Ok(()) } else { prompt(terminal, warning) }
+pub fn confirm_if_interactive(
+    terminal: &Terminal,
+    yes: bool,
+    warning: &str,
+) -> Result<(), Failure> {
+    if yes || !is_interactive(terminal) {
+        Ok(())
+    } else {
+        prompt(terminal, warning)
+    }
 }
 
 /// Prints `warning` and asks for confirmation, unless `yes` is set. Fails if there is no terminal.
@@ -16,7 +24,9 @@ pub fn confirm_required(terminal: &Terminal, yes: bool, warning: &str) -> Result
         return Ok(());
     }
     if !is_interactive(terminal) {
-        return Err(Failure::usage("confirmation required").because(warning).hint("pass --yes in non-interactive use"));
+        return Err(Failure::usage("confirmation required")
+            .because(warning)
+            .hint("pass --yes in non-interactive use"));
     }
     prompt(terminal, warning)
 }
@@ -30,7 +40,11 @@ fn prompt(terminal: &Terminal, warning: &str) -> Result<(), Failure> {
     terminal.note_raw("Continue? [y/N] ");
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
-    if is_yes(&answer) { Ok(()) } else { Err(Failure::new(Exit::Failed, "cancelled; nothing was changed")) }
+    if is_yes(&answer) {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failed, "cancelled; nothing was changed"))
+    }
 }
 
 fn is_yes(answer: &str) -> bool {

@@ -69,7 +69,10 @@ impl Failure {
 
     /// Propagates the non-zero exit status of a remote command.
     pub fn remote_exit(status: u8) -> Self {
-        Failure { remote_status: Some(status), ..Failure::quiet(Exit::Failed) }
+        Failure {
+            remote_status: Some(status),
+            ..Failure::quiet(Exit::Failed)
+        }
     }
     /// Returns the exit status for this process.
     pub fn status(&self) -> u8 {
@@ -132,7 +135,11 @@ impl Failure {
             _ => Exit::Failed,
         };
         let mut failure = Failure::new(exit, headline);
-        failure.causes.push(if problem.detail.is_empty() { problem.title } else { problem.detail });
+        failure.causes.push(if problem.detail.is_empty() {
+            problem.title
+        } else {
+            problem.detail
+        });
         for field_error in problem.errors {
             failure.causes.push(if field_error.pointer.is_empty() {
                 field_error.message
@@ -140,7 +147,10 @@ impl Failure {
                 format!("{}: {}", field_error.pointer, field_error.message)
             });
         }
-        let about = optimus_common::reason::CODES.iter().find(|entry| entry.code == problem.code).map(|entry| entry.about.to_owned());
+        let about = optimus_common::reason::CODES
+            .iter()
+            .find(|entry| entry.code == problem.code)
+            .map(|entry| entry.about.to_owned());
         failure.hint = problem.hint.filter(|hint| !hint.is_empty()).or(about);
         failure.code = Some(problem.code).filter(|code| !code.is_empty());
         failure.request_id = Some(problem.request_id).filter(|id| !id.is_empty());
@@ -150,13 +160,26 @@ impl Failure {
     /// Renders the error for stderr, with a trailing newline. Prose is wrapped to `width`, if there is one.
     pub fn render(&self, paint: Paint, width: Option<usize>) -> String {
         let mut text = String::new();
-        let labelled = |label: String, message: &str| wrap(&format!("  {label} {}", escape_control(message)), width);
+        let labelled = |label: String, message: &str| {
+            wrap(&format!("  {label} {}", escape_control(message)), width)
+        };
         let head = match &self.code {
             Some(code) => format!("error[{code}]:"),
             None => "error:".to_owned(),
         };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{}", wrap(&format!("{} {}", paint.error(&head), paint.bold(&escape_control(&self.summary))), width));
+        let _ = writeln!(
+            text,
+            "{}",
+            wrap(
+                &format!(
+                    "{} {}",
+                    paint.error(&head),
+                    paint.bold(&escape_control(&self.summary))
+                ),
+                width
+            )
+        );
         for cause in &self.causes {
             let _ = writeln!(text, "{}", labelled(paint.dim("why:"), cause));
         }
@@ -168,13 +191,23 @@ impl Failure {
         }
         match (&self.code, &self.request_id) {
             (Some(code), Some(id)) => {
-                let _ = writeln!(text, "  {} optimus explain {code}  (request {})", paint.dim("more:"), escape_control(id));
+                let _ = writeln!(
+                    text,
+                    "  {} optimus explain {code}  (request {})",
+                    paint.dim("more:"),
+                    escape_control(id)
+                );
             }
             (Some(code), None) => {
                 let _ = writeln!(text, "  {} optimus explain {code}", paint.dim("more:"));
             }
             (None, Some(id)) => {
-                let _ = writeln!(text, "  {} request {}", paint.dim("more:"), escape_control(id));
+                let _ = writeln!(
+                    text,
+                    "  {} request {}",
+                    paint.dim("more:"),
+                    escape_control(id)
+                );
             }
             (None, None) => {}
         }
@@ -190,19 +223,38 @@ impl Failure {
 
 /// Escapes control characters in untrusted text, so that it cannot control the terminal.
 pub fn escape_control(text: &str) -> String {
-    if !text.chars().any(|c| c.is_control() && c != '\t' && c != '\n') {
+    if !text
+        .chars()
+        .any(|c| c.is_control() && c != '\t' && c != '\n')
+    {
         return text.to_owned();
     }
-    text.chars().map(|c| if c.is_control() && c != '\t' && c != '\n' { c.escape_default().to_string() } else { c.to_string() }).collect()
+    text.chars()
+        .map(|c| {
+            if c.is_control() && c != '\t' && c != '\n' {
+                c.escape_default().to_string()
+            } else {
+                c.to_string()
+            }
+        })
+        .collect()
 }
 
 /// Returns the candidate closest to a mistyped word, if one is close enough.
-pub fn closest_match<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(
+    word: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     let word = word.to_lowercase();
     let length = word.chars().count();
     candidates
         .into_iter()
-        .map(|candidate| (strsim::damerau_levenshtein(&word, &candidate.to_lowercase()), candidate))
+        .map(|candidate| {
+            (
+                strsim::damerau_levenshtein(&word, &candidate.to_lowercase()),
+                candidate,
+            )
+        })
         // Up to a third of the letters may be wrong, but never all of them.
         .filter(|(distance, _)| *distance <= length.div_ceil(3) && *distance < length)
         .min_by_key(|(distance, _)| *distance)
@@ -254,7 +306,9 @@ mod tests {
 
     #[test]
     fn an_error_has_four_parts() {
-        let text = Failure::from_problem(problem(404), "cannot scale shop/prod/wbe").hint("optimus status").render(Paint(false), None);
+        let text = Failure::from_problem(problem(404), "cannot scale shop/prod/wbe")
+            .hint("optimus status")
+            .render(Paint(false), None);
         assert_eq!(
             text,
             "error[OPT-1104]: cannot scale shop/prod/wbe\n  why: no workload shop/prod/wbe\n  hint: optimus status\n  more: optimus explain OPT-1104  (request r-1)\n"
@@ -274,7 +328,11 @@ mod tests {
             (500, Exit::Failed),
             (503, Exit::Unreachable),
         ] {
-            assert_eq!(Failure::from_problem(problem(status), "x").exit, exit, "{status}");
+            assert_eq!(
+                Failure::from_problem(problem(status), "x").exit,
+                exit,
+                "{status}"
+            );
         }
     }
 

@@ -12,7 +12,11 @@ const SHORT_ID_DIGITS: usize = 8;
 /// Formats `then` relative to `now`: `3m ago`, or `in 2h` if it is in the future.
 pub fn ago(then: Timestamp, now: Timestamp) -> String {
     let distance = format_age(Span(then.0.abs_diff(now.0)));
-    if then.0 > now.0 { format!("in {distance}") } else { format!("{distance} ago") }
+    if then.0 > now.0 {
+        format!("in {distance}")
+    } else {
+        format!("{distance} ago")
+    }
 }
 
 /// Formats a date and time in the local time zone, such as `2026-12-26 06:33:10`.
@@ -20,23 +24,42 @@ pub fn local_time(at: Timestamp) -> String {
     i64::try_from(at.0)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
-        .map_or_else(|| at.to_string(), |at| at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string())
+        .map_or_else(
+            || at.to_string(),
+            |at| {
+                at.to_zoned(jiff::tz::TimeZone::system())
+                    .strftime("%Y-%m-%d %H:%M:%S")
+                    .to_string()
+            },
+        )
 }
 
 /// Replaces the UTC timestamps in a message from the server with local times.
 pub fn with_local_times(message: &str) -> String {
     let localize = |word: &str| {
         let stamp = word.trim_end_matches([',', ';', ':', '.', ')']);
-        let millis = stamp.parse::<jiff::Timestamp>().ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
-        millis.map_or_else(|| word.to_owned(), |millis| word.replace(stamp, &local_time(Timestamp(millis))))
+        let millis = stamp
+            .parse::<jiff::Timestamp>()
+            .ok()
+            .and_then(|at| u64::try_from(at.as_millisecond()).ok());
+        millis.map_or_else(
+            || word.to_owned(),
+            |millis| word.replace(stamp, &local_time(Timestamp(millis))),
+        )
     };
-    message.split(' ').map(localize).collect::<Vec<_>>().join(" ")
+    message
+        .split(' ')
+        .map(localize)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Returns the last 8 hex digits of an id. The first digits are a timestamp, so ids created together share them.
 pub fn short_id(id: impl Display) -> String {
     let id = id.to_string();
-    id.chars().skip(id.chars().count().saturating_sub(SHORT_ID_DIGITS)).collect()
+    id.chars()
+        .skip(id.chars().count().saturating_sub(SHORT_ID_DIGITS))
+        .collect()
 }
 
 #[cfg(test)]
@@ -52,7 +75,10 @@ mod tests {
     #[test]
     fn timestamps_in_messages_become_local() {
         let at = Timestamp(1_700_000_000_123);
-        assert_eq!(with_local_times(&format!("started at {at}, 9s ago")), format!("started at {}, 9s ago", local_time(at)));
+        assert_eq!(
+            with_local_times(&format!("started at {at}, 9s ago")),
+            format!("started at {}, 9s ago", local_time(at))
+        );
     }
 
     #[test]

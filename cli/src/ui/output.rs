@@ -32,7 +32,11 @@ const REPLICA_COLOURS: [&str; 6] = ["36", "33", "32", "35", "34", "96"];
 
 impl Paint {
     fn apply_style(self, style: &str, text: &str) -> String {
-        if self.0 { format!("\x1b[{style}m{text}\x1b[0m") } else { text.to_owned() }
+        if self.0 {
+            format!("\x1b[{style}m{text}\x1b[0m")
+        } else {
+            text.to_owned()
+        }
     }
     pub fn bold(self, text: &str) -> String {
         self.apply_style("1", text)
@@ -77,7 +81,8 @@ impl Terminal {
         let stderr_tty = io::stderr().is_terminal();
         let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_some_and(|value| value != "0");
+        let forced = is_set("CLICOLOR_FORCE")
+            && std::env::var_os("CLICOLOR_FORCE").is_some_and(|value| value != "0");
         let decide = |tty: bool| use_colour(choice, tty && !dumb, is_set("NO_COLOR"), forced);
         Terminal {
             json,
@@ -128,7 +133,11 @@ impl Terminal {
 
     /// Prints one JSON document, for `--json`.
     pub fn json_document(&self, value: &impl Serialize) -> io::Result<()> {
-        let text = if self.stdout_tty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
+        let text = if self.stdout_tty {
+            serde_json::to_string_pretty(value)
+        } else {
+            serde_json::to_string(value)
+        };
         self.line(&text.map_err(io::Error::other)?)
     }
 
@@ -165,7 +174,10 @@ impl Terminal {
 
 /// Returns the width of `stream` if it is a terminal. A terminal of unknown size reports 0 columns.
 fn columns(stream: impl AsFd) -> Option<usize> {
-    rustix::termios::tcgetwinsize(stream).ok().map(|size| usize::from(size.ws_col)).filter(|&columns| columns > 0)
+    rustix::termios::tcgetwinsize(stream)
+        .ok()
+        .map(|size| usize::from(size.ws_col))
+        .filter(|&columns| columns > 0)
 }
 
 /// Decides whether to use colour from `--color`, `NO_COLOR` and `CLICOLOR_FORCE`.
@@ -208,7 +220,14 @@ pub fn clock_time(at: Timestamp) -> String {
     i64::try_from(at.0)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
-        .map_or_else(|| at.to_string(), |at| at.to_zoned(jiff::tz::TimeZone::system()).strftime("%H:%M:%S").to_string())
+        .map_or_else(
+            || at.to_string(),
+            |at| {
+                at.to_zoned(jiff::tz::TimeZone::system())
+                    .strftime("%H:%M:%S")
+                    .to_string()
+            },
+        )
 }
 
 /// Formats a count with its singular or plural noun: `1 node`, `3 nodes`.
@@ -222,17 +241,38 @@ mod tests {
 
     #[test]
     fn tables_are_borderless_and_start_at_the_margin() {
-        let text =
-            table::render(&["NAME", "READY"], &[vec!["web".into(), "3/3".into()], vec!["api".into(), "".into()]], None, Paint(false)).text;
+        let text = table::render(
+            &["NAME", "READY"],
+            &[
+                vec!["web".into(), "3/3".into()],
+                vec!["api".into(), "".into()],
+            ],
+            None,
+            Paint(false),
+        )
+        .text;
         assert_eq!(text, "NAME  READY\nweb   3/3\napi");
     }
 
     #[test]
     fn ages_show_their_largest_unit() {
-        for (ms, text) in [(0, "0s"), (59_999, "59s"), (60_000, "1m"), (3_600_000, "1h"), (100_000_000, "27h"), (200_000_000, "2d")] {
+        for (ms, text) in [
+            (0, "0s"),
+            (59_999, "59s"),
+            (60_000, "1m"),
+            (3_600_000, "1h"),
+            (100_000_000, "27h"),
+            (200_000_000, "2d"),
+        ] {
             assert_eq!(format_age(Span(ms)), text);
         }
-        for (ms, text) in [(430, "430ms"), (1430, "1.4s"), (9_990, "9.9s"), (12_345, "12s"), (200_000, "3m20s")] {
+        for (ms, text) in [
+            (430, "430ms"),
+            (1430, "1.4s"),
+            (9_990, "9.9s"),
+            (12_345, "12s"),
+            (200_000, "3m20s"),
+        ] {
             assert_eq!(format_elapsed(Span(ms)), text);
         }
     }

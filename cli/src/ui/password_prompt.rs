@@ -14,7 +14,9 @@ pub fn prompt_hidden(prompt: &str, terminal: &Terminal) -> Result<String, Failur
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         return Err(Failure::usage("cannot prompt for a secret").because("no terminal is attached"));
     }
-    let _hidden = EchoGuard::new().map_err(|error| Failure::usage("cannot turn off terminal echo").because(error.to_string()))?;
+    let _hidden = EchoGuard::new().map_err(|error| {
+        Failure::usage("cannot turn off terminal echo").because(error.to_string())
+    })?;
     terminal.note_raw(prompt);
     let mut typed = String::new();
     io::stdin().lock().read_line(&mut typed)?;

@@ -12,22 +12,34 @@ use super::output::Paint;
 /// which could move the cursor or write elsewhere.
 pub fn clean_line(text: &str, paint: Paint) -> String {
     // A progress bar redraws itself after a carriage return, so only its last state is of interest.
-    let mut chars = text.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default().chars().peekable();
+    let mut chars = text
+        .trim_end_matches('\r')
+        .rsplit('\r')
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .peekable();
     let mut clean = String::new();
     let mut coloured = false;
     while let Some(c) = chars.next() {
         match c {
             '\x1b' => match chars.next() {
                 Some('[') => {
-                    let parameters: String = std::iter::from_fn(|| chars.next_if(|c| (' '..='?').contains(c))).collect();
-                    let is_colour = chars.next() == Some('m') && parameters.chars().all(|c| matches!(c, '0'..='9' | ';' | ':'));
+                    let parameters: String =
+                        std::iter::from_fn(|| chars.next_if(|c| (' '..='?').contains(c))).collect();
+                    let is_colour = chars.next() == Some('m')
+                        && parameters
+                            .chars()
+                            .all(|c| matches!(c, '0'..='9' | ';' | ':'));
                     if is_colour && paint.0 {
                         clean.push_str(&format!("\x1b[{parameters}m"));
                         coloured = true;
                     }
                 }
                 // A string, such as a window title or a link target, ends at BEL or at the next escape sequence.
-                Some(']' | 'P' | 'X' | '^' | '_') => while chars.next_if(|c| !matches!(c, '\x07' | '\x1b')).is_some() {},
+                Some(']' | 'P' | 'X' | '^' | '_') => {
+                    while chars.next_if(|c| !matches!(c, '\x07' | '\x1b')).is_some() {}
+                }
                 // A character set selection has one more byte.
                 Some(' '..='/') => _ = chars.next(),
                 _ => {}
@@ -55,8 +67,16 @@ pub fn escaped_line(text: &str) -> String {
 
 /// Describes a commit on one line. A commit that has not been fetched has only its hash.
 pub fn commit_text(commit: &CommitInfo) -> String {
-    let CommitInfo { sha: _, author, message } = commit;
-    let details = if author.is_empty() && message.is_empty() { String::new() } else { format!(" by {author}: {message}") };
+    let CommitInfo {
+        sha: _,
+        author,
+        message,
+    } = commit;
+    let details = if author.is_empty() && message.is_empty() {
+        String::new()
+    } else {
+        format!(" by {author}: {message}")
+    };
     escaped_line(&format!("{}{details}", commit.short()))
 }
 
@@ -72,10 +92,14 @@ pub fn reason_text(reason: &ReasonView) -> String {
 /// Returns the time that the message of a reason mentions.
 fn time_in(reason: &Reason) -> Option<Timestamp> {
     match reason {
-        Reason::Baking { until } | Reason::AwaitingApproval { until } | Reason::Frozen { until, .. } => Some(*until),
+        Reason::Baking { until }
+        | Reason::AwaitingApproval { until }
+        | Reason::Frozen { until, .. } => Some(*until),
         Reason::NodeDown { since, .. } | Reason::Paused { since, .. } => Some(*since),
         Reason::CrashLoop { next_start, .. } => Some(*next_start),
-        Reason::DeadlinePassed { last: Some(inner), .. }
+        Reason::DeadlinePassed {
+            last: Some(inner), ..
+        }
         | Reason::NoRollbackTarget { last: inner, .. }
         | Reason::LastLine { reason: inner, .. } => time_in(inner),
         _ => None,
@@ -88,8 +112,14 @@ mod tests {
 
     #[test]
     fn colours_are_kept_or_stripped() {
-        assert_eq!(clean_line("\x1b[1;31merror\x1b[m: x", Paint(true)), "\x1b[1;31merror\x1b[m: x\x1b[0m");
-        assert_eq!(clean_line("\x1b[1;31merror\x1b[m: x", Paint(false)), "error: x");
+        assert_eq!(
+            clean_line("\x1b[1;31merror\x1b[m: x", Paint(true)),
+            "\x1b[1;31merror\x1b[m: x\x1b[0m"
+        );
+        assert_eq!(
+            clean_line("\x1b[1;31merror\x1b[m: x", Paint(false)),
+            "error: x"
+        );
     }
 
     #[test]
@@ -97,7 +127,10 @@ mod tests {
         for (text, clean) in [
             ("a\x1b[2J\x1b[?25l\x1b[>4;2mb", "ab"),
             ("a\x1b]0;title\x07b", "ab"),
-            ("\x1b]8;;https://example.com\x1b\\link\x1b]8;;\x1b\\", "link"),
+            (
+                "\x1b]8;;https://example.com\x1b\\link\x1b]8;;\x1b\\",
+                "link",
+            ),
             ("a\x1b(B\x1bc\x08\u{9b}\tb\x1b[", "a\tb"),
             ("10%\r100%\r", "100%"),
         ] {
@@ -108,6 +141,8 @@ mod tests {
     #[test]
     fn reasons_show_local_times() {
         let until = Timestamp(1_700_000_000_000);
-        assert!(reason_text(&ReasonView::from(&Reason::Baking { until })).contains(&local_time(until)));
+        assert!(
+            reason_text(&ReasonView::from(&Reason::Baking { until })).contains(&local_time(until))
+        );
     }
 }

@@ -12,8 +12,19 @@ const TEXT_RESERVED: usize = 28;
 /// A free-text column that would be narrower than this is dropped.
 const TEXT_MIN: usize = 10;
 
-const ESSENTIAL_HEADERS: [&str; 11] =
-    ["NAME", "ID", "URL", "WORKLOAD", "REPLICA", "NODE", "ENVIRONMENT", "SCOPE", "USER", "PATH", "STATUS"];
+const ESSENTIAL_HEADERS: [&str; 11] = [
+    "NAME",
+    "ID",
+    "URL",
+    "WORKLOAD",
+    "REPLICA",
+    "NODE",
+    "ENVIRONMENT",
+    "SCOPE",
+    "USER",
+    "PATH",
+    "STATUS",
+];
 const TEXT_HEADERS: [&str; 13] = [
     "REASON",
     "MESSAGE",
@@ -55,20 +66,49 @@ pub struct Rendered<'a> {
 }
 
 /// Renders a table, fitted to `max_width` if there is one.
-pub fn render<'a>(header: &[&'a str], rows: &[Vec<String>], max_width: Option<usize>, paint: Paint) -> Rendered<'a> {
-    let one_line = |row: &Vec<String>, at: usize| row.get(at).map(|cell| cell.replace(['\n', '\t'], " ")).unwrap_or_default();
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| (0..header.len()).map(|at| one_line(row, at)).collect()).collect();
+pub fn render<'a>(
+    header: &[&'a str],
+    rows: &[Vec<String>],
+    max_width: Option<usize>,
+    paint: Paint,
+) -> Rendered<'a> {
+    let one_line = |row: &Vec<String>, at: usize| {
+        row.get(at)
+            .map(|cell| cell.replace(['\n', '\t'], " "))
+            .unwrap_or_default()
+    };
+    let rows: Vec<Vec<String>> = rows
+        .iter()
+        .map(|row| (0..header.len()).map(|at| one_line(row, at)).collect())
+        .collect();
     let measure = |(at, name): (usize, &&str)| {
-        let widest = rows.iter().map(|row| display_width(&row[at])).max().unwrap_or(0);
-        Column { kind: column_kind(at, name), width: widest.max(display_width(name)), is_empty: widest == 0 }
+        let widest = rows
+            .iter()
+            .map(|row| display_width(&row[at]))
+            .max()
+            .unwrap_or(0);
+        Column {
+            kind: column_kind(at, name),
+            width: widest.max(display_width(name)),
+            is_empty: widest == 0,
+        }
     };
     let columns: Vec<Column> = header.iter().enumerate().map(measure).collect();
     let widths = fit(&columns, max_width.unwrap_or(usize::MAX));
 
     let header_row: Vec<String> = header.iter().map(|name| paint.dim(name)).collect();
-    let lines: Vec<String> = std::iter::once(&header_row).chain(&rows).map(|row| render_row(row, &widths)).collect();
-    let dropped = (0..header.len()).filter(|&at| widths[at].is_none() && !columns[at].is_empty).map(|at| header[at]).collect();
-    Rendered { text: lines.join("\n"), dropped }
+    let lines: Vec<String> = std::iter::once(&header_row)
+        .chain(&rows)
+        .map(|row| render_row(row, &widths))
+        .collect();
+    let dropped = (0..header.len())
+        .filter(|&at| widths[at].is_none() && !columns[at].is_empty)
+        .map(|at| header[at])
+        .collect();
+    Rendered {
+        text: lines.join("\n"),
+        dropped,
+    }
 }
 
 fn column_kind(position: usize, header: &str) -> ColumnKind {
@@ -85,17 +125,31 @@ fn column_kind(position: usize, header: &str) -> ColumnKind {
 fn fit(columns: &[Column], max_width: usize) -> Vec<Option<usize>> {
     // Every column is charged one gap, but the last needs none.
     let mut free = max_width.saturating_add(GAP);
-    if columns.iter().map(|column| column.width + GAP).sum::<usize>() <= free {
+    if columns
+        .iter()
+        .map(|column| column.width + GAP)
+        .sum::<usize>()
+        <= free
+    {
         return columns.iter().map(|column| Some(column.width)).collect();
     }
     let mut widths = vec![None; columns.len()];
-    for kind in [ColumnKind::Essential, ColumnKind::Text, ColumnKind::Optional] {
-        for (column, width) in columns.iter().zip(&mut widths).filter(|(column, _)| column.kind == kind) {
+    for kind in [
+        ColumnKind::Essential,
+        ColumnKind::Text,
+        ColumnKind::Optional,
+    ] {
+        for (column, width) in columns
+            .iter()
+            .zip(&mut widths)
+            .filter(|(column, _)| column.kind == kind)
+        {
             let available = free.saturating_sub(GAP);
             *width = match kind {
                 ColumnKind::Essential => Some(column.width),
                 _ if column.is_empty => None,
-                ColumnKind::Text => (available >= column.width.min(TEXT_MIN)).then_some(column.width.min(TEXT_RESERVED).min(available)),
+                ColumnKind::Text => (available >= column.width.min(TEXT_MIN))
+                    .then_some(column.width.min(TEXT_RESERVED).min(available)),
                 ColumnKind::Optional => (available >= column.width).then_some(column.width),
             };
             free = free.saturating_sub(width.map_or(0, |width| width + GAP));
@@ -169,7 +223,10 @@ fn char_width(c: char) -> usize {
     // comfy-table has the Unicode width tables, but exposes them only through a table.
     let mut table = comfy_table::Table::new();
     table.add_row([c]);
-    table.column_max_content_widths().first().map_or(1, |&width| usize::from(width))
+    table
+        .column_max_content_widths()
+        .first()
+        .map_or(1, |&width| usize::from(width))
 }
 
 #[cfg(test)]
@@ -177,32 +234,58 @@ mod tests {
     use super::*;
 
     fn rows(cells: &[&[&str]]) -> Vec<Vec<String>> {
-        cells.iter().map(|row| row.iter().map(|cell| (*cell).to_owned()).collect()).collect()
+        cells
+            .iter()
+            .map(|row| row.iter().map(|cell| (*cell).to_owned()).collect())
+            .collect()
     }
 
     #[test]
     fn colour_codes_and_wide_characters_keep_columns_aligned() {
         let green = Paint(true).good("ok");
-        let text = render(&["NAME", "AGE"], &rows(&[&[&green, "1s"], &["日本語", "2s"]]), None, Paint(false)).text;
+        let text = render(
+            &["NAME", "AGE"],
+            &rows(&[&[&green, "1s"], &["日本語", "2s"]]),
+            None,
+            Paint(false),
+        )
+        .text;
         assert_eq!(text, format!("NAME    AGE\n{green}      1s\n日本語  2s"));
     }
 
     #[test]
     fn optional_columns_are_dropped_and_text_is_truncated() {
         let header = ["NAME", "AGE", "ENDPOINT", "NODE", "REASON"];
-        let rows = rows(&[&["web", "1s", "http://10.0.0.1:8080", "fra-1", "the process exited with code 1 after 3 seconds"]]);
+        let rows = rows(&[&[
+            "web",
+            "1s",
+            "http://10.0.0.1:8080",
+            "fra-1",
+            "the process exited with code 1 after 3 seconds",
+        ]]);
         let table = render(&header, &rows, Some(50), Paint(false));
-        assert_eq!(table.text, "NAME  AGE  NODE   REASON\nweb   1s   fra-1  the process exited with code 1…");
+        assert_eq!(
+            table.text,
+            "NAME  AGE  NODE   REASON\nweb   1s   fra-1  the process exited with code 1…"
+        );
         assert_eq!(table.dropped, ["ENDPOINT"]);
         for width in 11..100 {
             let text = render(&header, &rows, Some(width), Paint(false)).text;
-            assert!(text.lines().all(|line| display_width(line) <= width) && text.contains("fra-1"), "{width}:\n{text}");
+            assert!(
+                text.lines().all(|line| display_width(line) <= width) && text.contains("fra-1"),
+                "{width}:\n{text}"
+            );
         }
     }
 
     #[test]
     fn names_overflow_rather_than_break() {
-        let table = render(&["WORKLOAD", "AGE", "REASON"], &rows(&[&["shop/production/web", "1s", ""]]), Some(10), Paint(false));
+        let table = render(
+            &["WORKLOAD", "AGE", "REASON"],
+            &rows(&[&["shop/production/web", "1s", ""]]),
+            Some(10),
+            Paint(false),
+        );
         assert_eq!(table.text, "WORKLOAD\nshop/production/web");
         assert_eq!(table.dropped, ["AGE"]);
     }
@@ -211,6 +294,9 @@ mod tests {
     fn truncation_keeps_words_and_colour_codes_whole() {
         assert_eq!(truncate("see https://example.com/a", 20), "see…");
         assert_eq!(truncate("abcdefgh", 5), "abcd…");
-        assert_eq!(truncate(&Paint(true).bad("out of memory"), 8), "\x1b[31mout of…\x1b[0m");
+        assert_eq!(
+            truncate(&Paint(true).bad("out of memory"), 8),
+            "\x1b[31mout of…\x1b[0m"
+        );
     }
 }

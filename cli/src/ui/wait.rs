@@ -27,7 +27,10 @@ pub struct WaitNotice {
 impl WaitNotice {
     pub fn start() -> Self {
         let started = Instant::now();
-        WaitNotice { started, due: started + NOTICE_INTERVAL }
+        WaitNotice {
+            started,
+            due: started + NOTICE_INTERVAL,
+        }
     }
 
     /// Prints `message` if a notice is due. For polling loops.
@@ -54,7 +57,9 @@ impl WaitNotice {
         let (running, finished) = mpsc::channel::<()>();
         std::thread::scope(|scope| {
             scope.spawn(move || {
-                while finished.recv_timeout(self.due.saturating_duration_since(Instant::now())) == Err(RecvTimeoutError::Timeout) {
+                while finished.recv_timeout(self.due.saturating_duration_since(Instant::now()))
+                    == Err(RecvTimeoutError::Timeout)
+                {
                     self.print(message, false);
                 }
             });
@@ -66,8 +71,15 @@ impl WaitNotice {
     fn print(&mut self, message: &str, replace_progress_line: bool) {
         self.due = Instant::now() + NOTICE_INTERVAL;
         if let Some(terminal) = OUTPUT.get() {
-            let clear = if replace_progress_line && terminal.stderr_tty { "\r\x1b[K" } else { "" };
-            terminal.note(&format!("{clear}{message} ({})", format_elapsed(self.started.elapsed().into())));
+            let clear = if replace_progress_line && terminal.stderr_tty {
+                "\r\x1b[K"
+            } else {
+                ""
+            };
+            terminal.note(&format!(
+                "{clear}{message} ({})",
+                format_elapsed(self.started.elapsed().into())
+            ));
         }
     }
 }

@@ -10,7 +10,9 @@ const HANGING_INDENT: &str = "  ";
 /// Words and text in backticks are never broken, and neither is a command that ends the line, so that names, URLs and
 /// commands can be copied.
 pub fn wrap(line: &str, width: Option<usize>) -> String {
-    let Some(width) = width.filter(|width| display_width(line) > *width) else { return line.to_owned() };
+    let Some(width) = width.filter(|width| display_width(line) > *width) else {
+        return line.to_owned();
+    };
     let text = line.trim_start_matches(' ');
     let indent = &line[..line.len() - text.len()];
     let mut wrapped = indent.to_owned();
@@ -55,15 +57,30 @@ mod tests {
 
     #[test]
     fn lines_break_between_words_with_a_hanging_indent() {
-        assert_eq!(wrap("  why: the process exited with status 3", Some(20)), "  why: the process\n    exited with\n    status 3");
-        assert_eq!(wrap("\x1b[1mtwo\x1b[0m words", Some(9)), "\x1b[1mtwo\x1b[0m words");
+        assert_eq!(
+            wrap("  why: the process exited with status 3", Some(20)),
+            "  why: the process\n    exited with\n    status 3"
+        );
+        assert_eq!(
+            wrap("\x1b[1mtwo\x1b[0m words", Some(9)),
+            "\x1b[1mtwo\x1b[0m words"
+        );
         assert_eq!(wrap("a pipe has no width", None), "a pipe has no width");
     }
 
     #[test]
     fn commands_and_urls_stay_whole() {
-        assert_eq!(wrap("run `optimus logs web` now", Some(12)), "run\n  `optimus logs web`\n  now");
-        assert_eq!(wrap("hint: optimus explain web", Some(12)), "hint:\n  optimus explain web");
-        assert_eq!(wrap("see https://example.com/docs", Some(12)), "see\n  https://example.com/docs");
+        assert_eq!(
+            wrap("run `optimus logs web` now", Some(12)),
+            "run\n  `optimus logs web`\n  now"
+        );
+        assert_eq!(
+            wrap("hint: optimus explain web", Some(12)),
+            "hint:\n  optimus explain web"
+        );
+        assert_eq!(
+            wrap("see https://example.com/docs", Some(12)),
+            "see\n  https://example.com/docs"
+        );
     }
 }

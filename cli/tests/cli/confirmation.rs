@@ -12,7 +12,10 @@ const IRREVERSIBLE: [(&str, &str); 24] = [
     ("nodes rm host-7", "node host-7"),
     ("nodes join-token rm ID", "join token 8a1b9c07"),
     ("secret rm shop/prod/KEY", "secret shop/prod/KEY"),
-    ("secret rotate shop/prod/KEY --random", "secret shop/prod/KEY"),
+    (
+        "secret rotate shop/prod/KEY --random",
+        "secret shop/prod/KEY",
+    ),
     ("env rm shop/review", "environment shop/review"),
     ("pool rm gpu", "pool gpu"),
     ("quota rm shop", "quota of shop"),
@@ -44,19 +47,33 @@ fn a_declined_command_sends_nothing() {
     let fake = accepting_api();
     let cli = TestEnv::with(&fake);
     for (command, object) in IRREVERSIBLE {
-        let args: Vec<&str> = command.split(' ').map(|word| if word == "ID" { ID } else { word }).collect();
+        let args: Vec<&str> = command
+            .split(' ')
+            .map(|word| if word == "ID" { ID } else { word })
+            .collect();
         let out = cli.run_on_a_terminal(&args, "n\n").expect(1).out;
-        assert!(out.contains("This will ") && out.contains(object) && out.contains("[y/N]"), "{command}: {out}");
-        assert!(fake.requests().is_empty(), "{command}: {:?}", fake.requests());
+        assert!(
+            out.contains("This will ") && out.contains(object) && out.contains("[y/N]"),
+            "{command}: {out}"
+        );
+        assert!(
+            fake.requests().is_empty(),
+            "{command}: {:?}",
+            fake.requests()
+        );
     }
     assert!(cli.run(&["context"]).expect(0).out.contains("fake"));
 }
 
 #[test]
 fn removal_proceeds_when_confirmed_with_yes_or_in_a_pipe() {
-    for (args, path) in
-        [(["nodes", "rm", "host-7"], "/v1/nodes/host-7"), (["secret", "rm", "shop/prod/KEY"], "/v1/projects/shop/envs/prod/secrets/KEY")]
-    {
+    for (args, path) in [
+        (["nodes", "rm", "host-7"], "/v1/nodes/host-7"),
+        (
+            ["secret", "rm", "shop/prod/KEY"],
+            "/v1/projects/shop/envs/prod/secrets/KEY",
+        ),
+    ] {
         let fake = accepting_api();
         let cli = TestEnv::with(&fake);
         let deletions = || fake.requests_to("DELETE", path).len();
@@ -64,10 +81,16 @@ fn removal_proceeds_when_confirmed_with_yes_or_in_a_pipe() {
         let out = cli.run_on_a_terminal(&args, "y\n").expect(0).out;
         assert!(out.contains("[y/N]") && deletions() == 1, "{out}");
 
-        let out = cli.run_on_a_terminal(&[args.as_slice(), &["--yes"]].concat(), "").expect(0).out;
+        let out = cli
+            .run_on_a_terminal(&[args.as_slice(), &["--yes"]].concat(), "")
+            .expect(0)
+            .out;
         assert!(!out.contains("This will") && deletions() == 2, "{out}");
 
         let ran = cli.run(&args).expect(0);
-        assert!(!ran.err.contains("This will") && deletions() == 3, "{ran:?}");
+        assert!(
+            !ran.err.contains("This will") && deletions() == 3,
+            "{ran:?}"
+        );
     }
 }

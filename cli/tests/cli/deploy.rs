@@ -14,7 +14,8 @@ use crate::fake::{FakeApi, RecordedRequest, Reply};
 use crate::harness::*;
 use crate::streams::interrupt;
 
-const FILE: &str = "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\n";
+const FILE: &str =
+    "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\n";
 const ID: &str = "00000000-0000-0000-0000-000000000001";
 const SHORT_ID: &str = "00000001";
 
@@ -30,34 +31,43 @@ fn api(
     replicas_at: impl Fn(usize) -> Vec<Allocation> + Send + Sync + 'static,
 ) -> FakeApi {
     let poll_count = AtomicUsize::new(0);
-    FakeApi::start(move |request| match (request.method.as_str(), request.path()) {
-        ("POST", "/v1/deploy") => Reply::json(DeployResponse {
-            deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
-            unchanged: vec![],
-            index: 10,
-            ..DeployResponse::default()
-        }),
-        ("GET", path) if path == format!("/v1/deployments/{ID}") => {
-            let poll = poll_count.fetch_add(1, Ordering::SeqCst);
-            Reply::json(deployment_at(poll)).header("optimus-index", 11 + poll)
-        }
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(replicas_at(poll_count.load(Ordering::SeqCst)))),
-        ("GET", path) if path.ends_with("/logs") => {
-            let record = |text: &str| {
-                serde_json::to_string(&LogRecord {
-                    at: Timestamp(1),
-                    copy: "web-0".into(),
-                    stream: "stderr".into(),
-                    text: text.into(),
-                    allocation: None,
-                })
-                .unwrap()
-            };
-            Reply::lines(&[&record("reading the settings"), &record("fatal: no database")])
-        }
-        ("GET", path) if path.ends_with("/workloads/web") => Reply::json(workload("shop/dev/web")),
-        _ => Reply::problem(404, "OPT-1104", &request.target),
-    })
+    FakeApi::start(
+        move |request| match (request.method.as_str(), request.path()) {
+            ("POST", "/v1/deploy") => Reply::json(DeployResponse {
+                deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
+                unchanged: vec![],
+                index: 10,
+                ..DeployResponse::default()
+            }),
+            ("GET", path) if path == format!("/v1/deployments/{ID}") => {
+                let poll = poll_count.fetch_add(1, Ordering::SeqCst);
+                Reply::json(deployment_at(poll)).header("optimus-index", 11 + poll)
+            }
+            ("GET", path) if path.ends_with("/allocations") => {
+                Reply::json(page(replicas_at(poll_count.load(Ordering::SeqCst))))
+            }
+            ("GET", path) if path.ends_with("/logs") => {
+                let record = |text: &str| {
+                    serde_json::to_string(&LogRecord {
+                        at: Timestamp(1),
+                        copy: "web-0".into(),
+                        stream: "stderr".into(),
+                        text: text.into(),
+                        allocation: None,
+                    })
+                    .unwrap()
+                };
+                Reply::lines(&[
+                    &record("reading the settings"),
+                    &record("fatal: no database"),
+                ])
+            }
+            ("GET", path) if path.ends_with("/workloads/web") => {
+                Reply::json(workload("shop/dev/web"))
+            }
+            _ => Reply::problem(404, "OPT-1104", &request.target),
+        },
+    )
 }
 
 fn succeeding() -> FakeApi {
@@ -69,21 +79,38 @@ fn succeeding() -> FakeApi {
         |poll| {
             vec![
                 allocation("shop/dev/web", 0, Phase::Running, true),
-                allocation("shop/dev/web", 1, if poll < 2 { Phase::Starting } else { Phase::Running }, poll >= 2),
+                allocation(
+                    "shop/dev/web",
+                    1,
+                    if poll < 2 {
+                        Phase::Starting
+                    } else {
+                        Phase::Running
+                    },
+                    poll >= 2,
+                ),
             ]
         },
     )
 }
 
 fn not_ready() -> Reason {
-    Reason::NotReady { probe: "GET /healthz".into(), last: "status 500".into(), listening: vec![8000], port: Some(20000) }
+    Reason::NotReady {
+        probe: "GET /healthz".into(),
+        last: "status 500".into(),
+        listening: vec![8000],
+        port: Some(20000),
+    }
 }
 
 fn failed(phase: DeploymentPhase, from: Option<u64>) -> Deployment {
     let mut failed = deployment(1, "shop/dev/web", phase, 0);
     failed.from_release = from;
-    failed.reason =
-        reason(&Reason::DeadlinePassed { deadline: Span::secs(30), replica: Some("web-0".into()), last: Some(Box::new(not_ready())) });
+    failed.reason = reason(&Reason::DeadlinePassed {
+        deadline: Span::secs(30),
+        replica: Some("web-0".into()),
+        last: Some(Box::new(not_ready())),
+    });
     failed
 }
 
@@ -97,55 +124,99 @@ fn broken_replica() -> Allocation {
 fn a_deploy_waits_and_prints_the_endpoints() {
     let fake = succeeding();
     let output = project_env(&fake).run(&["deploy"]).expect(0);
-    assert_eq!(output.out, "shop/dev/web http://127.0.0.1:20000\nshop/dev/web http://127.0.0.1:20001\n");
+    assert_eq!(
+        output.out,
+        "shop/dev/web http://127.0.0.1:20000\nshop/dev/web http://127.0.0.1:20001\n"
+    );
     assert!(
-        output.err.contains("web-0 ready on host-1") && output.err.contains("deployed shop/dev/web release 2: 2 replicas ready in 2.1s"),
+        output.err.contains("web-0 ready on host-1")
+            && output
+                .err
+                .contains("deployed shop/dev/web release 2: 2 replicas ready in 2.1s"),
         "{}",
         output.err
     );
     // Output is timestamped lines, with nothing redrawn.
-    assert!(!output.err.contains('\x1b') && !output.err.contains('\r'), "{:?}", output.err);
+    assert!(
+        !output.err.contains('\x1b') && !output.err.contains('\r'),
+        "{:?}",
+        output.err
+    );
     let post = &fake.requests_to("POST", "/v1/deploy")[0];
     assert_eq!(post.body["project"], "shop");
     assert_eq!(post.body["source"], FILE);
     assert_eq!(post.body["workloads"]["web"]["copies"], 2);
     assert!(post.header("idempotency-key").is_some());
     let polls = fake.requests_to("GET", &format!("/v1/deployments/{ID}"));
-    assert!(polls[0].target.contains("index=10") && polls[0].target.contains("wait=5s"), "{}", polls[0].target);
+    assert!(
+        polls[0].target.contains("index=10") && polls[0].target.contains("wait=5s"),
+        "{}",
+        polls[0].target
+    );
     assert!(polls[1].target.contains("index=11"), "{}", polls[1].target);
 }
 
 #[test]
 fn terminal_shows_a_live_line_for_each_workload() {
     let fake = succeeding();
-    let output = project_env(&fake).run_on_a_terminal(&["deploy"], "").expect(0);
-    assert!(output.out.contains("shop/dev/web release 2: 0/2 ready") && output.out.contains('\x1b'), "{:?}", output.out);
-    assert!(output.out.contains("shop/dev/web release 2: 2 replicas ready in 2.1s"), "{:?}", output.out);
-    assert!(!output.out.contains("on host-1"), "replicas have no lines of their own: {:?}", output.out);
+    let output = project_env(&fake)
+        .run_on_a_terminal(&["deploy"], "")
+        .expect(0);
+    assert!(
+        output.out.contains("shop/dev/web release 2: 0/2 ready") && output.out.contains('\x1b'),
+        "{:?}",
+        output.out
+    );
+    assert!(
+        output
+            .out
+            .contains("shop/dev/web release 2: 2 replicas ready in 2.1s"),
+        "{:?}",
+        output.out
+    );
+    assert!(
+        !output.out.contains("on host-1"),
+        "replicas have no lines of their own: {:?}",
+        output.out
+    );
 }
 
 #[test]
 fn json_output_has_the_final_deployment_state() {
     let fake = succeeding();
-    let response = project_env(&fake).run(&["deploy", "--json"]).expect(0).json();
+    let response = project_env(&fake)
+        .run(&["deploy", "--json"])
+        .expect(0)
+        .json();
     let response: DeployResponse = serde_json::from_value(response).unwrap();
     assert_eq!(response.deployments[0].phase, DeploymentPhase::Succeeded);
 }
 
 #[test]
 fn failed_first_deployment_is_reported_in_full() {
-    let fake = api(|_| failed(DeploymentPhase::Failed, None), |_| vec![broken_replica()]);
+    let fake = api(
+        |_| failed(DeploymentPhase::Failed, None),
+        |_| vec![broken_replica()],
+    );
     let output = project_env(&fake).run(&["deploy"]).expect(6);
     assert!(output.out.is_empty(), "{}", output.out);
     let error = &output.err[output.err.find("error[").unwrap()..];
     assert!(error.starts_with("error[OPT-2201]: deployment of shop/dev/web release 2 failed\n  why: no progress for 30s; web-0: GET /healthz not passing: status 500; the process is listening on 8000, PORT is 20000\n"), "{error}");
     assert!(error.contains("last lines of web-0:\n    web-0 | reading the settings\n    web-0 | fatal: no database\n"), "{error}");
-    assert!(error.contains("hint: The process is running but its readiness check is failing"), "{error}");
-    assert!(error.contains("optimus explain OPT-2201  (request req-42)"), "{error}");
     assert!(
-        fake.requests().iter().any(|request| request.path().ends_with("/logs")
-            && request.target.contains("copy=web-0")
-            && request.target.contains("tail=20"))
+        error.contains("hint: The process is running but its readiness check is failing"),
+        "{error}"
+    );
+    assert!(
+        error.contains("optimus explain OPT-2201  (request req-42)"),
+        "{error}"
+    );
+    assert!(
+        fake.requests()
+            .iter()
+            .any(|request| request.path().ends_with("/logs")
+                && request.target.contains("copy=web-0")
+                && request.target.contains("tail=20"))
     );
 }
 
@@ -164,19 +235,38 @@ fn rollback_exits_6_with_the_failed_replicas_logs() {
         },
     );
     let output = project_env(&fake).run(&["deploy"]).expect(6);
-    assert!(output.err.contains("failed and was rolled back to release 1"), "{}", output.err);
     assert!(
-        !output.err.contains("line 9\n") && output.err.contains("web-0 | line 10\n") && output.err.contains("web-0 | line 29\n"),
+        output
+            .err
+            .contains("failed and was rolled back to release 1"),
+        "{}",
+        output.err
+    );
+    assert!(
+        !output.err.contains("line 9\n")
+            && output.err.contains("web-0 | line 10\n")
+            && output.err.contains("web-0 | line 29\n"),
         "{}",
         output.err
     );
     // The name refers to the old release's replica again, so no logs are fetched.
-    assert!(!fake.requests().iter().any(|request| request.path().ends_with("/logs")));
+    assert!(
+        !fake
+            .requests()
+            .iter()
+            .any(|request| request.path().ends_with("/logs"))
+    );
 }
 
 #[test]
 fn failing_command_is_reported_with_its_exit_status() {
-    let exit = Exit { code: Some(1), signal: None, oom: None, at: Timestamp(1), ran_for: Span::secs(2) };
+    let exit = Exit {
+        code: Some(1),
+        signal: None,
+        oom: None,
+        at: Timestamp(1),
+        ran_for: Span::secs(2),
+    };
     let fake = api(
         move |_| {
             let last = Reason::CrashLoop {
@@ -185,39 +275,80 @@ fn failing_command_is_reported_with_its_exit_status() {
                 last: Box::new(Reason::Exited { exit: exit.clone() }),
             };
             let mut failed = deployment(1, "shop/dev/web", DeploymentPhase::Failed, 0);
-            failed.reason =
-                reason(&Reason::DeadlinePassed { deadline: Span::secs(30), replica: Some("web-0".into()), last: Some(Box::new(last)) });
+            failed.reason = reason(&Reason::DeadlinePassed {
+                deadline: Span::secs(30),
+                replica: Some("web-0".into()),
+                last: Some(Box::new(last)),
+            });
             failed
         },
         |_| vec![broken_replica()],
     );
     let output = project_env(&fake).run(&["deploy"]).expect(6);
-    assert!(output.err.contains("crash loop: 4 restarts") && output.err.contains("exited with status 1 after 2s"), "{}", output.err);
+    assert!(
+        output.err.contains("crash loop: 4 restarts")
+            && output.err.contains("exited with status 1 after 2s"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
 fn a_superseded_deployment_is_a_conflict() {
-    let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Superseded, 0), |_| vec![]);
+    let fake = api(
+        |_| deployment(1, "shop/dev/web", DeploymentPhase::Superseded, 0),
+        |_| vec![],
+    );
     let output = project_env(&fake).run(&["deploy"]).expect(5);
     assert!(output.err.contains("was superseded"), "{}", output.err);
 }
 
 #[test]
 fn timeout_stops_waiting_but_not_the_deployment() {
-    let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
-    let output = project_env(&fake).run(&["deploy", "--timeout", "1s"]).expect(7);
-    assert!(output.err.contains("timed out after 1s; the deployment continues"), "{}", output.err);
-    assert!(output.err.contains(&format!("optimus deploy --resume {SHORT_ID}")), "{}", output.err);
+    let fake = api(
+        |_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1),
+        |_| vec![],
+    );
+    let output = project_env(&fake)
+        .run(&["deploy", "--timeout", "1s"])
+        .expect(7);
+    assert!(
+        output
+            .err
+            .contains("timed out after 1s; the deployment continues"),
+        "{}",
+        output.err
+    );
+    assert!(
+        output
+            .err
+            .contains(&format!("optimus deploy --resume {SHORT_ID}")),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
 fn resume_follows_without_deploying() {
     let fake = succeeding();
-    let ran = TestEnv::with(&fake).run(&["deploy", "--resume", ID]).expect(0);
-    assert!(ran.out.contains("shop/dev/web http://127.0.0.1:20000"), "{ran:?}");
-    assert!(fake.requests().iter().all(|request| request.method == "GET"));
-    TestEnv::with(&fake).run(&["deploy", "--resume", "not-an-id"]).expect(2);
-    TestEnv::with(&fake).run(&["deploy", "--resume", "00000000-0000-0000-0000-000000000002"]).expect(3);
+    let ran = TestEnv::with(&fake)
+        .run(&["deploy", "--resume", ID])
+        .expect(0);
+    assert!(
+        ran.out.contains("shop/dev/web http://127.0.0.1:20000"),
+        "{ran:?}"
+    );
+    assert!(
+        fake.requests()
+            .iter()
+            .all(|request| request.method == "GET")
+    );
+    TestEnv::with(&fake)
+        .run(&["deploy", "--resume", "not-an-id"])
+        .expect(2);
+    TestEnv::with(&fake)
+        .run(&["deploy", "--resume", "00000000-0000-0000-0000-000000000002"])
+        .expect(3);
 }
 
 #[test]
@@ -227,21 +358,36 @@ fn ctrl_c_detaches() {
         |_| vec![allocation("shop/dev/web", 0, Phase::Starting, false)],
     );
     let cli = project_env(&fake);
-    let mut child = cli.command(&["deploy"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = cli
+        .command(&["deploy"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut read = std::io::BufReader::new(child.stderr.take().unwrap());
     let mut text = String::new();
     while !text.contains("web-0 starting") {
-        assert!(std::io::BufRead::read_line(&mut read, &mut text).unwrap() > 0, "ended early: {text}");
+        assert!(
+            std::io::BufRead::read_line(&mut read, &mut text).unwrap() > 0,
+            "ended early: {text}"
+        );
     }
     interrupt(&child);
     std::io::Read::read_to_string(&mut read, &mut text).unwrap();
     assert_eq!(wait(&mut child), 130);
-    assert!(text.contains("detached; the deployment continues") && text.contains(&format!("--resume {SHORT_ID}")), "{text}");
+    assert!(
+        text.contains("detached; the deployment continues")
+            && text.contains(&format!("--resume {SHORT_ID}")),
+        "{text}"
+    );
 }
 
 #[test]
 fn no_wait_returns_at_once() {
-    let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
+    let fake = api(
+        |_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1),
+        |_| vec![],
+    );
     let output = project_env(&fake).run(&["deploy", "--no-wait"]).expect(0);
     assert_eq!(output.out, format!("shop/dev/web {ID}\n"));
     assert_eq!(fake.requests().len(), 1);
@@ -264,31 +410,50 @@ fn a_plan_is_deployed_with_the_text_of_its_file() {
     });
     let cli = project_env(&fake);
     cli.run(&["plan", "--out", "plan.json"]).expect(0);
-    cli.run(&["deploy", "--plan", "plan.json", "--no-wait"]).expect(0);
+    cli.run(&["deploy", "--plan", "plan.json", "--no-wait"])
+        .expect(0);
     let post = &fake.requests_to("POST", "/v1/deploy")[0];
-    assert_eq!((&post.body["source"], &post.body["if_plan"]), (&json!(FILE), &json!("d1")));
+    assert_eq!(
+        (&post.body["source"], &post.body["if_plan"]),
+        (&json!(FILE), &json!("d1"))
+    );
     assert_eq!(post.body["workloads"]["web"]["copies"], 2);
 }
 
 #[test]
 fn brief_server_outage_is_tolerated() {
     static POLLS: AtomicUsize = AtomicUsize::new(0);
-    let fake = FakeApi::start(|request: &RecordedRequest| match (request.method.as_str(), request.path()) {
-        ("POST", _) => Reply::json(DeployResponse {
-            deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
-            unchanged: vec![],
-            index: 10,
-            ..DeployResponse::default()
-        }),
-        ("GET", path) if path.starts_with("/v1/deployments/") => match POLLS.fetch_add(1, Ordering::SeqCst) {
-            0..2 => Reply::problem(503, "OPT-1110", "no leader"),
-            _ => Reply::json(deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2)),
-        },
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation("shop/dev/web", 0, Phase::Running, true)])),
-        _ => Reply::json(workload("shop/dev/web")).after(Duration::from_millis(1)),
+    let fake = FakeApi::start(|request: &RecordedRequest| {
+        match (request.method.as_str(), request.path()) {
+            ("POST", _) => Reply::json(DeployResponse {
+                deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
+                unchanged: vec![],
+                index: 10,
+                ..DeployResponse::default()
+            }),
+            ("GET", path) if path.starts_with("/v1/deployments/") => {
+                match POLLS.fetch_add(1, Ordering::SeqCst) {
+                    0..2 => Reply::problem(503, "OPT-1110", "no leader"),
+                    _ => Reply::json(deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2)),
+                }
+            }
+            ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation(
+                "shop/dev/web",
+                0,
+                Phase::Running,
+                true,
+            )])),
+            _ => Reply::json(workload("shop/dev/web")).after(Duration::from_millis(1)),
+        }
     });
     let output = project_env(&fake).run(&["deploy"]).expect(0);
-    assert!(output.err.contains("cannot reach the server, retrying: no leader"), "{}", output.err);
+    assert!(
+        output
+            .err
+            .contains("cannot reach the server, retrying: no leader"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
@@ -300,8 +465,15 @@ fn unchanged_file_follows_the_deployment_in_progress() {
             index: 10,
             ..DeployResponse::default()
         }),
-        ("GET", path) if path.starts_with("/v1/deployments/") => Reply::json(deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2)),
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation("shop/dev/web", 0, Phase::Running, true)])),
+        ("GET", path) if path.starts_with("/v1/deployments/") => {
+            Reply::json(deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2))
+        }
+        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation(
+            "shop/dev/web",
+            0,
+            Phase::Running,
+            true,
+        )])),
         _ => Reply::json(Workload {
             deployment: Some(deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1)),
             ..workload("shop/dev/web")
@@ -309,7 +481,8 @@ fn unchanged_file_follows_the_deployment_in_progress() {
     });
     let output = project_env(&fake).run(&["deploy"]).expect(0);
     assert!(
-        output.err.contains("shop/dev/web: already up to date") && output.err.contains("release 2: 2 replicas ready"),
+        output.err.contains("shop/dev/web: already up to date")
+            && output.err.contains("release 2: 2 replicas ready"),
         "{}",
         output.err
     );
@@ -335,12 +508,14 @@ fn rejected_deploy_lists_every_error() {
 #[test]
 fn a_dry_run_names_the_differences_and_deploys_nothing() {
     let fake = FakeApi::start(|request| match (request.method.as_str(), request.path()) {
-        ("POST", "/v1/deploy") if request.target.contains("dry_run=true") => Reply::json(DeployResponse {
-            deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
-            unchanged: vec![],
-            index: 10,
-            ..DeployResponse::default()
-        }),
+        ("POST", "/v1/deploy") if request.target.contains("dry_run=true") => {
+            Reply::json(DeployResponse {
+                deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
+                unchanged: vec![],
+                index: 10,
+                ..DeployResponse::default()
+            })
+        }
         ("GET", path) if path.ends_with("/workloads/web") => {
             let mut deployed = serde_json::to_value(workload("shop/dev/web")).unwrap();
             deployed["copies_wanted"] = json!(5); // scaled since
@@ -353,45 +528,77 @@ fn a_dry_run_names_the_differences_and_deploys_nothing() {
     let output = cli.run(&["deploy", "--dry-run"]).expect(0);
     assert!(
         output.out.contains("changed shop/dev/web")
-            && output.out.contains("run.argv: [\"python3\",\"old.py\"] -> [\"python3\",\"app.py\"]"),
+            && output
+                .out
+                .contains("run.argv: [\"python3\",\"old.py\"] -> [\"python3\",\"app.py\"]"),
         "{}",
         output.out
     );
     assert!(output.out.contains("copies: 5 -> 2"), "{}", output.out);
-    assert!(output.err.contains("nothing was deployed"), "{}", output.err);
+    assert!(
+        output.err.contains("nothing was deployed"),
+        "{}",
+        output.err
+    );
     let json = cli.run(&["deploy", "--dry-run", "--json"]).expect(0).json();
     assert_eq!(json["items"][0]["verdict"], "changed");
-    let output = cli.run(&["deploy", "--dry-run", "--project", "blog"]).expect(0);
+    let output = cli
+        .run(&["deploy", "--dry-run", "--project", "blog"])
+        .expect(0);
     assert!(output.out.contains("blog/"), "{}", output.out);
 }
 
 #[test]
 fn dockerfile_is_used_only_if_nodes_run_containers() {
     for (containers, driver) in [(true, "container"), (false, "process")] {
-        let fake = FakeApi::start(move |request| match (request.method.as_str(), request.path()) {
-            ("GET", "/v1/nodes") => {
-                let asks_for_containers = request.target.contains("filter=");
-                let nodes = if containers || !asks_for_containers { vec![json!({"name": "host-1"})] } else { vec![] };
-                Reply::json(json!({"items": nodes, "index": 1}))
-            }
-            ("POST", "/v1/deploy") => {
-                Reply::json(DeployResponse { deployments: vec![], unchanged: vec![], index: 10, ..DeployResponse::default() })
-            }
-            _ => Reply::problem(404, "OPT-1104", &request.target),
-        });
+        let fake = FakeApi::start(
+            move |request| match (request.method.as_str(), request.path()) {
+                ("GET", "/v1/nodes") => {
+                    let asks_for_containers = request.target.contains("filter=");
+                    let nodes = if containers || !asks_for_containers {
+                        vec![json!({"name": "host-1"})]
+                    } else {
+                        vec![]
+                    };
+                    Reply::json(json!({"items": nodes, "index": 1}))
+                }
+                ("POST", "/v1/deploy") => Reply::json(DeployResponse {
+                    deployments: vec![],
+                    unchanged: vec![],
+                    index: 10,
+                    ..DeployResponse::default()
+                }),
+                _ => Reply::problem(404, "OPT-1104", &request.target),
+            },
+        );
         let cli = TestEnv::with(&fake);
         cli.write("work/Dockerfile", "FROM node:22\nEXPOSE 80\n");
-        cli.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
+        cli.write(
+            "work/server.js",
+            "require('http').createServer(answer).listen(process.env.PORT)\n",
+        );
         // Test both without a project file and with one that leaves the build to detection.
-        for file in [None, Some("name = \"work\"\nbuild = \"auto\"\nrun = \"node server.js\"\nport = \"auto\"\n")] {
+        for file in [
+            None,
+            Some("name = \"work\"\nbuild = \"auto\"\nrun = \"node server.js\"\nport = \"auto\"\n"),
+        ] {
             if let Some(text) = file {
                 cli.write("work/optimus.toml", text);
             }
             let said = cli.run(&["deploy", "--no-wait"]).expect(0).err;
-            let detection_note = if containers { " from Dockerfile;" } else { "Node.js from server.js;" };
+            let detection_note = if containers {
+                " from Dockerfile;"
+            } else {
+                "Node.js from server.js;"
+            };
             assert_eq!(said.contains(detection_note), file.is_none(), "{said}");
-            let sent = fake.requests_to("POST", "/v1/deploy").pop().unwrap().body["workloads"]["work"].clone();
-            assert!(sent["driver"] == driver || sent["driver"].get(driver).is_some(), "{driver}, {file:?}: {sent}");
+            let sent =
+                fake.requests_to("POST", "/v1/deploy").pop().unwrap().body["workloads"]["work"]
+                    .clone();
+            assert!(
+                sent["driver"] == driver || sent["driver"].get(driver).is_some(),
+                "{driver}, {file:?}: {sent}"
+            );
         }
     }
 }

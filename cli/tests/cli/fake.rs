@@ -50,7 +50,10 @@ impl Reply {
     pub fn json(value: impl serde::Serialize) -> Self {
         Reply {
             status: 200,
-            headers: vec![("content-type", "application/json".into()), ("x-request-id", "req-42".into())],
+            headers: vec![
+                ("content-type", "application/json".into()),
+                ("x-request-id", "req-42".into()),
+            ],
             chunks: vec![serde_json::to_string(&value).unwrap()],
             hang: false,
             delay: Duration::ZERO,
@@ -59,7 +62,11 @@ impl Reply {
 
     pub fn lines(lines: &[&str]) -> Self {
         let pieces = lines.iter().map(|line| format!("{line}\n")).collect();
-        Reply { chunks: pieces, headers: vec![("content-type", "application/x-ndjson".into())], ..Reply::json(()) }
+        Reply {
+            chunks: pieces,
+            headers: vec![("content-type", "application/x-ndjson".into())],
+            ..Reply::json(())
+        }
     }
 
     pub fn problem(status: u16, code: &str, detail: &str) -> Self {
@@ -67,7 +74,10 @@ impl Reply {
             "type": format!("https://optimus.dev/errors/{code}"), "title": "title", "status": status, "detail": detail,
             "code": code, "request_id": "req-42", "retryable": status == 503,
         });
-        Reply { status, ..Reply::json(body) }
+        Reply {
+            status,
+            ..Reply::json(body)
+        }
     }
 
     /// Replaces the body.
@@ -104,7 +114,11 @@ pub struct FakeApi {
 
 impl FakeApi {
     pub fn start(script: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         let (acceptor, ca_pem) = tls();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
@@ -112,22 +126,36 @@ impl FakeApi {
         let script: Arc<Script> = Arc::new(script);
         let router = {
             let recorded = recorded.clone();
-            Router::new().fallback(move |request: Request<Body>| handle_request(script.clone(), recorded.clone(), request))
+            Router::new().fallback(move |request: Request<Body>| {
+                handle_request(script.clone(), recorded.clone(), request)
+            })
         };
         runtime.spawn(async move {
             loop {
-                let Ok((stream, _)) = listener.accept().await else { return };
+                let Ok((stream, _)) = listener.accept().await else {
+                    return;
+                };
                 let acceptor = acceptor.clone();
                 let router = router.clone();
                 tokio::spawn(async move {
-                    let Ok(stream) = acceptor.accept(stream).await else { return };
+                    let Ok(stream) = acceptor.accept(stream).await else {
+                        return;
+                    };
                     let service = TowerToHyperService::new(router);
-                    let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+                    let builder =
+                        hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+                    let _ = builder
+                        .serve_connection(TokioIo::new(stream), service)
+                        .await;
                 });
             }
         });
-        FakeApi { address, ca_pem, requests: recorded, _runtime: runtime }
+        FakeApi {
+            address,
+            ca_pem,
+            requests: recorded,
+            _runtime: runtime,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -140,7 +168,10 @@ impl FakeApi {
 
     /// Returns the requests with this method and path, ignoring the query.
     pub fn requests_to(&self, method: &str, path: &str) -> Vec<RecordedRequest> {
-        self.requests().into_iter().filter(|request| request.method == method && request.path() == path).collect()
+        self.requests()
+            .into_iter()
+            .filter(|request| request.method == method && request.path() == path)
+            .collect()
     }
 }
 
@@ -151,7 +182,10 @@ fn tls() -> (TlsAcceptor, String) {
     let ca_certificate = ca.self_signed(&ca_key).unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
     let issuer = rcgen::Issuer::new(ca, ca_key);
-    let certificate = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+    let certificate = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()])
+        .unwrap()
+        .signed_by(&key, &issuer)
+        .unwrap();
     let private = rustls::pki_types::PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
@@ -164,7 +198,11 @@ fn tls() -> (TlsAcceptor, String) {
     (TlsAcceptor::from(Arc::new(config)), ca_certificate.pem())
 }
 
-async fn handle_request(script: Arc<Script>, log: Arc<Mutex<Vec<RecordedRequest>>>, request: Request<Body>) -> Response {
+async fn handle_request(
+    script: Arc<Script>,
+    log: Arc<Mutex<Vec<RecordedRequest>>>,
+    request: Request<Body>,
+) -> Response {
     let (parts, body) = request.into_parts();
     let bytes = axum::body::to_bytes(body, 1 << 20).await.unwrap();
     let recorded = RecordedRequest {
@@ -180,14 +218,24 @@ async fn handle_request(script: Arc<Script>, log: Arc<Mutex<Vec<RecordedRequest>
     }
     log.lock().push(recorded.clone());
     let is_public = ["/healthz", "/readyz"].contains(&recorded.path());
-    let authorised = is_public || recorded.header("authorization") == Some(&format!("Bearer {TOKEN}"));
-    let reply = if authorised { script(&recorded) } else { Reply::problem(401, "OPT-1102", "the token is not known") };
+    let authorised =
+        is_public || recorded.header("authorization") == Some(&format!("Bearer {TOKEN}"));
+    let reply = if authorised {
+        script(&recorded)
+    } else {
+        Reply::problem(401, "OPT-1102", "the token is not known")
+    };
     tokio::time::sleep(reply.delay).await;
     let mut response = Response::builder().status(reply.status);
     for (name, value) in reply.headers {
         response = response.header(name, value);
     }
-    let chunk_stream = futures_util::stream::iter(reply.chunks.into_iter().map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk))));
+    let chunk_stream = futures_util::stream::iter(
+        reply
+            .chunks
+            .into_iter()
+            .map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk))),
+    );
     let body = if reply.hang {
         use futures_util::StreamExt;
         Body::from_stream(chunk_stream.chain(futures_util::stream::pending()))

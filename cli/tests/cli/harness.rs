@@ -35,7 +35,8 @@ pub struct CliOutput {
 
 impl CliOutput {
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("not one JSON document ({error}): {self:?}"))
+        serde_json::from_str(&self.out)
+            .unwrap_or_else(|error| panic!("not one JSON document ({error}): {self:?}"))
     }
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
@@ -46,7 +47,9 @@ impl CliOutput {
 
 impl TestEnv {
     pub fn new() -> Self {
-        TestEnv { dir: tempfile::tempdir().unwrap() }
+        TestEnv {
+            dir: tempfile::tempdir().unwrap(),
+        }
     }
 
     /// Creates an environment with a context for `fake`.
@@ -93,12 +96,21 @@ impl TestEnv {
         self.run_on_a_terminal_of_width(args, typed, 160)
     }
 
-    pub fn run_on_a_terminal_of_width(&self, args: &[&str], typed: &str, columns: u16) -> CliOutput {
+    pub fn run_on_a_terminal_of_width(
+        &self,
+        args: &[&str],
+        typed: &str,
+        columns: u16,
+    ) -> CliOutput {
         let (mut pty_master, pty_slave) = open_pty(columns);
         pty_master.write_all(typed.as_bytes()).unwrap();
         let mut command = self.command(args);
         let stdio = || Stdio::from(pty_slave.try_clone().unwrap());
-        command.env("TERM", "xterm").stdin(stdio()).stdout(stdio()).stderr(stdio());
+        command
+            .env("TERM", "xterm")
+            .stdin(stdio())
+            .stdout(stdio())
+            .stderr(stdio());
         let mut child = command.spawn().unwrap();
         drop(command);
         drop(pty_slave);
@@ -112,12 +124,20 @@ impl TestEnv {
             String::from_utf8_lossy(&all).into_owned()
         });
         let code = wait(&mut child);
-        CliOutput { code, out: reader.join().unwrap(), err: String::new() }
+        CliOutput {
+            code,
+            out: reader.join().unwrap(),
+            err: String::new(),
+        }
     }
 }
 
 pub fn finish(mut command: Command) -> CliOutput {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     fn read(mut from: impl Read + Send + 'static) -> std::thread::JoinHandle<String> {
         std::thread::spawn(move || {
             let mut text = String::new();
@@ -128,7 +148,11 @@ pub fn finish(mut command: Command) -> CliOutput {
     let out = read(child.stdout.take().unwrap());
     let err = read(child.stderr.take().unwrap());
     let code = wait(&mut child);
-    CliOutput { code, out: out.join().unwrap(), err: err.join().unwrap() }
+    CliOutput {
+        code,
+        out: out.join().unwrap(),
+        err: err.join().unwrap(),
+    }
 }
 
 pub fn wait(child: &mut std::process::Child) -> i32 {
@@ -149,12 +173,30 @@ pub fn wait(child: &mut std::process::Child) -> i32 {
 fn open_pty(columns: u16) -> (std::fs::File, OwnedFd) {
     let mut pty_master = 0;
     let mut pty_slave = 0;
-    let size = libc::winsize { ws_row: 40, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+    let size = libc::winsize {
+        ws_row: 40,
+        ws_col: columns,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
     // SAFETY: both pointers refer to live integers, the size is copied, and name and termios may be null.
-    let opened = unsafe { libc::openpty(&mut pty_master, &mut pty_slave, std::ptr::null_mut(), std::ptr::null(), &size) };
+    let opened = unsafe {
+        libc::openpty(
+            &mut pty_master,
+            &mut pty_slave,
+            std::ptr::null_mut(),
+            std::ptr::null(),
+            &size,
+        )
+    };
     assert_eq!(opened, 0, "openpty failed");
     // SAFETY: openpty returned both descriptors, and nothing else owns them.
-    let (pty_master, pty_slave) = unsafe { (OwnedFd::from_raw_fd(pty_master), OwnedFd::from_raw_fd(pty_slave)) };
+    let (pty_master, pty_slave) = unsafe {
+        (
+            OwnedFd::from_raw_fd(pty_master),
+            OwnedFd::from_raw_fd(pty_slave),
+        )
+    };
     (std::fs::File::from(pty_master), pty_slave)
 }
 
@@ -164,7 +206,11 @@ pub fn name(text: &str) -> Name {
 
 pub fn key(text: &str) -> WorkloadKey {
     let parts: Vec<&str> = text.split('/').collect();
-    WorkloadKey { project: name(parts[0]), environment: name(parts[1]), workload: name(parts[2]) }
+    WorkloadKey {
+        project: name(parts[0]),
+        environment: name(parts[1]),
+        workload: name(parts[2]),
+    }
 }
 
 pub fn id(n: u128) -> Uuid {
@@ -197,7 +243,10 @@ pub fn workload(text: &str) -> Workload {
         spec: serde_json::from_value(spec_json()).unwrap(),
         deployment: None,
         reason: None,
-        endpoints: vec!["http://127.0.0.1:20000".into(), "http://127.0.0.1:20001".into()],
+        endpoints: vec![
+            "http://127.0.0.1:20000".into(),
+            "http://127.0.0.1:20001".into(),
+        ],
         urls: vec![],
         autoscaling: None,
         usage: None,

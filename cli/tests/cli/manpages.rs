@@ -13,13 +13,23 @@ fn every_visible_command_has_a_page_with_a_name_section() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let page = fs::read_to_string(&path).unwrap();
-        assert!(page.contains(&format!("\n.SH NAME\n{} \\- ", name.replace('-', "\\-"))), "{name}: {page}");
+        assert!(
+            page.contains(&format!("\n.SH NAME\n{} \\- ", name.replace('-', "\\-"))),
+            "{name}: {page}"
+        );
     }
-    for (name, exists) in [("optimus", true), ("optimus-nodes-join-token", true), ("optimus-backup-worker", false)] {
+    for (name, exists) in [
+        ("optimus", true),
+        ("optimus-nodes-join-token", true),
+        ("optimus-backup-worker", false),
+    ] {
         assert_eq!(dir.join(format!("{name}.1")).exists(), exists, "{name}");
     }
     let page = fs::read_to_string(dir.join("optimus-version.1")).unwrap();
-    assert!(page.contains(".nf\n\\&optimus version\n\\&optimus version \\-\\-json\n.fi\n"), "examples must keep their lines: {page}");
+    assert!(
+        page.contains(".nf\n\\&optimus version\n\\&optimus version \\-\\-json\n.fi\n"),
+        "examples must keep their lines: {page}"
+    );
 }
 
 #[test]

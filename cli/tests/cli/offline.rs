@@ -84,17 +84,40 @@ fn help_of_every_command_ends_with_examples() {
         let mut args: Vec<&str> = verb.split(' ').collect();
         args.push("--help");
         let output = cli.run(&args).expect(0);
-        let (usage, _) = output.out.split_once("\nExamples:\n  ").unwrap_or_else(|| panic!("{verb}: {}", output.out));
+        let (usage, _) = output
+            .out
+            .split_once("\nExamples:\n  ")
+            .unwrap_or_else(|| panic!("{verb}: {}", output.out));
         assert!(usage.contains("\nUsage: optimus"), "{verb}: {}", output.out);
-        assert!(output.out.contains(&format!("optimus {verb}")), "{verb}: {}", output.out);
-        assert!(!output.out.contains('\x1b'), "{verb} must not print colours to a pipe");
-        let same = cli.run(&[&["help"], verb.split(' ').collect::<Vec<_>>().as_slice()].concat()).expect(0);
+        assert!(
+            output.out.contains(&format!("optimus {verb}")),
+            "{verb}: {}",
+            output.out
+        );
+        assert!(
+            !output.out.contains('\x1b'),
+            "{verb} must not print colours to a pipe"
+        );
+        let same = cli
+            .run(&[&["help"], verb.split(' ').collect::<Vec<_>>().as_slice()].concat())
+            .expect(0);
         assert_eq!(same.out, output.out, "help {verb}");
     }
     let output = cli.run(&["--help"]).expect(0);
-    assert!(output.out.starts_with("Deploy and run workloads") && output.out.contains("\nExamples:\n"), "{}", output.out);
-    for verb in COMMANDS.iter().filter(|verb| !verb.contains(' ') && **verb != "serve") {
-        assert!(output.out.contains(&format!("\n  {verb} ")), "{verb} is not listed: {}", output.out);
+    assert!(
+        output.out.starts_with("Deploy and run workloads") && output.out.contains("\nExamples:\n"),
+        "{}",
+        output.out
+    );
+    for verb in COMMANDS
+        .iter()
+        .filter(|verb| !verb.contains(' ') && **verb != "serve")
+    {
+        assert!(
+            output.out.contains(&format!("\n  {verb} ")),
+            "{verb} is not listed: {}",
+            output.out
+        );
     }
 }
 
@@ -105,10 +128,26 @@ fn help_topics_exist() {
     for code in ["0 ", "1 ", "2 ", "3 ", "4 ", "5 ", "6 ", "7 ", "8 ", "130 "] {
         assert!(codes.contains(&format!("\n  {code}")), "{code}: {codes}");
     }
-    assert!(cli.run(&["help", "environment"]).expect(0).out.contains("OPTIMUS_CA_FILE"));
-    assert!(cli.run(&["help", "credentials"]).expect(0).out.contains("contexts/NAME.json"));
+    assert!(
+        cli.run(&["help", "environment"])
+            .expect(0)
+            .out
+            .contains("OPTIMUS_CA_FILE")
+    );
+    assert!(
+        cli.run(&["help", "credentials"])
+            .expect(0)
+            .out
+            .contains("contexts/NAME.json")
+    );
     let output = cli.run(&["help", "exit-code"]).expect(2);
-    assert!(output.err.contains("did you mean `optimus help exit-codes`?"), "{}", output.err);
+    assert!(
+        output
+            .err
+            .contains("did you mean `optimus help exit-codes`?"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
@@ -129,11 +168,18 @@ fn completion_is_made_for_each_shell() {
     let cli = TestEnv::new();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = cli.run(&["completion", shell]).expect(0);
-        assert!(output.out.contains("optimus") && output.out.contains("join-token"), "{shell}");
+        assert!(
+            output.out.contains("optimus") && output.out.contains("join-token"),
+            "{shell}"
+        );
     }
     let bash = cli.run(&["completion", "bash"]).out;
     let script = cli.write("complete.bash", &bash);
-    let checked = std::process::Command::new("bash").arg("-n").arg(script).status().unwrap();
+    let checked = std::process::Command::new("bash")
+        .arg("-n")
+        .arg(script)
+        .status()
+        .unwrap();
     assert!(checked.success());
 }
 
@@ -154,19 +200,37 @@ fn every_code_is_explained() {
     let cli = TestEnv::new();
     for code in optimus_common::reason::CODES.iter().step_by(5) {
         let output = cli.run(&["explain", &code.code.to_lowercase()]).expect(0);
-        assert!(output.out.contains(code.title) && output.out.contains(code.about), "{}", output.out);
+        assert!(
+            output.out.contains(code.title) && output.out.contains(code.about),
+            "{}",
+            output.out
+        );
     }
-    assert_eq!(cli.run(&["explain", "OPT-2302", "--json"]).expect(0).json()["title"], "out of memory");
+    assert_eq!(
+        cli.run(&["explain", "OPT-2302", "--json"]).expect(0).json()["title"],
+        "out of memory"
+    );
     let output = cli.run(&["explain", "OPT-2399"]).expect(3);
-    assert!(output.err.contains("unknown error code `OPT-2399`") && output.err.contains("did you mean"), "{}", output.err);
+    assert!(
+        output.err.contains("unknown error code `OPT-2399`") && output.err.contains("did you mean"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
 fn fields_are_explained_without_a_server() {
     let cli = TestEnv::new();
     let output = cli.run(&["explain", "memory"]).expect(0);
-    assert!(output.out.to_lowercase().contains("memory"), "{}", output.out);
-    assert_eq!(cli.run(&["explain", "memory", "--json"]).expect(0).json()["field"], "memory");
+    assert!(
+        output.out.to_lowercase().contains("memory"),
+        "{}",
+        output.out
+    );
+    assert_eq!(
+        cli.run(&["explain", "memory", "--json"]).expect(0).json()["field"],
+        "memory"
+    );
     // An unknown word, with no server to query.
     let output = cli.run(&["explain", "memroy"]).expect(4);
     assert!(output.err.contains("`memory`"), "{}", output.err);
@@ -178,41 +242,77 @@ fn init_writes_a_valid_file_once() {
     assert_eq!(cli.run(&["init"]).expect(0).out, "optimus.toml\n");
     cli.run(&["validate"]).expect(0);
     let output = cli.run(&["init"]).expect(5);
-    assert!(output.err.contains("the file already exists") && output.err.contains("hint:"), "{}", output.err);
+    assert!(
+        output.err.contains("the file already exists") && output.err.contains("hint:"),
+        "{}",
+        output.err
+    );
     cli.run(&["init", "missing-folder"]).expect(1);
 }
 
 #[test]
 fn init_writes_the_detected_project() {
     let cli = TestEnv::new();
-    cli.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
+    cli.write(
+        "work/server.js",
+        "require('http').createServer(answer).listen(process.env.PORT)\n",
+    );
     // Without a project file, the directory is detected.
     let ran = cli.run(&["validate"]).expect(0);
     assert!(ran.out.contains("node server.js"), "{ran:?}");
     let ran = cli.run(&["init", "--explain"]).expect(0);
-    assert!(ran.out.contains("server.js reads $PORT") && ran.out.contains("change:"), "{ran:?}");
-    assert_eq!(cli.run(&["init", "--explain", "--json"]).expect(0).json()["processes"][0]["port"], "auto");
+    assert!(
+        ran.out.contains("server.js reads $PORT") && ran.out.contains("change:"),
+        "{ran:?}"
+    );
+    assert_eq!(
+        cli.run(&["init", "--explain", "--json"]).expect(0).json()["processes"][0]["port"],
+        "auto"
+    );
     assert!(!cli.dir.path().join("work/optimus.toml").exists());
     cli.run(&["init"]).expect(0);
-    assert!(std::fs::read_to_string(cli.dir.path().join("work/optimus.toml")).unwrap().contains("run = \"node server.js\""));
+    assert!(
+        std::fs::read_to_string(cli.dir.path().join("work/optimus.toml"))
+            .unwrap()
+            .contains("run = \"node server.js\"")
+    );
     cli.run(&["validate"]).expect(0);
 
     // A misspelled file name is reported instead of guessed at.
     cli.write("work/other/requirments.txt", "flask\n");
     let ran = cli.run(&["init", "other"]).expect(2);
-    assert!(ran.err.contains("mv requirments.txt requirements.txt") && ran.err.contains("--template"), "{ran:?}");
+    assert!(
+        ran.err.contains("mv requirments.txt requirements.txt") && ran.err.contains("--template"),
+        "{ran:?}"
+    );
     cli.run(&["init", "other", "--template"]).expect(0);
 }
 
 #[test]
 fn import_warns_about_unsupported_fields() {
     let cli = TestEnv::new();
-    cli.write("work/compose.yaml", "services:\n  web:\n    image: nginx\n    ports: ['8080:80']\n    privileged: true\n");
+    cli.write(
+        "work/compose.yaml",
+        "services:\n  web:\n    image: nginx\n    ports: ['8080:80']\n    privileged: true\n",
+    );
     let ran = cli.run(&["import"]).expect(0);
-    assert!(ran.out == "optimus.toml\n" && ran.err.contains("web.privileged"), "{ran:?}");
+    assert!(
+        ran.out == "optimus.toml\n" && ran.err.contains("web.privileged"),
+        "{ran:?}"
+    );
     cli.run(&["validate"]).expect(0);
-    assert!(cli.run(&["import"]).expect(5).err.contains("the file already exists"));
-    assert!(cli.run(&["import", "--print"]).expect(0).out.contains("image = \"nginx\""));
+    assert!(
+        cli.run(&["import"])
+            .expect(5)
+            .err
+            .contains("the file already exists")
+    );
+    assert!(
+        cli.run(&["import", "--print"])
+            .expect(0)
+            .out
+            .contains("image = \"nginx\"")
+    );
     cli.run(&["import", "nowhere.yaml"]).expect(2);
 }
 
@@ -224,9 +324,24 @@ fn validate_shows_the_resolved_spec() {
         "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 3\nport = \"auto\"\nmemory = \"64M..128M\"\n",
     );
     let output = cli.run(&["validate", "shop"]).expect(0);
-    assert!(output.out.contains("/web") && output.out.contains("64M..128M") && output.out.contains("python3 app.py"), "{}", output.out);
-    assert!(output.err.contains("shop/optimus.toml is valid: 1 workload"), "{}", output.err);
-    let spec = cli.run(&["validate", "shop/optimus.toml", "--json"]).expect(0).json();
+    assert!(
+        output.out.contains("/web")
+            && output.out.contains("64M..128M")
+            && output.out.contains("python3 app.py"),
+        "{}",
+        output.out
+    );
+    assert!(
+        output
+            .err
+            .contains("shop/optimus.toml is valid: 1 workload"),
+        "{}",
+        output.err
+    );
+    let spec = cli
+        .run(&["validate", "shop/optimus.toml", "--json"])
+        .expect(0)
+        .json();
     assert_eq!(spec["project"], "shop");
     assert_eq!(spec["workloads"]["web"]["copies"], 3);
 }
@@ -234,22 +349,47 @@ fn validate_shows_the_resolved_spec() {
 #[test]
 fn invalid_file_is_reported_with_its_location() {
     let cli = TestEnv::new();
-    cli.write("work/optimus.toml", "name = \"web\"\nrun = \"x\"\nmemmory = \"64M\"\n");
+    cli.write(
+        "work/optimus.toml",
+        "name = \"web\"\nrun = \"x\"\nmemmory = \"64M\"\n",
+    );
     for subcommand in [["validate"].as_slice(), &["deploy"]] {
         let output = cli.run(subcommand).expect(2);
         assert!(output.out.is_empty());
-        assert!(output.err.starts_with("error[OPT-1001]: optimus.toml is not valid\n"), "{}", output.err);
-        assert!(output.err.contains("optimus.toml:3") && output.err.contains('^') && output.err.contains("memory"), "{}", output.err);
-        assert!(output.err.contains("optimus explain OPT-1001"), "{}", output.err);
+        assert!(
+            output
+                .err
+                .starts_with("error[OPT-1001]: optimus.toml is not valid\n"),
+            "{}",
+            output.err
+        );
+        assert!(
+            output.err.contains("optimus.toml:3")
+                && output.err.contains('^')
+                && output.err.contains("memory"),
+            "{}",
+            output.err
+        );
+        assert!(
+            output.err.contains("optimus explain OPT-1001"),
+            "{}",
+            output.err
+        );
     }
     let output = cli.run(&["validate", "nowhere"]).expect(2);
-    assert!(output.err.contains("cannot read nowhere") && output.err.contains("optimus init"), "{}", output.err);
+    assert!(
+        output.err.contains("cannot read nowhere") && output.err.contains("optimus init"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
 fn server_and_agent_validate_their_flags() {
     let cli = TestEnv::new();
-    let output = cli.run(&["server", "--agent-listen", "0.0.0.0:7601"]).expect(2);
+    let output = cli
+        .run(&["server", "--agent-listen", "0.0.0.0:7601"])
+        .expect(2);
     assert!(output.err.contains("--advertise"), "{}", output.err);
     cli.run(&["server", "--api-listen", "nowhere"]).expect(2);
     cli.run(&["agent", "--ports", "90-80"]).expect(2);
@@ -262,11 +402,19 @@ fn server_and_agent_validate_their_flags() {
 fn missing_context_error_explains_how_to_get_one() {
     let cli = TestEnv::new();
     let output = cli.run(&["status"]).expect(4);
-    assert!(output.err.contains("error[OPT-1102]") && output.err.contains("optimus dev"), "{}", output.err);
+    assert!(
+        output.err.contains("error[OPT-1102]") && output.err.contains("optimus dev"),
+        "{}",
+        output.err
+    );
     cli.context("a", "https://127.0.0.1:1", "x", "t");
     cli.context("b", "https://127.0.0.1:1", "x", "t");
     let output = cli.run(&["status"]).expect(4);
-    assert!(output.err.contains("a, b") && output.err.contains("--context"), "{}", output.err);
+    assert!(
+        output.err.contains("a, b") && output.err.contains("--context"),
+        "{}",
+        output.err
+    );
     let output = cli.run(&["status", "--context", "c"]).expect(3);
     assert!(output.err.contains("no context `c`"), "{}", output.err);
 }

@@ -20,7 +20,12 @@ const MESSAGE: &str = "the readiness check failed three times in a row because t
 /// A cluster whose `status` and `ps` tables are wider than 120 columns.
 fn cluster() -> FakeApi {
     FakeApi::start(|request| {
-        let reason = Some(ReasonView { message: MESSAGE.into(), ..ReasonView::from(&Reason::CommandNotFound { command: "app".into() }) });
+        let reason = Some(ReasonView {
+            message: MESSAGE.into(),
+            ..ReasonView::from(&Reason::CommandNotFound {
+                command: "app".into(),
+            })
+        });
         match request.path() {
             "/v1/status" => Reply::json(ClusterStatus {
                 cluster: ClusterId(id(5)),
@@ -57,12 +62,21 @@ fn without_colour(line: &str) -> String {
     let mut plain = parts.next().unwrap().to_owned();
     let mut last_style = "0";
     for part in parts {
-        let (style, text) = part.strip_prefix('[').and_then(|part| part.split_once('m')).unwrap_or_else(|| panic!("broken code: {line:?}"));
-        assert!(style.chars().all(|c| c.is_ascii_digit() || c == ';'), "broken code: {line:?}");
+        let (style, text) = part
+            .strip_prefix('[')
+            .and_then(|part| part.split_once('m'))
+            .unwrap_or_else(|| panic!("broken code: {line:?}"));
+        assert!(
+            style.chars().all(|c| c.is_ascii_digit() || c == ';'),
+            "broken code: {line:?}"
+        );
         last_style = style;
         plain.push_str(text);
     }
-    assert!(last_style == "0" && !plain.contains("[0m"), "unbalanced codes: {line:?}");
+    assert!(
+        last_style == "0" && !plain.contains("[0m"),
+        "unbalanced codes: {line:?}"
+    );
     plain
 }
 
@@ -71,19 +85,43 @@ fn tables_fit_the_terminal_and_keep_names_whole() {
     let fake = cluster();
     let cli = TestEnv::with(&fake);
     for columns in [80, 100, 120] {
-        for (command, names) in [("status", [WORKLOAD].as_slice()), ("ps", &["checkout-api-0", NODE])] {
-            let out = cli.run_on_a_terminal_of_width(&[command], "", columns).expect(0).out;
+        for (command, names) in [
+            ("status", [WORKLOAD].as_slice()),
+            ("ps", &["checkout-api-0", NODE]),
+        ] {
+            let out = cli
+                .run_on_a_terminal_of_width(&[command], "", columns)
+                .expect(0)
+                .out;
             assert!(out.contains('\x1b'), "no colour: {out}");
             let is_header = |line: &str| !line.is_empty() && !line.contains(char::is_lowercase);
-            let lines: Vec<String> = out.lines().map(without_colour).skip_while(|line| !is_header(line)).collect();
+            let lines: Vec<String> = out
+                .lines()
+                .map(without_colour)
+                .skip_while(|line| !is_header(line))
+                .collect();
             assert!(lines.len() >= 2, "no table: {out}");
             for line in &lines {
-                assert!(line.chars().count() <= usize::from(columns), "{command} is wider than {columns}:\n{out}");
+                assert!(
+                    line.chars().count() <= usize::from(columns),
+                    "{command} is wider than {columns}:\n{out}"
+                );
             }
             let cells: Vec<&str> = lines[1].split_whitespace().collect();
-            assert!(names.iter().all(|name| cells.contains(name)), "{command} at {columns}:\n{out}");
-            assert!(cells.iter().all(|cell| !cell.starts_with("http") || *cell == "http://127.0.0.1:20000"), "{out}");
-            assert!(columns > 80 || lines.iter().any(|line| line.contains("--wide")), "no hint: {out}");
+            assert!(
+                names.iter().all(|name| cells.contains(name)),
+                "{command} at {columns}:\n{out}"
+            );
+            assert!(
+                cells
+                    .iter()
+                    .all(|cell| !cell.starts_with("http") || *cell == "http://127.0.0.1:20000"),
+                "{out}"
+            );
+            assert!(
+                columns > 80 || lines.iter().any(|line| line.contains("--wide")),
+                "no hint: {out}"
+            );
         }
     }
 }
@@ -92,10 +130,21 @@ fn tables_fit_the_terminal_and_keep_names_whole() {
 fn wide_and_pipes_show_everything() {
     let fake = cluster();
     let cli = TestEnv::with(&fake);
-    for ran in [cli.run_on_a_terminal_of_width(&["ps", "--wide"], "", 80).expect(0), cli.run(&["ps"]).expect(0)] {
-        let is_complete = |line: &str| ["checkout-api-0", NODE, "127.0.0.1:20000", MESSAGE].iter().all(|cell| line.contains(cell));
+    for ran in [
+        cli.run_on_a_terminal_of_width(&["ps", "--wide"], "", 80)
+            .expect(0),
+        cli.run(&["ps"]).expect(0),
+    ] {
+        let is_complete = |line: &str| {
+            ["checkout-api-0", NODE, "127.0.0.1:20000", MESSAGE]
+                .iter()
+                .all(|cell| line.contains(cell))
+        };
         assert!(ran.out.lines().any(is_complete), "{ran:?}");
-        assert!(!ran.out.contains("--wide") && !ran.err.contains("--wide"), "{ran:?}");
+        assert!(
+            !ran.out.contains("--wide") && !ran.err.contains("--wide"),
+            "{ran:?}"
+        );
     }
 }
 
@@ -103,13 +152,33 @@ fn wide_and_pipes_show_everything() {
 fn top_level_help_is_grouped_and_fits_80_columns() {
     let cli = TestEnv::new();
     let help = cli.run(&["--help"]).expect(0).out;
-    let sections = ["\nUsage: optimus", "\nGet started:\n", "\nDeploy:\n", "\nDebug:\n", "\nOptions:\n", "\nExamples:\n"];
-    assert!(sections.map(|section| help.find(section).unwrap_or_else(|| panic!("no {section:?}: {help}"))).is_sorted(), "{help}");
+    let sections = [
+        "\nUsage: optimus",
+        "\nGet started:\n",
+        "\nDeploy:\n",
+        "\nDebug:\n",
+        "\nOptions:\n",
+        "\nExamples:\n",
+    ];
+    assert!(
+        sections
+            .map(|section| help
+                .find(section)
+                .unwrap_or_else(|| panic!("no {section:?}: {help}")))
+            .is_sorted(),
+        "{help}"
+    );
     for line in help.lines() {
-        assert!(line.chars().count() <= 80 && !line.contains('\x1b'), "{line:?}");
+        assert!(
+            line.chars().count() <= 80 && !line.contains('\x1b'),
+            "{line:?}"
+        );
     }
     assert_eq!(cli.run(&["help"]).expect(0).out, help);
-    assert_eq!(cli.run(&["help", "secrets", "list"]).expect(0).out, cli.run(&["help", "secret", "ls"]).out);
+    assert_eq!(
+        cli.run(&["help", "secrets", "list"]).expect(0).out,
+        cli.run(&["help", "secret", "ls"]).out
+    );
 }
 
 #[test]
@@ -118,11 +187,23 @@ fn internal_commands_work_but_are_never_offered() {
     let help = cli.run(&["--help"]).out;
     let completion = cli.run(&["completion", "fish"]).out;
     assert!(completion.contains("-a \"deploy\""), "{completion}");
-    for (name, typo) in [("wal", "wall"), ("serve", "serv"), ("backup-worker", "backup-workr"), ("pick-jar", "pick-ja")] {
+    for (name, typo) in [
+        ("wal", "wall"),
+        ("serve", "serv"),
+        ("backup-worker", "backup-workr"),
+        ("pick-jar", "pick-ja"),
+    ] {
         cli.run(&[name, "--help"]).expect(0);
-        assert!(!help.contains(&format!("\n  {name} ")) && !completion.contains(&format!("-a \"{name}\"")), "{name} is listed");
+        assert!(
+            !help.contains(&format!("\n  {name} "))
+                && !completion.contains(&format!("-a \"{name}\"")),
+            "{name} is listed"
+        );
         let errors = cli.run(&[typo]).expect(2).err + &cli.run(&["help", typo]).expect(2).err;
-        assert!(!errors.contains(&format!("'{name}'")) && !errors.contains(&format!("help {name}`")), "{errors}");
+        assert!(
+            !errors.contains(&format!("'{name}'")) && !errors.contains(&format!("help {name}`")),
+            "{errors}"
+        );
     }
 }
 
@@ -131,17 +212,31 @@ fn slow_request_reports_what_it_is_waiting_for() {
     // The server never responds, so without a notice the first line would be the timeout error.
     let fake = FakeApi::start(|_| Reply::json(()).after(Duration::from_secs(3600)));
     let cli = TestEnv::with(&fake);
-    let mut child = cli.command(&["jobs"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = cli
+        .command(&["jobs"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut line = String::new();
-    BufReader::new(child.stderr.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(child.stderr.take().unwrap())
+        .read_line(&mut line)
+        .unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(line.starts_with(&format!("waiting for {} to respond to GET /v1/jobs", fake.url())), "{line}");
+    assert!(
+        line.starts_with(&format!(
+            "waiting for {} to respond to GET /v1/jobs",
+            fake.url()
+        )),
+        "{line}"
+    );
 }
 
 #[test]
 fn quiet_suppresses_wait_notices() {
-    let fake = FakeApi::start(|_| Reply::json(page(Vec::<Value>::new())).after(Duration::from_secs(10)));
+    let fake =
+        FakeApi::start(|_| Reply::json(page(Vec::<Value>::new())).after(Duration::from_secs(10)));
     let ran = TestEnv::with(&fake).run(&["jobs", "--quiet"]).expect(0);
     assert!(!ran.err.contains("waiting for"), "{ran:?}");
 }

@@ -19,9 +19,21 @@ fn help_shows_the_standard_name_and_both_names_parse() {
         ("backup", "test-restore", "drill"),
         ("access", "rotate-signing-key", "replace-signing-key"),
     ] {
-        let help = |option: &str| cli.run(&command.split(' ').chain([option, "--help"]).collect::<Vec<_>>()).expect(0).out;
+        let help = |option: &str| {
+            cli.run(
+                &command
+                    .split(' ')
+                    .chain([option, "--help"])
+                    .collect::<Vec<_>>(),
+            )
+            .expect(0)
+            .out
+        };
         let text = help(standard);
-        assert!(text.contains(standard.split('=').next().unwrap()), "{command}: {text}");
+        assert!(
+            text.contains(standard.split('=').next().unwrap()),
+            "{command}: {text}"
+        );
         assert_eq!(help(released), text, "{command} {released}");
     }
 }

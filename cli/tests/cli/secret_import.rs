@@ -5,7 +5,16 @@ use serde_json::json;
 use crate::fake::{FakeApi, Reply};
 use crate::harness::*;
 
-const IMPORT: [&str; 8] = ["secret", "import", ".env", "--restart", "--project", "shop", "--env", "prod"];
+const IMPORT: [&str; 8] = [
+    "secret",
+    "import",
+    ".env",
+    "--restart",
+    "--project",
+    "shop",
+    "--env",
+    "prod",
+];
 
 /// Starts an API in which `web` uses an older version of every secret.
 fn api() -> FakeApi {
@@ -14,8 +23,14 @@ fn api() -> FakeApi {
             "project": "shop", "environment": "prod", "name": request.path().rsplit('/').next(), "version": 2,
             "created_at": optimus_common::Timestamp(1), "versions": [], "readers": [{ "workload": "web", "version": 1 }],
         });
-        let restarted = if request.body["restart"] == true { vec!["web"] } else { vec![] };
-        Reply::json(json!({ "index": 1, "changed": true, "secret": secret, "restarted": restarted }))
+        let restarted = if request.body["restart"] == true {
+            vec!["web"]
+        } else {
+            vec![]
+        };
+        Reply::json(
+            json!({ "index": 1, "changed": true, "secret": secret, "restarted": restarted }),
+        )
     })
 }
 
@@ -23,12 +38,31 @@ fn api() -> FakeApi {
 fn import_stores_every_secret_before_it_restarts_and_prints_no_value() {
     let fake = api();
     let cli = TestEnv::with(&fake);
-    cli.write("work/.env", "\u{feff}export A=\"hunter 1\"\r\nB=hunter2 # comment\r\n");
+    cli.write(
+        "work/.env",
+        "\u{feff}export A=\"hunter 1\"\r\nB=hunter2 # comment\r\n",
+    );
     let output = cli.run(&IMPORT).expect(0);
-    let requests = fake.requests().into_iter().filter(|request| request.method == "PUT");
-    let sent: Vec<_> = requests.map(|request| json!([request.body["value"], request.body["restart"]])).collect();
-    assert_eq!(sent[..3], [json!(["hunter 1", false]), json!(["hunter2", false]), json!(["hunter 1", true])]);
-    assert!(output.err.contains("imported 2 secrets into shop/prod") && output.err.contains("to web"), "{}", output.err);
+    let requests = fake
+        .requests()
+        .into_iter()
+        .filter(|request| request.method == "PUT");
+    let sent: Vec<_> = requests
+        .map(|request| json!([request.body["value"], request.body["restart"]]))
+        .collect();
+    assert_eq!(
+        sent[..3],
+        [
+            json!(["hunter 1", false]),
+            json!(["hunter2", false]),
+            json!(["hunter 1", true])
+        ]
+    );
+    assert!(
+        output.err.contains("imported 2 secrets into shop/prod") && output.err.contains("to web"),
+        "{}",
+        output.err
+    );
     assert!(!output.err.contains("hunter") && !output.out.contains("hunter"));
 }
 
@@ -38,6 +72,16 @@ fn import_of_an_invalid_file_stores_nothing() {
     let cli = TestEnv::with(&fake);
     cli.write("work/.env", "A=hunter1\nEMPTY=\nPORT=hunter2\n");
     let output = cli.run(&IMPORT).expect(2);
-    assert!(output.err.contains("EMPTY:") && output.err.contains("PORT:") && !output.err.contains("hunter"), "{}", output.err);
-    assert!(fake.requests().iter().all(|request| request.method != "PUT"));
+    assert!(
+        output.err.contains("EMPTY:")
+            && output.err.contains("PORT:")
+            && !output.err.contains("hunter"),
+        "{}",
+        output.err
+    );
+    assert!(
+        fake.requests()
+            .iter()
+            .all(|request| request.method != "PUT")
+    );
 }

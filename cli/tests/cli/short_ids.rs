@@ -16,21 +16,35 @@ fn a_short_id_is_resolved_unless_it_is_ambiguous_or_unknown() {
         (["nodes", "join-token", "rm"], "/v1/join-tokens"),
     ] {
         let fake = FakeApi::start(move |request| match request.method.as_str() {
-            "GET" => Reply::json(page([unique, twin, other_twin].map(|id| json!({"id": id})).to_vec())),
+            "GET" => Reply::json(page(
+                [unique, twin, other_twin]
+                    .map(|id| json!({"id": id}))
+                    .to_vec(),
+            )),
             _ => Reply::json(json!({"index": 7, "changed": true})),
         });
         let cli = TestEnv::with(&fake);
         let remove = |text: &str| cli.run(&[command.as_slice(), &[text]].concat());
 
         let ambiguous = remove("bbbbbbbb").expect(2).err;
-        assert!(ambiguous.contains(&twin.to_string()) && ambiguous.contains(&other_twin.to_string()), "{ambiguous}");
+        assert!(
+            ambiguous.contains(&twin.to_string()) && ambiguous.contains(&other_twin.to_string()),
+            "{ambiguous}"
+        );
         remove("cccccccc").expect(3);
         remove("aa").expect(2);
         remove("aaaaaaaa").expect(0);
         remove(&twin.to_string()).expect(0);
 
-        let deleted: Vec<String> =
-            fake.requests().into_iter().filter(|request| request.method == "DELETE").map(|request| request.target).collect();
-        assert_eq!(deleted, [format!("{path}/{unique}"), format!("{path}/{twin}")]);
+        let deleted: Vec<String> = fake
+            .requests()
+            .into_iter()
+            .filter(|request| request.method == "DELETE")
+            .map(|request| request.target)
+            .collect();
+        assert_eq!(
+            deleted,
+            [format!("{path}/{unique}"), format!("{path}/{twin}")]
+        );
     }
 }

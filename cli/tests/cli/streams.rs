@@ -42,7 +42,12 @@ fn logs_of(workload: &str) -> String {
 }
 
 fn workloads(names: &[&str]) -> Reply {
-    Reply::json(page(names.iter().map(|name| workload(&format!("shop/dev/{name}"))).collect()))
+    Reply::json(page(
+        names
+            .iter()
+            .map(|name| workload(&format!("shop/dev/{name}")))
+            .collect(),
+    ))
 }
 
 /// Kills the process when the test ends, whether it passes or fails.
@@ -59,18 +64,38 @@ impl Drop for KillOnDrop {
 fn log_lines_are_prefixed_with_their_replica() {
     let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web"]),
-        path if path == logs_of("web") => {
-            Reply::lines(&[&record(1, "web-0", "first"), "", &record(2, "web-1", "second \x1b[2J"), "", &record(3, "web-0", "third")])
-        }
+        path if path == logs_of("web") => Reply::lines(&[
+            &record(1, "web-0", "first"),
+            "",
+            &record(2, "web-1", "second \x1b[2J"),
+            "",
+            &record(3, "web-0", "third"),
+        ]),
         _ => Reply::problem(404, "OPT-1104", &request.target),
     });
     let cli = TestEnv::with(&fake);
     let output = cli.run(&["logs", "web"]).expect(0);
-    assert_eq!(output.out, "web-0 | first\nweb-1 | second \x1b[2J\nweb-0 | third\n");
-    assert!(fake.requests_to("GET", &logs_of("web"))[0].target.contains("tail=100"));
+    assert_eq!(
+        output.out,
+        "web-0 | first\nweb-1 | second \x1b[2J\nweb-0 | third\n"
+    );
+    assert!(
+        fake.requests_to("GET", &logs_of("web"))[0]
+            .target
+            .contains("tail=100")
+    );
     let terminal = cli.run_on_a_terminal(&["logs", "web"], "").expect(0);
-    assert!(terminal.out.contains("\x1b[36mweb-0 |\x1b[0m first") && terminal.out.contains("\x1b[33mweb-1 |\x1b[0m"), "{:?}", terminal.out);
-    assert!(!terminal.out.contains("[2J"), "control sequences must be removed, not escaped: {:?}", terminal.out);
+    assert!(
+        terminal.out.contains("\x1b[36mweb-0 |\x1b[0m first")
+            && terminal.out.contains("\x1b[33mweb-1 |\x1b[0m"),
+        "{:?}",
+        terminal.out
+    );
+    assert!(
+        !terminal.out.contains("[2J"),
+        "control sequences must be removed, not escaped: {:?}",
+        terminal.out
+    );
     let json: Vec<Value> = cli
         .run(&["logs", "web-0", "--json", "--since", "5m"])
         .expect(0)
@@ -79,8 +104,15 @@ fn log_lines_are_prefixed_with_their_replica() {
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
     assert_eq!(json[1]["text"], "second \x1b[2J");
-    let asked = fake.requests_to("GET", &logs_of("web")).pop().unwrap().target;
-    assert!(asked.contains("copy=web-0") && asked.contains("since=5m") && !asked.contains("tail"), "{asked}");
+    let asked = fake
+        .requests_to("GET", &logs_of("web"))
+        .pop()
+        .unwrap()
+        .target;
+    assert!(
+        asked.contains("copy=web-0") && asked.contains("since=5m") && !asked.contains("tail"),
+        "{asked}"
+    );
 }
 
 #[test]
@@ -89,20 +121,35 @@ fn colours_in_logs_are_shown_on_a_terminal() {
         "/v1/workloads" => workloads(&["web"]),
         _ => Reply::lines(&[&record(1, "web-0", "\x1b[2K\x1b[32mgreen\x1b[0m\r")]),
     });
-    let out = TestEnv::with(&fake).run_on_a_terminal(&["logs", "web"], "").expect(0).out;
-    assert!(out.contains(" \x1b[32mgreen\x1b[0m") && !out.contains("[2K") && !out.contains('\\'), "{out:?}");
+    let out = TestEnv::with(&fake)
+        .run_on_a_terminal(&["logs", "web"], "")
+        .expect(0)
+        .out;
+    assert!(
+        out.contains(" \x1b[32mgreen\x1b[0m") && !out.contains("[2K") && !out.contains('\\'),
+        "{out:?}"
+    );
 }
 
 #[test]
 fn several_workloads_are_merged_by_time() {
     let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web", "api"]),
-        path if path == logs_of("web") => Reply::lines(&[&record(1, "web-0", "a"), &record(4, "web-0", "d")]),
-        path if path == logs_of("api") => Reply::lines(&[&record(2, "api-0", "b"), &record(3, "api-0", "c"), &record(5, "api-0", "e")]),
+        path if path == logs_of("web") => {
+            Reply::lines(&[&record(1, "web-0", "a"), &record(4, "web-0", "d")])
+        }
+        path if path == logs_of("api") => Reply::lines(&[
+            &record(2, "api-0", "b"),
+            &record(3, "api-0", "c"),
+            &record(5, "api-0", "e"),
+        ]),
         _ => Reply::problem(404, "OPT-1104", &request.target),
     });
     let output = TestEnv::with(&fake).run(&["logs"]).expect(0);
-    assert_eq!(output.out, "dev/web-0 | a\ndev/api-0 | b\ndev/api-0 | c\ndev/web-0 | d\ndev/api-0 | e\n");
+    assert_eq!(
+        output.out,
+        "dev/web-0 | a\ndev/api-0 | b\ndev/api-0 | c\ndev/web-0 | d\ndev/api-0 | e\n"
+    );
 }
 
 #[test]
@@ -110,20 +157,32 @@ fn follow_resumes_an_interrupted_stream() {
     static OPENED: AtomicUsize = AtomicUsize::new(0);
     let fake = FakeApi::start(|request| match request.path() {
         "/v1/workloads" => workloads(&["web"]),
-        _ if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => Reply::lines(&[&record(1, "web-0", "one"), &record(2, "web-0", "two")]),
+        _ if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => {
+            Reply::lines(&[&record(1, "web-0", "one"), &record(2, "web-0", "two")])
+        }
         _ => Reply::lines(&[&record(2, "web-0", "two"), &record(3, "web-0", "three")]).hanging(),
     });
     let cli = TestEnv::with(&fake);
-    let mut child = KillOnDrop(cli.command(&["logs", "-f", "web"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut child = KillOnDrop(
+        cli.command(&["logs", "-f", "web"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
     let mut read = std::io::BufReader::new(child.0.stdout.take().unwrap());
     let mut text = String::new();
     while !text.contains("three") {
-        assert!(std::io::BufRead::read_line(&mut read, &mut text).unwrap() > 0, "ended early: {text}");
+        assert!(
+            std::io::BufRead::read_line(&mut read, &mut text).unwrap() > 0,
+            "ended early: {text}"
+        );
     }
     assert_eq!(text, "web-0 | one\nweb-0 | two\nweb-0 | three\n");
     let log_requests: Vec<RecordedRequest> = fake.requests_to("GET", &logs_of("web"));
     assert!(
-        log_requests[1].target.contains("since=2023-11-14T22") && !log_requests[1].target.contains("tail="),
+        log_requests[1].target.contains("since=2023-11-14T22")
+            && !log_requests[1].target.contains("tail="),
         "{}",
         log_requests[1].target
     );
@@ -145,7 +204,13 @@ fn a_closed_pipe_ends_quietly() {
         _ => Reply::lines(&vec![long.as_str(); 2000]),
     });
     let cli = TestEnv::with(&fake);
-    let mut child = KillOnDrop(cli.command(&["logs", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut child = KillOnDrop(
+        cli.command(&["logs", "web"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    );
     drop(child.0.stdout.take());
     assert_eq!(wait(&mut child.0), 0);
     let mut err = String::new();
@@ -168,26 +233,52 @@ fn events_are_printed_and_followed_without_duplicates() {
     static OPENED: AtomicUsize = AtomicUsize::new(0);
     let fake = FakeApi::start(|request| match request.target.contains("follow=true") {
         false => Reply::lines(&[&event(3, 0), &event(4, 0)]),
-        true if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => Reply::lines(&[&event(5, 0), "", &event(6, 0)]),
+        true if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => {
+            Reply::lines(&[&event(5, 0), "", &event(6, 0)])
+        }
         true => Reply::lines(&[&event(6, 0), &event(6, 1), &event(7, 0)]).hanging(),
     });
     let cli = TestEnv::with(&fake);
     let output = cli.run(&["events", "--since", "2"]).expect(0);
-    assert!(output.out.contains("shop/dev/web-0") && output.out.contains("event 4.0") && output.out.lines().count() == 3, "{}", output.out);
+    assert!(
+        output.out.contains("shop/dev/web-0")
+            && output.out.contains("event 4.0")
+            && output.out.lines().count() == 3,
+        "{}",
+        output.out
+    );
     assert!(output.out.starts_with("TIME "), "{}", output.out);
     let asked = &fake.requests_to("GET", "/v1/events")[0];
-    assert!(asked.target.contains("since=2") && asked.header("accept") == Some("application/x-ndjson"), "{asked:?}");
-    let mut child = KillOnDrop(cli.command(&["events", "-f", "--json"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    assert!(
+        asked.target.contains("since=2") && asked.header("accept") == Some("application/x-ndjson"),
+        "{asked:?}"
+    );
+    let mut child = KillOnDrop(
+        cli.command(&["events", "-f", "--json"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
     let mut read = std::io::BufReader::new(child.0.stdout.take().unwrap());
     let mut positions = Vec::new();
     while positions.last() != Some(&(7, 0)) {
         let mut line = String::new();
-        assert!(std::io::BufRead::read_line(&mut read, &mut line).unwrap() > 0, "ended early: {positions:?}");
+        assert!(
+            std::io::BufRead::read_line(&mut read, &mut line).unwrap() > 0,
+            "ended early: {positions:?}"
+        );
         let event: Event = serde_json::from_str(&line).unwrap();
         positions.push((event.index, event.n));
     }
     assert_eq!(positions, [(5, 0), (6, 0), (6, 1), (7, 0)]);
-    assert!(fake.requests_to("GET", "/v1/events").pop().unwrap().target.contains("since=5"));
+    assert!(
+        fake.requests_to("GET", "/v1/events")
+            .pop()
+            .unwrap()
+            .target
+            .contains("since=5")
+    );
     let started = Instant::now();
     interrupt(&child.0);
     assert_eq!(wait(&mut child.0), 130);
@@ -196,7 +287,15 @@ fn events_are_printed_and_followed_without_duplicates() {
 
 #[test]
 fn expired_events_are_an_error() {
-    let fake = FakeApi::start(|_| Reply::problem(410, "OPT-1104", "events after index 1 are no longer all kept"));
-    let output = TestEnv::with(&fake).run(&["events", "-f", "--since", "1"]).expect(3);
+    let fake = FakeApi::start(|_| {
+        Reply::problem(
+            410,
+            "OPT-1104",
+            "events after index 1 are no longer all kept",
+        )
+    });
+    let output = TestEnv::with(&fake)
+        .run(&["events", "-f", "--since", "1"])
+        .expect(3);
     assert!(output.err.contains("no longer all kept"), "{}", output.err);
 }

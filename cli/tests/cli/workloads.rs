@@ -13,34 +13,82 @@ use crate::harness::*;
 
 fn canary() -> Deployment {
     let baking = deployment(0xa1, "shop/dev/web", DeploymentPhase::Baking, 1);
-    Deployment { strategy: "canary".into(), from_release: Some(1), promoted: false, weight: Some(10), wanted: 1, ..baking }
+    Deployment {
+        strategy: "canary".into(),
+        from_release: Some(1),
+        promoted: false,
+        weight: Some(10),
+        wanted: 1,
+        ..baking
+    }
 }
 
 fn rolled_back() -> Deployment {
-    let reason = reason(&Reason::CommandNotFound { command: "pyhton3".into() });
-    Deployment { from_release: Some(1), reason, ..deployment(0xa2, "shop/dev/api", DeploymentPhase::RolledBack, 2) }
+    let reason = reason(&Reason::CommandNotFound {
+        command: "pyhton3".into(),
+    });
+    Deployment {
+        from_release: Some(1),
+        reason,
+        ..deployment(0xa2, "shop/dev/api", DeploymentPhase::RolledBack, 2)
+    }
 }
 
 fn failed_build() -> Deployment {
-    let reason = reason(&Reason::BuildFailed { why: "no compiler".into(), last_lines: vec![] });
-    Deployment { reason, created_at: Timestamp(1_700_000_009_000), ..deployment(0xa3, "shop/dev/docs", DeploymentPhase::Failed, 2) }
+    let reason = reason(&Reason::BuildFailed {
+        why: "no compiler".into(),
+        last_lines: vec![],
+    });
+    Deployment {
+        reason,
+        created_at: Timestamp(1_700_000_009_000),
+        ..deployment(0xa3, "shop/dev/docs", DeploymentPhase::Failed, 2)
+    }
 }
 
 fn workloads() -> Vec<Workload> {
-    let crash_loop = Reason::CrashLoop { restarts: 4, next_start: Timestamp(0), last: Box::new(Reason::ExitUnknown { what: "x".into() }) };
+    let crash_loop = Reason::CrashLoop {
+        restarts: 4,
+        next_start: Timestamp(0),
+        last: Box::new(Reason::ExitUnknown { what: "x".into() }),
+    };
     vec![
-        Workload { deployment: Some(rolled_back()), ..workload("shop/dev/api") },
+        Workload {
+            deployment: Some(rolled_back()),
+            ..workload("shop/dev/api")
+        },
         workload("shop/dev/docs"),
-        Workload { phase: WorkloadPhase::Degraded, copies_ready: 1, reason: reason(&crash_loop), ..workload("shop/dev/indexer") },
-        Workload { phase: WorkloadPhase::Deploying, copies_ready: 0, reason: reason(&Reason::NoNodes), ..workload("shop/dev/trainer") },
-        Workload { phase: WorkloadPhase::Deploying, deployment: Some(canary()), ..workload("shop/dev/web") },
+        Workload {
+            phase: WorkloadPhase::Degraded,
+            copies_ready: 1,
+            reason: reason(&crash_loop),
+            ..workload("shop/dev/indexer")
+        },
+        Workload {
+            phase: WorkloadPhase::Deploying,
+            copies_ready: 0,
+            reason: reason(&Reason::NoNodes),
+            ..workload("shop/dev/trainer")
+        },
+        Workload {
+            phase: WorkloadPhase::Deploying,
+            deployment: Some(canary()),
+            ..workload("shop/dev/web")
+        },
     ]
 }
 
 fn api(request: &RecordedRequest) -> Reply {
     let replicas = || {
         let replica = allocation("shop/dev/web", 0, Phase::Running, true);
-        vec![Allocation { id: AllocId(id(7)), release: 1, ..replica.clone() }, replica]
+        vec![
+            Allocation {
+                id: AllocId(id(7)),
+                release: 1,
+                ..replica.clone()
+            },
+            replica,
+        ]
     };
     match request.path() {
         "/v1/status" => Reply::json(json!({
@@ -48,7 +96,9 @@ fn api(request: &RecordedRequest) -> Reply {
             "copies_wanted": 11, "copies_ready": 7, "summary": "blog/dev/web has 0 of 1",
         })),
         "/v1/workloads" => Reply::json(page(workloads())),
-        "/v1/deployments" if request.target.contains("filter=phase+%3D") => Reply::json(page(vec![failed_build()])),
+        "/v1/deployments" if request.target.contains("filter=phase+%3D") => {
+            Reply::json(page(vec![failed_build()]))
+        }
         "/v1/deployments" => Reply::json(page(vec![failed_build(), rolled_back(), canary()])),
         "/v1/deploy" => Reply::json(DeployResponse {
             deployments: vec![canary(), rolled_back()],
@@ -65,8 +115,15 @@ fn api(request: &RecordedRequest) -> Reply {
 #[test]
 fn status_lists_problems_worst_first() {
     let fake = FakeApi::start(api);
-    let out = TestEnv::with(&fake).run(&["status", "-p", "shop"]).expect(0).out;
-    let headlines: Vec<&str> = out.lines().take_while(|line| !line.is_empty()).filter(|line| !line.starts_with(' ')).collect();
+    let out = TestEnv::with(&fake)
+        .run(&["status", "-p", "shop"])
+        .expect(0)
+        .out;
+    let headlines: Vec<&str> = out
+        .lines()
+        .take_while(|line| !line.is_empty())
+        .filter(|line| !line.starts_with(' '))
+        .collect();
     assert_eq!(
         headlines,
         [
@@ -76,7 +133,13 @@ fn status_lists_problems_worst_first() {
             "shop/dev/docs: build failed, 2/2 replicas ready",
         ]
     );
-    for part in ["pyhton3", "no compiler", "5 workloads, 7/10 replicas ready", "stable: release 1, 90%", "canary: release 2, 10%"] {
+    for part in [
+        "pyhton3",
+        "no compiler",
+        "5 workloads, 7/10 replicas ready",
+        "stable: release 1, 90%",
+        "canary: release 2, 10%",
+    ] {
         assert!(out.contains(part), "{part}: {out}");
     }
     assert!(!out.contains("blog/"), "{out}");
@@ -86,16 +149,28 @@ fn status_lists_problems_worst_first() {
 fn ps_labels_stable_and_canary_replicas() {
     let fake = FakeApi::start(api);
     let out = TestEnv::with(&fake).run(&["ps"]).expect(0).out;
-    assert!(out.contains("1 (stable)") && out.contains("2 (canary)"), "{out}");
+    assert!(
+        out.contains("1 (stable)") && out.contains("2 (canary)"),
+        "{out}"
+    );
 }
 
 #[test]
 fn ps_watch_prints_again() {
     let fake = FakeApi::start(api);
     let cli = TestEnv::with(&fake);
-    let mut child = cli.command(&["ps", "-w"]).stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let tables = lines.filter(|line| line.starts_with("REPLICA")).take(2).count();
+    let mut child = cli
+        .command(&["ps", "-w"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
+    let tables = lines
+        .filter(|line| line.starts_with("REPLICA"))
+        .take(2)
+        .count();
     child.kill().unwrap();
     child.wait().unwrap();
     assert_eq!(tables, 2);
@@ -106,10 +181,22 @@ fn deployments_are_filtered_by_workload_and_found_by_short_id() {
     let fake = FakeApi::start(api);
     let cli = TestEnv::with(&fake);
     let out = cli.run(&["deployments", "web"]).expect(0).out;
-    assert!(fake.requests_to("GET", "/v1/deployments")[0].target.contains("workload=web"));
+    assert!(
+        fake.requests_to("GET", "/v1/deployments")[0]
+            .target
+            .contains("workload=web")
+    );
     assert!(out.contains(" 000000a1") && out.contains("1/1"), "{out}");
-    assert!(!out.contains("2/2"), "finished deployments show no replica counts: {out}");
-    assert_eq!(cli.run(&["deployments", "--json", "show", "000000a1"]).expect(0).json()["strategy"], "canary");
+    assert!(
+        !out.contains("2/2"),
+        "finished deployments show no replica counts: {out}"
+    );
+    assert_eq!(
+        cli.run(&["deployments", "--json", "show", "000000a1"])
+            .expect(0)
+            .json()["strategy"],
+        "canary"
+    );
     cli.run(&["deployments", "show", "000000ff"]).expect(3);
 }
 
@@ -117,11 +204,21 @@ fn deployments_are_filtered_by_workload_and_found_by_short_id() {
 fn deploy_ends_with_every_workload_after_a_failure_and_a_timeout() {
     let fake = FakeApi::start(api);
     let cli = TestEnv::with(&fake);
-    cli.write("work/optimus.toml", "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\n");
+    cli.write(
+        "work/optimus.toml",
+        "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\n",
+    );
     let err = cli.run(&["deploy", "--timeout", "1s"]).expect(7).err;
-    assert!(err.contains("failed and was rolled back to release 1"), "{err}");
+    assert!(
+        err.contains("failed and was rolled back to release 1"),
+        "{err}"
+    );
     let last: Vec<&str> = err.lines().rev().take(3).collect();
-    for (line, start) in last.iter().zip(["in progress shop/dev/web", "unchanged   shop/dev/docs", "rolled back shop/dev/api"]) {
+    for (line, start) in last.iter().zip([
+        "in progress shop/dev/web",
+        "unchanged   shop/dev/docs",
+        "rolled back shop/dev/api",
+    ]) {
         assert!(line.starts_with(start), "{start}: {err}");
     }
 }
@@ -129,7 +226,17 @@ fn deploy_ends_with_every_workload_after_a_failure_and_a_timeout() {
 #[test]
 fn cancelling_a_run_asks_on_a_terminal() {
     let fake = FakeApi::start(api);
-    let output = TestEnv::with(&fake).run_on_a_terminal(&["runs", "docs", "--cancel", "4"], "n\n").expect(1);
-    assert!(output.out.contains("This will stop run 4 of shop/dev/docs"), "{}", output.out);
-    assert!(fake.requests().iter().all(|request| request.method == "GET"));
+    let output = TestEnv::with(&fake)
+        .run_on_a_terminal(&["runs", "docs", "--cancel", "4"], "n\n")
+        .expect(1);
+    assert!(
+        output.out.contains("This will stop run 4 of shop/dev/docs"),
+        "{}",
+        output.out
+    );
+    assert!(
+        fake.requests()
+            .iter()
+            .all(|request| request.method == "GET")
+    );
 }

@@ -31,7 +31,11 @@ pub struct FieldAlias {
 }
 
 const fn alias<T: ToSchema>(released: &'static str, standard: &'static str) -> FieldAlias {
-    FieldAlias { schema: T::name, released, standard }
+    FieldAlias {
+        schema: T::name,
+        released,
+        standard,
+    }
 }
 
 /// The fields that requests may set by either name. Each has a matching `#[serde(alias)]`.
@@ -53,7 +57,10 @@ pub const REQUEST_ALIASES: &[FieldAlias] = &[
 
 /// Returns the released name of a request field, given its standard name.
 pub fn released_request_field(standard: &str) -> Option<&'static str> {
-    REQUEST_ALIASES.iter().find(|alias| alias.standard == standard).map(|alias| alias.released)
+    REQUEST_ALIASES
+        .iter()
+        .find(|alias| alias.standard == standard)
+        .map(|alias| alias.released)
 }
 
 /// Implements `Serialize` with both names, and `Deserialize`, for types marked `#[serde(remote = "Self")]`. That
@@ -168,14 +175,26 @@ mod tests {
         let old = json!({"workloads": 1, "copies_wanted": 3, "copies_ready": 2});
         let new = json!({"workloads": 1, "copies_wanted": 3, "copies_ready": 2, "replicas_desired": 3, "replicas_ready": 2});
         for sent in [old, new.clone()] {
-            assert_eq!(serde_json::to_value(serde_json::from_value::<WorkloadGroup>(sent).unwrap()).unwrap(), new);
+            assert_eq!(
+                serde_json::to_value(serde_json::from_value::<WorkloadGroup>(sent).unwrap())
+                    .unwrap(),
+                new
+            );
         }
     }
 
     #[test]
     fn omitted_field_is_omitted_under_both_names() {
-        let side = TrafficSide { requests: 1, errors: 0, half_within_ms: Some(4), most_within_ms: None };
-        assert_eq!(serde_json::to_value(side).unwrap(), json!({"requests": 1, "errors": 0, "half_within_ms": 4, "p50_ms": 4}));
+        let side = TrafficSide {
+            requests: 1,
+            errors: 0,
+            half_within_ms: Some(4),
+            most_within_ms: None,
+        };
+        assert_eq!(
+            serde_json::to_value(side).unwrap(),
+            json!({"requests": 1, "errors": 0, "half_within_ms": 4, "p50_ms": 4})
+        );
     }
 
     #[test]

@@ -16,7 +16,11 @@ pub struct OtlpRequest {
     pub url: String,
     /// Request headers, such as an API key. They are stored encrypted, and replace all stored headers. If unset, the
     /// stored headers are kept as long as `url` is unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "optimus_common::secret::sent")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "optimus_common::secret::sent"
+    )]
     #[schema(value_type = Option<BTreeMap<String, String>>)]
     pub headers: Option<BTreeMap<String, SecretValue>>,
     /// Export the logs of replicas. Default: true.

@@ -133,7 +133,9 @@ pub struct PipelineRun {
 impl PipelineRun {
     /// Returns the `approve` stage that waits for a decision, if any.
     pub fn pending_approval(&self) -> Option<&PipelineStage> {
-        self.stages.iter().find(|stage| stage.spec.kind == StageKind::Approve && stage.status == StageStatus::Waiting)
+        self.stages.iter().find(|stage| {
+            stage.spec.kind == StageKind::Approve && stage.status == StageStatus::Waiting
+        })
     }
 }
 

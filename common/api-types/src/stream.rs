@@ -224,11 +224,25 @@ mod tests {
     #[test]
     fn client_messages_are_parsed_strictly() {
         let read = |text: &str| serde_json::from_str::<StreamClientMessage>(text);
-        let sub = |since| StreamClientMessage::Sub { channel: "nodes".into(), since, tail: None, max_hz: None };
-        assert_eq!(read(r#"{"type":"sub","channel":"nodes"}"#).unwrap(), sub(Since::Snapshot));
-        assert_eq!(read(r#"{"type":"sub","channel":"nodes","since":"now"}"#).unwrap(), sub(Since::Now));
+        let sub = |since| StreamClientMessage::Sub {
+            channel: "nodes".into(),
+            since,
+            tail: None,
+            max_hz: None,
+        };
+        assert_eq!(
+            read(r#"{"type":"sub","channel":"nodes"}"#).unwrap(),
+            sub(Since::Snapshot)
+        );
+        assert_eq!(
+            read(r#"{"type":"sub","channel":"nodes","since":"now"}"#).unwrap(),
+            sub(Since::Now)
+        );
         let after = r#"{"type":"sub","channel":"nodes","since":{"epoch":0,"seq":12}}"#;
-        assert_eq!(read(after).unwrap(), sub(Since::After { epoch: 0, seq: 12 }));
+        assert_eq!(
+            read(after).unwrap(),
+            sub(Since::After { epoch: 0, seq: 12 })
+        );
         assert!(read(r#"{"type":"sub","channel":"nodes","sinc":"now"}"#).is_err());
         assert!(read(r#"{"type":"sub","channel":"nodes","since":"yesterday"}"#).is_err());
     }

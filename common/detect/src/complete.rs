@@ -1,6 +1,8 @@
 //! Merges a detection result with the build settings of a project file.
 
-use optimus_common::spec::build::{AtRun, BuildNetwork, BuildPlan, Cache, PLACEHOLDER_IMAGE, Step, Tool};
+use optimus_common::spec::build::{
+    AtRun, BuildNetwork, BuildPlan, Cache, PLACEHOLDER_IMAGE, Step, Tool,
+};
 use optimus_common::spec::{BuildSource, Container, Driver, WorkloadSpec};
 
 use super::{Detected, explain, fetch, mentions};
@@ -21,34 +23,71 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
     let own_steps = has("steps");
     let mut detected = found.build;
     // The package manager may be needed by the user's own steps or by the start command.
-    let commands: Vec<String> = plan.steps.iter().map(|step| &step.run).chain([&spec.run]).map(explain::command_line).collect();
+    let commands: Vec<String> = plan
+        .steps
+        .iter()
+        .map(|step| &step.run)
+        .chain([&spec.run])
+        .map(explain::command_line)
+        .collect();
     // A script or a makefile can call any tool.
-    let runs_script = plan.steps.iter().any(|step| is_script(&explain::command_line(&step.run)));
-    let is_used = |tool: &str| !own_steps || runs_script || commands.iter().any(|command| mentions(command, tool));
-    detected.tools.retain(|tool| tool.at_run != AtRun::No || !REPLACEABLE_TOOLS.contains(&tool.name.as_str()) || is_used(&tool.name));
+    let runs_script = plan
+        .steps
+        .iter()
+        .any(|step| is_script(&explain::command_line(&step.run)));
+    let is_used = |tool: &str| {
+        !own_steps || runs_script || commands.iter().any(|command| mentions(command, tool))
+    };
+    detected.tools.retain(|tool| {
+        tool.at_run != AtRun::No
+            || !REPLACEABLE_TOOLS.contains(&tool.name.as_str())
+            || is_used(&tool.name)
+    });
     let mut fetch_steps = Vec::new();
     for step in std::mem::take(&mut detected.steps) {
         let Some(tool) = fetch::fetched_tool(&step) else {
             detected.steps.push(step);
             continue;
         };
-        let is_from_node = plan.network == BuildNetwork::None || plan.tools.iter().any(|requested| requested.name == tool);
+        let is_from_node = plan.network == BuildNetwork::None
+            || plan.tools.iter().any(|requested| requested.name == tool);
         if is_used(tool) && !is_from_node {
             fetch_steps.push(step.clone());
             detected.steps.push(step);
             continue;
         }
         if is_used(tool) {
-            detected.tools.push(Tool { name: tool.into(), version: None, why: "the build has no network".into(), at_run: AtRun::No });
+            detected.tools.push(Tool {
+                name: tool.into(),
+                version: None,
+                why: "the build has no network".into(),
+                at_run: AtRun::No,
+            });
         }
-        detected.caches.retain(|cache| step.fills.as_ref() != Some(&cache.name));
+        detected
+            .caches
+            .retain(|cache| step.fills.as_ref() != Some(&cache.name));
     }
-    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, exclude, .. } = detected;
+    let BuildPlan {
+        language,
+        tools,
+        steps,
+        dockerfile,
+        path,
+        env,
+        caches,
+        exclude,
+        ..
+    } = detected;
     plan.language = plan.language.take().or(language);
     // A requested version replaces the detected one. The tool's other details are kept.
     let requested_tools = std::mem::replace(&mut plan.tools, tools);
     for tool in requested_tools {
-        match plan.tools.iter_mut().find(|existing| existing.name == tool.name) {
+        match plan
+            .tools
+            .iter_mut()
+            .find(|existing| existing.name == tool.name)
+        {
             Some(existing) => {
                 existing.version = tool.version;
                 existing.why = tool.why;
@@ -58,10 +97,21 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
     }
     // A user's own step is never skipped because of a cache.
     let caches_overridden = has("caches");
-    let is_fetched = |cache: &Cache| fetch_steps.iter().any(|step| step.fills.as_ref() == Some(&cache.name));
-    plan.caches =
-        caches.into_iter().filter(|cache| !caches_overridden && (!own_steps || cache.key.is_empty() || is_fetched(cache))).collect();
-    let with_caches = |step: Step| Step { fills: step.fills.filter(|_| !caches_overridden), ..step };
+    let is_fetched = |cache: &Cache| {
+        fetch_steps
+            .iter()
+            .any(|step| step.fills.as_ref() == Some(&cache.name))
+    };
+    plan.caches = caches
+        .into_iter()
+        .filter(|cache| {
+            !caches_overridden && (!own_steps || cache.key.is_empty() || is_fetched(cache))
+        })
+        .collect();
+    let with_caches = |step: Step| Step {
+        fills: step.fills.filter(|_| !caches_overridden),
+        ..step
+    };
     plan.path = path;
     for (key, value) in env {
         plan.env.entry(key).or_insert(value);
@@ -70,12 +120,15 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
         plan.exclude = exclude;
     }
     if own_steps {
-        plan.steps.splice(..0, fetch_steps.into_iter().map(with_caches));
+        plan.steps
+            .splice(..0, fetch_steps.into_iter().map(with_caches));
         return;
     }
     if steps.is_empty() && dockerfile.is_none() {
         let needed = plan.tools.iter().filter(|tool| tool.at_run != AtRun::No);
-        spec.placement.constraints.extend(needed.filter_map(Tool::constraint));
+        spec.placement
+            .constraints
+            .extend(needed.filter_map(Tool::constraint));
         spec.build = None;
         return;
     }
@@ -102,10 +155,18 @@ mod tests {
     /// Completes a project with this lock file and `build` table, and returns its tools and the programs of its steps.
     fn completed(lock: &str, build: &str) -> (String, String) {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("package.json"), r#"{"scripts": {"start": "node app.js"}, "dependencies": {"ms": "2"}}"#).unwrap();
+        std::fs::write(
+            dir.path().join("package.json"),
+            r#"{"scripts": {"start": "node app.js"}, "dependencies": {"ms": "2"}}"#,
+        )
+        .unwrap();
         std::fs::write(dir.path().join(lock), "").unwrap();
         let found = detect(&Directory(dir.path().into()), &Options::default()).unwrap();
-        let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: dir.path().into(), environment: None };
+        let context = ParseContext {
+            default_project: Name::new("shop").ok(),
+            base_dir: dir.path().into(),
+            environment: None,
+        };
         let text = format!("name = \"web\"\nrun = \"node app.js\"\nbuild = {{ {build} }}\n");
         let mut parsed = parse_toml("optimus.toml", &text, &context).unwrap();
         let (name, source) = parsed.sources.iter().next().unwrap();
@@ -114,7 +175,11 @@ mod tests {
         let plan = spec.build.as_ref().unwrap();
         assert_eq!(plan.validation_errors(), []);
         let tools: Vec<&str> = plan.tools.iter().map(|tool| tool.name.as_str()).collect();
-        let programs: Vec<String> = plan.steps.iter().map(|step| step.run.argv()[0].clone()).collect();
+        let programs: Vec<String> = plan
+            .steps
+            .iter()
+            .map(|step| step.run.argv()[0].clone())
+            .collect();
         (tools.join(" "), programs.join(" "))
     }
 
@@ -124,11 +189,24 @@ mod tests {
         std::fs::write(dir.path().join("requirements.txt"), "celery\n").unwrap();
         let listing = Directory(dir.path().into());
         let options = Options::default();
-        let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: dir.path().into(), environment: None };
-        let parsed = parse_toml("optimus.toml", "name = \"web\"\nrun = \"celery worker\"\nbuild = \"auto\"\n", &context).unwrap();
+        let context = ParseContext {
+            default_project: Name::new("shop").ok(),
+            base_dir: dir.path().into(),
+            environment: None,
+        };
+        let parsed = parse_toml(
+            "optimus.toml",
+            "name = \"web\"\nrun = \"celery worker\"\nbuild = \"auto\"\n",
+            &context,
+        )
+        .unwrap();
         assert!(detect(&listing, &options).is_err());
-        let found = detect_build(&listing, &options, parsed.sources.values().next().unwrap()).unwrap();
-        assert_eq!(found.build.display_steps().last().unwrap(), "pip install -r requirements.txt");
+        let found =
+            detect_build(&listing, &options, parsed.sources.values().next().unwrap()).unwrap();
+        assert_eq!(
+            found.build.display_steps().last().unwrap(),
+            "pip install -r requirements.txt"
+        );
     }
 
     #[test]
@@ -137,14 +215,28 @@ mod tests {
             ("yarn.lock", "timeout = \"5m\"", "node", "npm yarn"),
             ("yarn.lock", "caches = false", "node", "npm yarn"),
             ("yarn.lock", "steps = [\"npm install\"]", "node", "npm"),
-            ("yarn.lock", "steps = [\"yarn install\"]", "node", "npm yarn"),
-            ("yarn.lock", "steps = [\"./build.sh\"]", "node", "npm ./build.sh"),
+            (
+                "yarn.lock",
+                "steps = [\"yarn install\"]",
+                "node",
+                "npm yarn",
+            ),
+            (
+                "yarn.lock",
+                "steps = [\"./build.sh\"]",
+                "node",
+                "npm ./build.sh",
+            ),
             ("yarn.lock", "network = \"none\"", "node yarn", "yarn"),
             ("yarn.lock", "tools = [\"yarn >= 1\"]", "node yarn", "yarn"),
             ("bun.lock", "steps = [\"npm install\"]", "node", "npm"),
             ("bun.lock", "steps = [\"bun install\"]", "node bun", "bun"),
         ] {
-            assert_eq!(completed(lock, build), (tools.into(), programs.into()), "{lock}, {build}");
+            assert_eq!(
+                completed(lock, build),
+                (tools.into(), programs.into()),
+                "{lock}, {build}"
+            );
         }
     }
 }

@@ -13,15 +13,18 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("the built-in regex is valid")
 }
 
-static EXPOSE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?:\s|$)"));
+static EXPOSE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?:\s|$)"));
 static STAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*FROM\s"));
 /// Matches the options and what follows them: `NONE`, or `CMD` and a command.
-static HEALTHCHECK: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*HEALTHCHECK\s+((?:--\S+\s+)*)(NONE\b|CMD\s+(\S.*))"));
+static HEALTHCHECK: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?im)^\s*HEALTHCHECK\s+((?:--\S+\s+)*)(NONE\b|CMD\s+(\S.*))"));
 /// Docker's default interval and timeout for a `HEALTHCHECK`.
 const HEALTHCHECK_DEFAULT: Span = Span::secs(30);
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
-    tree.first(&["Dockerfile", "Containerfile"]).map(str::to_owned)
+    tree.first(&["Dockerfile", "Containerfile"])
+        .map(str::to_owned)
 }
 
 /// Converts the image's `HEALTHCHECK` to a health check, so that deployments wait for it.
@@ -36,17 +39,26 @@ fn health(text: &str) -> Option<Health> {
         Err(_) => parse_line(line).ok()?,
     };
     let option = |name: &str| {
-        let word = found[1].split_whitespace().find_map(|word| word.strip_prefix(name));
+        let word = found[1]
+            .split_whitespace()
+            .find_map(|word| word.strip_prefix(name));
         word.and_then(|span| span.parse::<Span>().ok())
             .filter(|span| (Span::secs(1)..=Span::secs(3600)).contains(span))
             .unwrap_or(HEALTHCHECK_DEFAULT)
     };
-    Some(Health::Command { command, interval: option("--interval="), timeout: option("--timeout=") })
+    Some(Health::Command {
+        command,
+        interval: option("--interval="),
+        timeout: option("--timeout="),
+    })
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(file) = marker_file(tree) else {
-        return Err(DetectError::new("no Dockerfile found", "add one, or remove `build.language`"));
+        return Err(DetectError::new(
+            "no Dockerfile found",
+            "add one, or remove `build.language`",
+        ));
     };
     let text = tree.text(&file).unwrap_or_default();
     if !STAGE.is_match(&text) {
@@ -59,17 +71,39 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     draft.build.dockerfile = Some(file.clone());
     draft.tool("docker", None, &file, super::AtRun::No);
     // The last stage is the one that runs.
-    let exposed = EXPOSE.captures_iter(&text).last().and_then(|found| found[1].parse::<u16>().ok()).filter(|port| *port > 0);
+    let exposed = EXPOSE
+        .captures_iter(&text)
+        .last()
+        .and_then(|found| found[1].parse::<u16>().ok())
+        .filter(|port| *port > 0);
     let (port, because) = match exposed {
-        Some(port) => (Port::Given, format!("{file} exposes {port}; the node port is mapped to it")),
-        None => (Port::Given, format!("{file} exposes no port, so the port is passed in $PORT")),
+        Some(port) => (
+            Port::Given,
+            format!("{file} exposes {port}; the node port is mapped to it"),
+        ),
+        None => (
+            Port::Given,
+            format!("{file} exposes no port, so the port is passed in $PORT"),
+        ),
     };
-    if text.lines().any(|line| line.trim_start().to_ascii_uppercase().starts_with("VOLUME")) {
+    if text
+        .lines()
+        .any(|line| line.trim_start().to_ascii_uppercase().starts_with("VOLUME"))
+    {
         draft
             .notes
             .push(format!("{file} declares a VOLUME: its data is lost when the replica is removed; set `container.mounts` to keep it"));
     }
-    let process = Process { port, inner_port: exposed, health: health(&text), ..Process::default() };
-    draft.start = Some(Start { process, because: file, port_because: because });
+    let process = Process {
+        port,
+        inner_port: exposed,
+        health: health(&text),
+        ..Process::default()
+    };
+    draft.start = Some(Start {
+        process,
+        because: file,
+        port_because: because,
+    });
     Ok(())
 }

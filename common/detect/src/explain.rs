@@ -12,14 +12,22 @@ use super::{Decision, Detected, Port};
 pub(super) fn command_line(run: &CommandLine) -> String {
     match run {
         CommandLine::Shell(line) => line.clone(),
-        CommandLine::Argv(argv) => argv.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" "),
+        CommandLine::Argv(argv) => argv
+            .iter()
+            .map(|word| shell_word(word))
+            .collect::<Vec<_>>()
+            .join(" "),
     }
 }
 
 /// Quotes a command-line word only if necessary.
 fn shell_word(word: &str) -> std::borrow::Cow<'_, str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,^".contains(c);
-    if !word.is_empty() && word.chars().all(plain) { word.into() } else { shell_words::quote(word) }
+    if !word.is_empty() && word.chars().all(plain) {
+        word.into()
+    } else {
+        shell_words::quote(word)
+    }
 }
 
 pub(super) fn port(port: Port, because: &str) -> Decision {
@@ -28,16 +36,35 @@ pub(super) fn port(port: Port, because: &str) -> Decision {
         Port::Fixed(port) => (port.to_string(), format!("port = {port}")),
         Port::None => ("none".to_owned(), "port = \"auto\"".to_owned()),
     };
-    Decision { what: "port".into(), value, because: because.into(), change: Some(change) }
+    Decision {
+        what: "port".into(),
+        value,
+        because: because.into(),
+        change: Some(change),
+    }
 }
 
 /// Example version constraints for tools that have none yet.
-const EXAMPLES: [(&str, &str); 6] =
-    [("go", ">= 1.24"), ("java", ">= 21"), ("node", ">= 22"), ("php", ">= 8.3"), ("python", ">= 3.12"), ("ruby", ">= 3.3")];
+const EXAMPLES: [(&str, &str); 6] = [
+    ("go", ">= 1.24"),
+    ("java", ">= 21"),
+    ("node", ">= 22"),
+    ("php", ">= 8.3"),
+    ("python", ">= 3.12"),
+    ("ruby", ">= 3.3"),
+];
 
 fn tool(tool: &Tool) -> Decision {
-    let Tool { name, version, why, at_run: _ } = tool;
-    let example = EXAMPLES.iter().find(|(known, _)| known == name).map(|(_, version)| *version);
+    let Tool {
+        name,
+        version,
+        why,
+        at_run: _,
+    } = tool;
+    let example = EXAMPLES
+        .iter()
+        .find(|(known, _)| known == name)
+        .map(|(_, version)| *version);
     let example = version.as_deref().or(example);
     Decision {
         what: name.clone(),
@@ -50,7 +77,10 @@ fn tool(tool: &Tool) -> Decision {
 /// Formats a plan's steps as the value of `build`.
 pub(super) fn steps(build: &BuildPlan) -> String {
     // A package manager is also fetched for a user's own steps.
-    let steps = build.steps.iter().filter(|step| super::fetch::fetched_tool(step).is_none());
+    let steps = build
+        .steps
+        .iter()
+        .filter(|step| super::fetch::fetched_tool(step).is_none());
     let lines: Vec<String> = steps.map(|step| quoted(&command_line(&step.run))).collect();
     format!("[{}]", lines.join(", "))
 }
@@ -59,13 +89,24 @@ pub(super) fn steps(build: &BuildPlan) -> String {
 pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
     let build = &found.build;
     let is_step = |decision: &&Decision| build.steps.iter().any(|step| step.name == decision.what);
-    let mut all: Vec<Decision> = found.decisions.iter().filter(|d| d.what == "language").cloned().collect();
+    let mut all: Vec<Decision> = found
+        .decisions
+        .iter()
+        .filter(|d| d.what == "language")
+        .cloned()
+        .collect();
     all.extend(build.tools.iter().map(tool));
     all.extend(found.decisions.iter().filter(is_step).cloned());
     if let Some(last) = all.last_mut().filter(|_| !build.steps.is_empty()) {
         last.change = Some(format!("build = {}", steps(build)));
     }
-    all.extend(found.decisions.iter().filter(|d| d.what != "language" && !is_step(d)).cloned());
+    all.extend(
+        found
+            .decisions
+            .iter()
+            .filter(|d| d.what != "language" && !is_step(d))
+            .cloned(),
+    );
     if !build.caches.is_empty() {
         let at = |at: &CacheLocation| match at {
             CacheLocation::Home(path) => format!("~/{path}"),
@@ -81,10 +122,18 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
         let because = if keyed.is_empty() {
             "reused between builds".to_owned()
         } else {
-            format!("reinstalled when one of these files changes: {}", keyed.join(", "))
+            format!(
+                "reinstalled when one of these files changes: {}",
+                keyed.join(", ")
+            )
         };
         let change = Some("build = { caches = false }".into());
-        all.push(Decision { what: "caches".into(), value: value.join(", "), because, change });
+        all.push(Decision {
+            what: "caches".into(),
+            value: value.join(", "),
+            because,
+            change,
+        });
     }
     all
 }
@@ -92,9 +141,19 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
 /// Renders the output of `optimus init --explain`.
 pub fn explain(found: &Detected) -> String {
     let all = &found.decisions;
-    let width = all.iter().map(|decision| decision.what.len()).max().unwrap_or(0);
+    let width = all
+        .iter()
+        .map(|decision| decision.what.len())
+        .max()
+        .unwrap_or(0);
     let mut text = format!("Detected {}.\n\n", found.title);
-    for Decision { what, value, because, change } in all {
+    for Decision {
+        what,
+        value,
+        because,
+        change,
+    } in all
+    {
         let _ = writeln!(text, "{what:width$}  {value}");
         let _ = writeln!(text, "{:width$}    because: {because}", "");
         if let Some(change) = change {

@@ -18,16 +18,38 @@ pub(super) fn fetched_tool(step: &Step) -> Option<&str> {
 }
 
 /// Installs `tool` from the npm package `spec`. With `keep`, it stays in the artifact for start commands that call it.
-pub(super) fn with_npm(tree: &SourceTree<'_>, draft: &mut Draft, tool: &str, spec: &str, because: &str, keep: bool) {
+pub(super) fn with_npm(
+    tree: &SourceTree<'_>,
+    draft: &mut Draft,
+    tool: &str,
+    spec: &str,
+    because: &str,
+    keep: bool,
+) {
     // A cache's name is part of its key, so a different version gets a new cache.
     draft.keyed_cache(spec, NODE_DIR, vec!["package.json".into()]);
-    let mut argv = vec!["npm", "install", "--prefix", NODE_DIR, "--no-save", "--no-audit", "--no-fund", spec];
+    let mut argv = vec![
+        "npm",
+        "install",
+        "--prefix",
+        NODE_DIR,
+        "--no-save",
+        "--no-audit",
+        "--no-fund",
+        spec,
+    ];
     // With a prefix, npm does not read the project's settings, which may name the only reachable registry.
-    if tree.text(".npmrc").is_some_and(|text| text.lines().any(|line| line.starts_with("registry"))) {
+    if tree
+        .text(".npmrc")
+        .is_some_and(|text| text.lines().any(|line| line.starts_with("registry")))
+    {
         argv.extend(["--globalconfig", ".npmrc"]);
     }
     draft.cached_step(Some(spec), &format!("{STEP_PREFIX}{tool}"), because, &argv);
-    draft.build.path.push(format!("{NODE_DIR}/node_modules/.bin"));
+    draft
+        .build
+        .path
+        .push(format!("{NODE_DIR}/node_modules/.bin"));
     if !keep {
         draft.build.exclude.push(NODE_DIR.into());
     }
@@ -35,17 +57,46 @@ pub(super) fn with_npm(tree: &SourceTree<'_>, draft: &mut Draft, tool: &str, spe
 
 /// Installs `tool` from PyPI into a virtual environment of its own, unless the node's copy will do.
 pub(super) fn with_pip(tree: &SourceTree<'_>, draft: &mut Draft, tool: &str, because: &str) {
-    let pinned = versions::from_version_manager(tree, &[tool]).and_then(|(text, _)| versions::numbers(&text));
-    let pinned = pinned.map(|parts| parts.iter().map(u64::to_string).collect::<Vec<_>>().join("."));
-    let spec = pinned.as_ref().map_or_else(|| tool.to_owned(), |version| format!("{tool}=={version}.*"));
+    let pinned = versions::from_version_manager(tree, &[tool])
+        .and_then(|(text, _)| versions::numbers(&text));
+    let pinned = pinned.map(|parts| {
+        parts
+            .iter()
+            .map(u64::to_string)
+            .collect::<Vec<_>>()
+            .join(".")
+    });
+    let spec = pinned
+        .as_ref()
+        .map_or_else(|| tool.to_owned(), |version| format!("{tool}=={version}.*"));
     // Only the tool goes on PATH. Its environment's `python` would be mistaken for the project's.
     let install = format!(
         "(mkdir -p {PYTHON_DIR}/bin && cd {PYTHON_DIR} && python3 -m venv env && env/bin/pip install -q \"{spec}\" && ln -s ../env/bin/{tool} bin)"
     );
     // A node that has the tool may lack pip, so its copy is also the fallback for a pinned version.
-    let script = if pinned.is_some() { format!("{install} || command -v {tool}") } else { format!("command -v {tool} || {install}") };
-    draft.keyed_cache(&spec, PYTHON_DIR, vec![if tool == "pipenv" { "Pipfile" } else { "pyproject.toml" }.into()]);
-    draft.cached_step(Some(&spec), &format!("{STEP_PREFIX}{tool}"), because, &["sh", "-c", &script]);
+    let script = if pinned.is_some() {
+        format!("{install} || command -v {tool}")
+    } else {
+        format!("command -v {tool} || {install}")
+    };
+    draft.keyed_cache(
+        &spec,
+        PYTHON_DIR,
+        vec![
+            if tool == "pipenv" {
+                "Pipfile"
+            } else {
+                "pyproject.toml"
+            }
+            .into(),
+        ],
+    );
+    draft.cached_step(
+        Some(&spec),
+        &format!("{STEP_PREFIX}{tool}"),
+        because,
+        &["sh", "-c", &script],
+    );
     draft.build.path.push(format!("{PYTHON_DIR}/bin"));
     draft.build.exclude.push(PYTHON_DIR.into());
 }

@@ -28,13 +28,26 @@ pub fn runnable(dir: &Path) -> Result<PathBuf, JarError> {
         move |source| JarError::Read { path, source }
     };
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(failed(dir))?.take(10 * JARS_MAX) {
+    for entry in std::fs::read_dir(dir)
+        .map_err(failed(dir))?
+        .take(10 * JARS_MAX)
+    {
         let path = entry.map_err(failed(dir))?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("");
-        let Some(stem) = name.strip_suffix(".jar") else { continue };
-        let is_auxiliary =
-            ["-plain", "-sources", "-javadoc", "-tests"].iter().any(|end| stem.ends_with(end)) || stem.starts_with("original-");
-        if !is_auxiliary && found.len() < JARS_MAX && has_main_class(&path).map_err(failed(&path))? {
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or("");
+        let Some(stem) = name.strip_suffix(".jar") else {
+            continue;
+        };
+        let is_auxiliary = ["-plain", "-sources", "-javadoc", "-tests"]
+            .iter()
+            .any(|end| stem.ends_with(end))
+            || stem.starts_with("original-");
+        if !is_auxiliary
+            && found.len() < JARS_MAX
+            && has_main_class(&path).map_err(failed(&path))?
+        {
             found.push(path);
         }
     }
@@ -42,13 +55,21 @@ pub fn runnable(dir: &Path) -> Result<PathBuf, JarError> {
     match found.as_slice() {
         [] => Err(JarError::None(dir.to_owned())),
         [one] => Ok(one.clone()),
-        several => Err(JarError::Several(several.iter().map(|jar| jar.display().to_string()).collect::<Vec<_>>().join(", "))),
+        several => Err(JarError::Several(
+            several
+                .iter()
+                .map(|jar| jar.display().to_string())
+                .collect::<Vec<_>>()
+                .join(", "),
+        )),
     }
 }
 
 fn has_main_class(path: &Path) -> io::Result<bool> {
     let mut jar = zip::ZipArchive::new(File::open(path)?)?;
-    let Ok(manifest) = jar.by_name("META-INF/MANIFEST.MF") else { return Ok(false) };
+    let Ok(manifest) = jar.by_name("META-INF/MANIFEST.MF") else {
+        return Ok(false);
+    };
     let mut text = String::new();
     // A manifest that is not text names no main class.
     let read = manifest.take(MANIFEST_MAX).read_to_string(&mut text);
@@ -64,7 +85,11 @@ mod tests {
 
     fn jar(path: PathBuf, manifest: &str) {
         let mut jar = zip::ZipWriter::new(File::create(path).unwrap());
-        jar.start_file("META-INF/MANIFEST.MF", zip::write::SimpleFileOptions::default()).unwrap();
+        jar.start_file(
+            "META-INF/MANIFEST.MF",
+            zip::write::SimpleFileOptions::default(),
+        )
+        .unwrap();
         jar.write_all(manifest.as_bytes()).unwrap();
         jar.finish().unwrap();
     }
@@ -81,7 +106,12 @@ mod tests {
         jar(at("shop-1.0-plain.jar"), main);
         assert_eq!(runnable(dir.path()).unwrap(), at("shop-1.0.jar"));
         jar(at("tool.jar"), main);
-        assert!(runnable(dir.path()).unwrap_err().to_string().contains("tool.jar"));
+        assert!(
+            runnable(dir.path())
+                .unwrap_err()
+                .to_string()
+                .contains("tool.jar")
+        );
         std::fs::write(at("broken.jar"), "no zip").unwrap();
         assert!(matches!(runnable(dir.path()), Err(JarError::Read { .. })));
     }

@@ -10,7 +10,12 @@ use roxmltree::{Document, Node};
 use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, Health, Port, port_of, versions};
 
-const GRADLE: [&str; 4] = ["build.gradle", "build.gradle.kts", "settings.gradle", "settings.gradle.kts"];
+const GRADLE: [&str; 4] = [
+    "build.gradle",
+    "build.gradle.kts",
+    "settings.gradle",
+    "settings.gradle.kts",
+];
 /// A JVM with a framework does not start in the default 128M.
 const MEMORY: &str = "384M..768M";
 /// Heap size as a share of the memory limit. The JVM's default is 25%.
@@ -29,16 +34,24 @@ static GRADLE_JAVA: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 /// Matches a toolchain declaration, for which Gradle accepts no other major version.
-static GRADLE_TOOLCHAIN: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?:JavaLanguageVersion\.of|jvmToolchain)\(\s*(\d+)"));
-static ROOT_PROJECT: LazyLock<Regex> = LazyLock::new(|| pattern(r#"rootProject\.name\s*=\s*["']([^"']+)["']"#));
+static GRADLE_TOOLCHAIN: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?:JavaLanguageVersion\.of|jvmToolchain)\(\s*(\d+)"));
+static ROOT_PROJECT: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"rootProject\.name\s*=\s*["']([^"']+)["']"#));
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
-    tree.first(&["pom.xml"]).or_else(|| tree.first(&GRADLE)).map(str::to_owned)
+    tree.first(&["pom.xml"])
+        .or_else(|| tree.first(&GRADLE))
+        .map(str::to_owned)
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     draft.memory = Some(MEMORY);
-    if tree.has("pom.xml") { maven(tree, draft) } else { gradle(tree, draft) }
+    if tree.has("pom.xml") {
+        maven(tree, draft)
+    } else {
+        gradle(tree, draft)
+    }
 }
 
 /// A web framework and the variable from which it reads its port.
@@ -50,11 +63,31 @@ struct Framework {
 }
 
 static FRAMEWORKS: [Framework; 5] = [
-    Framework { name: "Spring Boot", markers: &["spring-boot", "springframework.boot"], port: "SERVER_PORT" },
-    Framework { name: "Quarkus", markers: &["quarkus"], port: "QUARKUS_HTTP_PORT" },
-    Framework { name: "Micronaut", markers: &["micronaut"], port: "MICRONAUT_SERVER_PORT" },
-    Framework { name: "Helidon", markers: &["helidon"], port: "SERVER_PORT" },
-    Framework { name: "Ktor", markers: &["ktor"], port: "PORT" },
+    Framework {
+        name: "Spring Boot",
+        markers: &["spring-boot", "springframework.boot"],
+        port: "SERVER_PORT",
+    },
+    Framework {
+        name: "Quarkus",
+        markers: &["quarkus"],
+        port: "QUARKUS_HTTP_PORT",
+    },
+    Framework {
+        name: "Micronaut",
+        markers: &["micronaut"],
+        port: "MICRONAUT_SERVER_PORT",
+    },
+    Framework {
+        name: "Helidon",
+        markers: &["helidon"],
+        port: "SERVER_PORT",
+    },
+    Framework {
+        name: "Ktor",
+        markers: &["ktor"],
+        port: "PORT",
+    },
 ];
 
 /// Infers the port of a program without a framework from its sources.
@@ -63,9 +96,15 @@ fn port_in_sources(tree: &SourceTree<'_>, manifest: &str) -> (Port, String) {
     let mut fixed = None;
     for _ in 0..SOURCE_DIRS_MAX {
         let Some(dir) = dirs.pop() else { break };
-        for name in tree.files(&dir).into_iter().filter(|name| name.ends_with(".java") || name.ends_with(".kt")) {
+        for name in tree
+            .files(&dir)
+            .into_iter()
+            .filter(|name| name.ends_with(".java") || name.ends_with(".kt"))
+        {
             let path = format!("{dir}/{name}");
-            let Some(source) = tree.peek(&path) else { continue };
+            let Some(source) = tree.peek(&path) else {
+                continue;
+            };
             match port_of(&name, &source) {
                 (Port::Given, because) => return (Port::Given, because),
                 // Outside the main class, a number may be another service's port.
@@ -73,21 +112,35 @@ fn port_in_sources(tree: &SourceTree<'_>, manifest: &str) -> (Port, String) {
                 _ => {}
             }
         }
-        dirs.extend(tree.dirs(&dir).into_iter().map(|name| format!("{dir}/{name}")));
+        dirs.extend(
+            tree.dirs(&dir)
+                .into_iter()
+                .map(|name| format!("{dir}/{name}")),
+        );
     }
-    fixed.unwrap_or_else(|| (Port::None, format!("{manifest} uses no known web framework, and no port was found in the sources")))
+    fixed.unwrap_or_else(|| {
+        (
+            Port::None,
+            format!("{manifest} uses no known web framework, and no port was found in the sources"),
+        )
+    })
 }
 
 /// Sets the start command for the built jar.
 fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, jar: &str) {
-    let framework = FRAMEWORKS.iter().find(|framework| framework.markers.iter().any(|sign| text.contains(sign)));
+    let framework = FRAMEWORKS
+        .iter()
+        .find(|framework| framework.markers.iter().any(|sign| text.contains(sign)));
     if let Some(framework) = framework {
         draft.title = format!("{} with {}", draft.title, framework.name);
     }
     let java = format!("java {HEAP} -jar {jar}");
     match framework {
         Some(framework) if framework.port != "PORT" => {
-            draft.set_web_start(format!("{}=$PORT exec {java}", framework.port), format!("{manifest} uses {}", framework.name));
+            draft.set_web_start(
+                format!("{}=$PORT exec {java}", framework.port),
+                format!("{manifest} uses {}", framework.name),
+            );
         }
         Some(framework) => draft.set_web_start(java, format!("{manifest} uses {}", framework.name)),
         None => {
@@ -104,8 +157,16 @@ fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, j
 
 /// Copies the runnable jar in `jars` to `app.jar` and drops the `output` directory, unless the Procfile runs from it.
 fn keep_jar(draft: &mut Draft, jars: &str, output: &str) {
-    if !draft.commands().iter().any(|command| command.contains(&format!("{output}/"))) {
-        draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", jars, "app.jar"]);
+    if !draft
+        .commands()
+        .iter()
+        .any(|command| command.contains(&format!("{output}/")))
+    {
+        draft.step(
+            "choose",
+            "the only jar with a main class",
+            &["optimus", "pick-jar", jars, "app.jar"],
+        );
         draft.build.exclude.push(output.into());
     }
 }
@@ -113,7 +174,9 @@ fn keep_jar(draft: &mut Draft, jars: &str, output: &str) {
 fn version_from_files(tree: &SourceTree<'_>) -> Option<(Option<String>, &'static str)> {
     if let Some(text) = tree.text("system.properties") {
         let version = text.lines().find_map(|line| {
-            line.trim().strip_prefix("java.runtime.version").map(|rest| rest.trim_start_matches([' ', '=', ':']).to_owned())
+            line.trim()
+                .strip_prefix("java.runtime.version")
+                .map(|rest| rest.trim_start_matches([' ', '=', ':']).to_owned())
         });
         if let Some(version) = version {
             return Some((at_least(&version), "system.properties"));
@@ -122,28 +185,51 @@ fn version_from_files(tree: &SourceTree<'_>) -> Option<(Option<String>, &'static
     if let Some(text) = tree.text(".java-version") {
         return Some((at_least(text.trim()), ".java-version"));
     }
-    if let Some(version) = tree.text(".sdkmanrc").and_then(|text| text.lines().find_map(|line| at_least(line.strip_prefix("java=")?))) {
+    if let Some(version) = tree.text(".sdkmanrc").and_then(|text| {
+        text.lines()
+            .find_map(|line| at_least(line.strip_prefix("java=")?))
+    }) {
         return Some((Some(version), ".sdkmanrc"));
     }
-    versions::from_version_manager(tree, &["java"]).map(|(version, file)| (at_least(&version), file))
+    versions::from_version_manager(tree, &["java"])
+        .map(|(version, file)| (at_least(&version), file))
 }
 
 /// Converts a Java version to a minimum constraint. `1.8` means 8.
 fn at_least(text: &str) -> Option<String> {
-    let digits = text.trim().trim_start_matches(|c: char| !c.is_ascii_digit());
-    versions::at_least(digits.strip_prefix("1.").unwrap_or(digits).split('.').next()?)
+    let digits = text
+        .trim()
+        .trim_start_matches(|c: char| !c.is_ascii_digit());
+    versions::at_least(
+        digits
+            .strip_prefix("1.")
+            .unwrap_or(digits)
+            .split('.')
+            .next()?,
+    )
 }
 
 fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let text = tree.text("pom.xml").unwrap_or_default();
-    let document = Document::parse(&text)
-        .map_err(|error| DetectError::new(format!("cannot parse pom.xml: {error}"), "fix the file; run `mvn validate` for details"))?;
+    let document = Document::parse(&text).map_err(|error| {
+        DetectError::new(
+            format!("cannot parse pom.xml: {error}"),
+            "fix the file; run `mvn validate` for details",
+        )
+    })?;
     let project = document.root_element();
     let child_text = |node: Node<'_, '_>, name: &str| {
-        node.children().find(|n| n.tag_name().name() == name).and_then(|n| n.text()).map(|t| t.trim().to_owned())
+        node.children()
+            .find(|n| n.tag_name().name() == name)
+            .and_then(|n| n.text())
+            .map(|t| t.trim().to_owned())
     };
-    let modules: Vec<String> =
-        project.descendants().filter(|n| n.tag_name().name() == "module").filter_map(|n| n.text()).map(|t| t.trim().to_owned()).collect();
+    let modules: Vec<String> = project
+        .descendants()
+        .filter(|n| n.tag_name().name() == "module")
+        .filter_map(|n| n.text())
+        .map(|t| t.trim().to_owned())
+        .collect();
     if child_text(project, "packaging").as_deref() == Some("pom") || !modules.is_empty() {
         return Err(DetectError::new(
             format!("pom.xml only aggregates modules: {}", modules.join(", ")),
@@ -154,24 +240,50 @@ fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         ));
     }
     draft.title = "Java".into();
-    let property = |name: &str| project.children().find(|n| n.tag_name().name() == "properties").and_then(|p| child_text(p, name));
-    let requested =
-        ["maven.compiler.release", "java.version", "maven.compiler.target", "maven.compiler.source"].into_iter().find_map(property);
-    let (version, because) = version_from_files(tree).unwrap_or_else(|| (requested.as_deref().and_then(at_least), "pom.xml"));
+    let property = |name: &str| {
+        project
+            .children()
+            .find(|n| n.tag_name().name() == "properties")
+            .and_then(|p| child_text(p, name))
+    };
+    let requested = [
+        "maven.compiler.release",
+        "java.version",
+        "maven.compiler.target",
+        "maven.compiler.source",
+    ]
+    .into_iter()
+    .find_map(property);
+    let (version, because) = version_from_files(tree)
+        .unwrap_or_else(|| (requested.as_deref().and_then(at_least), "pom.xml"));
     draft.tool("java", version, because, AtRun::Any);
 
     let has_wrapper = tree.has("mvnw") && tree.has(".mvn/wrapper/maven-wrapper.properties");
     if has_wrapper {
         // Run through sh, because the checkout may have lost the executable bit.
-        draft.step("build", "mvnw", &["sh", "mvnw", "-B", "-DskipTests", "clean", "package"]);
+        draft.step(
+            "build",
+            "mvnw",
+            &["sh", "mvnw", "-B", "-DskipTests", "clean", "package"],
+        );
         draft.cache("maven itself", ".m2/wrapper");
     } else {
         draft.tool("mvn", None, "pom.xml", AtRun::No);
-        draft.step("build", "pom.xml", &["mvn", "-B", "-DskipTests", "clean", "package"]);
+        draft.step(
+            "build",
+            "pom.xml",
+            &["mvn", "-B", "-DskipTests", "clean", "package"],
+        );
     }
     draft.cache("jars", ".m2/repository");
     if text.contains("quarkus-maven-plugin") {
-        start(tree, draft, "pom.xml", &text, "target/quarkus-app/quarkus-run.jar");
+        start(
+            tree,
+            draft,
+            "pom.xml",
+            &text,
+            "target/quarkus-app/quarkus-run.jar",
+        );
         return Ok(());
     }
     keep_jar(draft, "target", "target");
@@ -193,15 +305,30 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
             "add it to the source (`*.jar` in .gitignore often excludes it): `git add -f gradle/wrapper/gradle-wrapper.jar`",
         ));
     }
-    let text: String =
-        ["build.gradle", "build.gradle.kts", "gradle/libs.versions.toml"].iter().filter_map(|file| tree.text(file)).collect();
+    let text: String = [
+        "build.gradle",
+        "build.gradle.kts",
+        "gradle/libs.versions.toml",
+    ]
+    .iter()
+    .filter_map(|file| tree.text(file))
+    .collect();
     draft.title = "Java".into();
-    let requested = GRADLE_JAVA.captures(&text).and_then(|found| at_least(&found[1]));
-    let settings: String = ["settings.gradle", "settings.gradle.kts"].iter().filter_map(|file| tree.text(file)).collect();
+    let requested = GRADLE_JAVA
+        .captures(&text)
+        .and_then(|found| at_least(&found[1]));
+    let settings: String = ["settings.gradle", "settings.gradle.kts"]
+        .iter()
+        .filter_map(|file| tree.text(file))
+        .collect();
     // The foojay resolver downloads a missing toolchain.
-    let toolchain = GRADLE_TOOLCHAIN.captures(&text).filter(|_| !settings.contains("foojay"));
+    let toolchain = GRADLE_TOOLCHAIN
+        .captures(&text)
+        .filter(|_| !settings.contains("foojay"));
     let exact = toolchain.map(|found| (versions::pin(&found[1], 1), manifest));
-    let (version, because) = exact.or_else(|| version_from_files(tree)).unwrap_or((requested, manifest));
+    let (version, because) = exact
+        .or_else(|| version_from_files(tree))
+        .unwrap_or((requested, manifest));
     draft.tool("java", version, because, AtRun::Any);
     draft.cache("gradle and its jars", ".gradle");
     let mut gradle = |task: &str, skip: &[&str]| {
@@ -211,15 +338,32 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     };
     if text.contains("quarkus") {
         gradle("build", &["-x", "check"]);
-        start(tree, draft, manifest, &text, "build/quarkus-app/quarkus-run.jar");
+        start(
+            tree,
+            draft,
+            manifest,
+            &text,
+            "build/quarkus-app/quarkus-run.jar",
+        );
         return Ok(());
     }
-    let fat = ["spring-boot", "org.springframework.boot", "shadow", "micronaut"].iter().any(|sign| text.contains(sign));
-    let application =
-        pattern(r#"(?m)^\s*(?:id\s*\(?\s*["']application["']|application\b|`application`)|apply plugin:\s*["']application["']"#);
+    let fat = [
+        "spring-boot",
+        "org.springframework.boot",
+        "shadow",
+        "micronaut",
+    ]
+    .iter()
+    .any(|sign| text.contains(sign));
+    let application = pattern(
+        r#"(?m)^\s*(?:id\s*\(?\s*["']application["']|application\b|`application`)|apply plugin:\s*["']application["']"#,
+    );
     // Ratpack's plugin applies the application plugin.
     if !fat && (application.is_match(&text) || text.contains("ratpack")) {
-        let Some(name) = ROOT_PROJECT.captures(&settings).map(|found| found[1].to_owned()) else {
+        let Some(name) = ROOT_PROJECT
+            .captures(&settings)
+            .map(|found| found[1].to_owned())
+        else {
             return Err(DetectError::new(
                 "the project has no name, so the name of its start script is unknown",
                 "add `rootProject.name = \"NAME\"` to settings.gradle",
@@ -227,11 +371,19 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         };
         gradle("installDist", &[]);
         let run = format!("build/install/{name}/bin/{name}");
-        let (port, port_because) = match ["ktor", "ratpack"].into_iter().find(|name| text.contains(name)) {
+        let (port, port_because) = match ["ktor", "ratpack"]
+            .into_iter()
+            .find(|name| text.contains(name))
+        {
             Some(framework) => (Port::Given, format!("{manifest} uses {framework}")),
             None => port_in_sources(tree, manifest),
         };
-        draft.set_start(run, format!("{manifest} uses the application plugin"), port, port_because);
+        draft.set_start(
+            run,
+            format!("{manifest} uses the application plugin"),
+            port,
+            port_because,
+        );
         return Ok(());
     }
     gradle("build", &["-x", "check"]);

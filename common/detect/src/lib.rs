@@ -63,7 +63,10 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { language: None, containers: true }
+        Options {
+            language: None,
+            containers: true,
+        }
     }
 }
 
@@ -110,7 +113,11 @@ pub enum Health {
     /// An HTTP request for this path must succeed.
     Path(&'static str),
     /// This command must succeed inside the replica.
-    Command { command: CommandLine, interval: Span, timeout: Span },
+    Command {
+        command: CommandLine,
+        interval: Span,
+        timeout: Span,
+    },
 }
 
 /// One choice that detection made.
@@ -137,7 +144,11 @@ pub struct DetectError {
 
 impl DetectError {
     fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        DetectError { message: message.into(), hint: hint.into(), nothing: false }
+        DetectError {
+            message: message.into(),
+            hint: hint.into(),
+            nothing: false,
+        }
     }
 }
 
@@ -151,18 +162,78 @@ struct Language {
 
 /// The languages in order of precedence.
 const DETECTORS: [Language; 12] = [
-    Language { id: "docker", name: "a Dockerfile", marker_file: docker::marker_file, plan: docker::plan },
-    Language { id: "go", name: "Go", marker_file: go::marker_file, plan: go::plan },
-    Language { id: "rust", name: "Rust", marker_file: rust::marker_file, plan: rust::plan },
-    Language { id: "java", name: "Java", marker_file: java::marker_file, plan: java::plan },
-    Language { id: "dotnet", name: ".NET", marker_file: dotnet::marker_file, plan: dotnet::plan },
-    Language { id: "python", name: "Python", marker_file: python::marker_file, plan: python::plan },
-    Language { id: "ruby", name: "Ruby", marker_file: ruby::marker_file, plan: ruby::plan },
-    Language { id: "php", name: "PHP", marker_file: php::marker_file, plan: php::plan },
-    Language { id: "deno", name: "Deno", marker_file: deno::marker_file, plan: deno::plan },
-    Language { id: "node", name: "Node.js", marker_file: node::marker_file, plan: node::plan },
-    Language { id: "static", name: "a static site", marker_file: site::marker_file, plan: site::plan },
-    Language { id: "shell", name: "start.sh", marker_file: site::shell_marker_file, plan: site::plan_shell },
+    Language {
+        id: "docker",
+        name: "a Dockerfile",
+        marker_file: docker::marker_file,
+        plan: docker::plan,
+    },
+    Language {
+        id: "go",
+        name: "Go",
+        marker_file: go::marker_file,
+        plan: go::plan,
+    },
+    Language {
+        id: "rust",
+        name: "Rust",
+        marker_file: rust::marker_file,
+        plan: rust::plan,
+    },
+    Language {
+        id: "java",
+        name: "Java",
+        marker_file: java::marker_file,
+        plan: java::plan,
+    },
+    Language {
+        id: "dotnet",
+        name: ".NET",
+        marker_file: dotnet::marker_file,
+        plan: dotnet::plan,
+    },
+    Language {
+        id: "python",
+        name: "Python",
+        marker_file: python::marker_file,
+        plan: python::plan,
+    },
+    Language {
+        id: "ruby",
+        name: "Ruby",
+        marker_file: ruby::marker_file,
+        plan: ruby::plan,
+    },
+    Language {
+        id: "php",
+        name: "PHP",
+        marker_file: php::marker_file,
+        plan: php::plan,
+    },
+    Language {
+        id: "deno",
+        name: "Deno",
+        marker_file: deno::marker_file,
+        plan: deno::plan,
+    },
+    Language {
+        id: "node",
+        name: "Node.js",
+        marker_file: node::marker_file,
+        plan: node::plan,
+    },
+    Language {
+        id: "static",
+        name: "a static site",
+        marker_file: site::marker_file,
+        plan: site::plan,
+    },
+    Language {
+        id: "shell",
+        name: "start.sh",
+        marker_file: site::shell_marker_file,
+        plan: site::plan_shell,
+    },
 ];
 
 /// The valid values of `build.language`.
@@ -211,38 +282,75 @@ impl Draft {
     fn cached_step(&mut self, cache: Option<&str>, name: &str, because: &str, argv: &[&str]) {
         let run = CommandLine::Argv(argv.iter().map(|word| (*word).to_owned()).collect());
         let value = explain::command_line(&run);
-        self.build.steps.push(Step { name: name.into(), run, fills: cache.map(str::to_owned) });
-        self.decisions.push(Decision { what: name.into(), value, because: because.into(), change: None });
+        self.build.steps.push(Step {
+            name: name.into(),
+            run,
+            fills: cache.map(str::to_owned),
+        });
+        self.decisions.push(Decision {
+            what: name.into(),
+            value,
+            because: because.into(),
+            change: None,
+        });
     }
 
     fn tool(&mut self, name: &str, version: Option<String>, because: &str, at_run: AtRun) {
-        self.build.tools.push(Tool { name: name.into(), version, why: because.into(), at_run });
+        self.build.tools.push(Tool {
+            name: name.into(),
+            version,
+            why: because.into(),
+            at_run,
+        });
     }
 
     /// Adds a cache below the build's home or, for a path such as `./target`, below the source.
     fn cache(&mut self, name: &str, at: &str) {
-        let at = at.strip_prefix("./").map_or_else(|| CacheLocation::Home(at.into()), |at| CacheLocation::Source(at.into()));
-        self.build.caches.push(Cache { name: name.into(), at, key: vec![] });
+        let at = at.strip_prefix("./").map_or_else(
+            || CacheLocation::Home(at.into()),
+            |at| CacheLocation::Source(at.into()),
+        );
+        self.build.caches.push(Cache {
+            name: name.into(),
+            at,
+            key: vec![],
+        });
     }
 
     /// Adds a cache of installed dependencies that is valid only for the exact contents of the `key` files.
     fn keyed_cache(&mut self, name: &str, at: &str, key: Vec<String>) {
-        self.build.caches.push(Cache { name: name.into(), at: CacheLocation::Source(at.into()), key });
+        self.build.caches.push(Cache {
+            name: name.into(),
+            at: CacheLocation::Source(at.into()),
+            key,
+        });
     }
 
     fn build_env(&mut self, pairs: &[(&str, &str)]) {
-        self.build.env.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        self.build.env.extend(
+            pairs
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+        );
     }
 
     fn run_env(&mut self, pairs: &[(&str, &str)]) {
-        self.env.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        self.env.extend(
+            pairs
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+        );
     }
 
     /// Returns the commands that will run: those of the Procfile, or else the language's start command.
     fn commands(&self) -> Vec<String> {
         match &self.procfile {
             Some(procfile) => procfile.commands().cloned().collect(),
-            None => self.start.iter().filter_map(|start| start.process.run.clone()).collect(),
+            None => self
+                .start
+                .iter()
+                .filter_map(|start| start.process.run.clone())
+                .collect(),
         }
     }
 
@@ -259,22 +367,43 @@ impl Draft {
         self.set_start(run, because, Port::Given, "the port is passed in $PORT");
     }
 
-    fn set_start(&mut self, run: impl Into<String>, because: impl Into<String>, port: Port, port_because: impl Into<String>) {
-        let process = Process { run: Some(run.into()), port, ..Process::default() };
-        self.start = Some(Start { process, because: because.into(), port_because: port_because.into() });
+    fn set_start(
+        &mut self,
+        run: impl Into<String>,
+        because: impl Into<String>,
+        port: Port,
+        port_because: impl Into<String>,
+    ) {
+        let process = Process {
+            run: Some(run.into()),
+            port,
+            ..Process::default()
+        };
+        self.start = Some(Start {
+            process,
+            because: because.into(),
+            port_because: port_because.into(),
+        });
     }
 }
 
 /// Whether a command line contains `word` as a whole word.
 fn mentions(command: &str, word: &str) -> bool {
-    command.split(|c: char| c.is_whitespace() || ";&|()=\"'".contains(c)).any(|part| part == word)
+    command
+        .split(|c: char| c.is_whitespace() || ";&|()=\"'".contains(c))
+        .any(|part| part == word)
 }
 
 /// Infers a program's port from `source`, with an explanation that names `file`.
 fn port_of(file: &str, source: &str) -> (Port, String) {
     match ports::infer(source) {
         Port::Given => (Port::Given, format!("{file} reads $PORT")),
-        Port::Fixed(port) => (Port::Fixed(port), format!("{file} listens on {port} and ignores $PORT, so only one replica fits on a node")),
+        Port::Fixed(port) => (
+            Port::Fixed(port),
+            format!(
+                "{file} listens on {port} and ignores $PORT, so only one replica fits on a node"
+            ),
+        ),
         Port::None => (Port::None, format!("no port found in {file}")),
     }
 }
@@ -291,57 +420,126 @@ pub fn detect(listing: &dyn Listing, options: &Options) -> Result<Detected, Dete
 ///
 /// # Errors
 /// As [`detect`]. A user's own steps can do without detection, so the caller may then ignore the error.
-pub fn detect_build(listing: &dyn Listing, options: &Options, source: &BuildSource) -> Result<Detected, DetectError> {
+pub fn detect_build(
+    listing: &dyn Listing,
+    options: &Options,
+    source: &BuildSource,
+) -> Result<Detected, DetectError> {
     // Own steps are not bound to the tools of a project that is only partly understood.
     detect_checked(listing, options, source.has_explicit_steps())
 }
 
-fn detect_checked(listing: &dyn Listing, options: &Options, needs_start: bool) -> Result<Detected, DetectError> {
+fn detect_checked(
+    listing: &dyn Listing,
+    options: &Options,
+    needs_start: bool,
+) -> Result<Detected, DetectError> {
     let tree = SourceTree::new(listing);
     let found = detect_in(&tree, options, needs_start);
     match tree.fault() {
-        Some(fault) => Err(DetectError::new(fault, "make it readable, or write an optimus.toml with `run` and `build`")),
+        Some(fault) => Err(DetectError::new(
+            fault,
+            "make it readable, or write an optimus.toml with `run` and `build`",
+        )),
         None => found,
     }
 }
 
-fn detect_in(tree: &SourceTree<'_>, options: &Options, needs_start: bool) -> Result<Detected, DetectError> {
+fn detect_in(
+    tree: &SourceTree<'_>,
+    options: &Options,
+    needs_start: bool,
+) -> Result<Detected, DetectError> {
     let procfile = procfile::read(tree)?;
     let asked = match &options.language {
         None => None,
-        Some(id_text) => Some(DETECTORS.iter().find(|kind| kind.id == id_text).ok_or_else(|| {
-            DetectError::new(format!("unknown language `{}`", id_text.escape_debug()), format!("valid values: {}", LANGUAGES.join(", ")))
-        })?),
+        Some(id_text) => Some(
+            DETECTORS
+                .iter()
+                .find(|kind| kind.id == id_text)
+                .ok_or_else(|| {
+                    DetectError::new(
+                        format!("unknown language `{}`", id_text.escape_debug()),
+                        format!("valid values: {}", LANGUAGES.join(", ")),
+                    )
+                })?,
+        ),
     };
-    let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
+    let candidates: Vec<(&Language, String)> = DETECTORS
+        .iter()
+        .filter_map(|kind| Some((kind, (kind.marker_file)(tree)?)))
+        .collect();
     // With a Procfile, the Dockerfile is used only if no language can build the project. For Ruby, PHP and Deno it is
     // preferred, because such projects often need system packages.
-    let no_buildable_language =
-        candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "ruby" | "php" | "deno" | "static" | "shell"));
-    let is_eligible = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || no_buildable_language));
+    let no_buildable_language = candidates.iter().all(|(kind, _)| {
+        matches!(
+            kind.id,
+            "docker" | "ruby" | "php" | "deno" | "static" | "shell"
+        )
+    });
+    let is_eligible = |kind: &Language| {
+        kind.id != "docker" || (options.containers && (procfile.is_none() || no_buildable_language))
+    };
     let chosen = match asked {
-        Some(kind) => Some((kind, candidates.iter().find(|(k, _)| k.id == kind.id).map_or("build.language".into(), |(_, f)| f.clone()))),
-        None => candidates.iter().find(|(kind, _)| is_eligible(kind)).map(|(kind, file)| (*kind, file.clone())),
+        Some(kind) => Some((
+            kind,
+            candidates
+                .iter()
+                .find(|(k, _)| k.id == kind.id)
+                .map_or("build.language".into(), |(_, f)| f.clone()),
+        )),
+        None => candidates
+            .iter()
+            .find(|(kind, _)| is_eligible(kind))
+            .map(|(kind, file)| (*kind, file.clone())),
     };
     // Python may be just a few scripts. Every other language needs its marker file.
-    if let Some(kind) = asked.filter(|kind| kind.id != "python" && !candidates.iter().any(|(known, _)| known.id == kind.id)) {
-        let found = candidates.first().map_or("no known project type".to_owned(), |(known, file)| format!("{} ({file})", known.name));
-        return Err(DetectError::new(format!("the root directory has no files that indicate {}", kind.name), format!("found {found}")));
+    if let Some(kind) = asked.filter(|kind| {
+        kind.id != "python" && !candidates.iter().any(|(known, _)| known.id == kind.id)
+    }) {
+        let found = candidates
+            .first()
+            .map_or("no known project type".to_owned(), |(known, file)| {
+                format!("{} ({file})", known.name)
+            });
+        return Err(DetectError::new(
+            format!(
+                "the root directory has no files that indicate {}",
+                kind.name
+            ),
+            format!("found {found}"),
+        ));
     }
-    let mut draft = Draft { procfile, ..Draft::default() };
+    let mut draft = Draft {
+        procfile,
+        ..Draft::default()
+    };
     match &chosen {
         Some((kind, because)) => {
-            let others: Vec<&str> = candidates.iter().filter(|(k, _)| k.id != kind.id).map(|(k, _)| k.id).collect();
+            let others: Vec<&str> = candidates
+                .iter()
+                .filter(|(k, _)| k.id != kind.id)
+                .map(|(k, _)| k.id)
+                .collect();
             draft.title = kind.name.to_owned();
             draft.build.language = Some(kind.id.to_owned());
             draft.decisions.push(Decision {
                 what: "language".into(),
                 value: kind.id.into(),
                 because: because.clone(),
-                change: others.first().map(|other| format!("build = {{ language = \"{other}\" }}")),
+                change: others
+                    .first()
+                    .map(|other| format!("build = {{ language = \"{other}\" }}")),
             });
-            if let Some((_, file)) = candidates.iter().find(|(k, _)| k.id == "docker" && kind.id != "docker") {
-                let why = if options.containers { "the Procfile defines the start commands" } else { "no node can run containers" };
+            if let Some((_, file)) = candidates
+                .iter()
+                .find(|(k, _)| k.id == "docker" && kind.id != "docker")
+            {
+                let why = if options.containers {
+                    "the Procfile defines the start commands"
+                } else {
+                    "no node can run containers"
+                };
                 draft.notes.push(format!("{file} is not used: {why}"));
             }
             // Ruby and PHP build their assets after their own dependencies, which the assets may import.
@@ -361,8 +559,12 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options, needs_start: bool) -> Res
     notes::add(tree, &mut draft);
     let found = finish(draft)?;
     // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
-    let dockerfile_ignored = !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
-    let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| dockerfile_ignored));
+    let dockerfile_ignored =
+        !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
+    let asked = options
+        .language
+        .clone()
+        .or_else(|| found.build.language.clone().filter(|_| dockerfile_ignored));
     Ok(Detected { asked, ..found })
 }
 
@@ -377,46 +579,113 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         }
         for (name, run) in procfile.processes {
             // The `web` process is the one that serves requests.
-            let port = if name == "web" { Port::Given } else { ports::infer(&run) };
-            let port = if matches!(port, Port::Fixed(_)) { Port::None } else { port };
-            let because = if name == "web" { "it is the web process" } else { "only the web process gets a port" };
+            let port = if name == "web" {
+                Port::Given
+            } else {
+                ports::infer(&run)
+            };
+            let port = if matches!(port, Port::Fixed(_)) {
+                Port::None
+            } else {
+                port
+            };
+            let because = if name == "web" {
+                "it is the web process"
+            } else {
+                "only the web process gets a port"
+            };
             let change = Some(format!("run = {}", project_toml::quoted(&run)));
-            draft.decisions.push(Decision { what: name.clone(), value: run.clone(), because: "Procfile".into(), change });
+            draft.decisions.push(Decision {
+                what: name.clone(),
+                value: run.clone(),
+                because: "Procfile".into(),
+                change,
+            });
             if name == "web" {
                 draft.decisions.push(explain::port(port, because));
             }
             // A container that ignores $PORT listens on the port that its image exposes.
-            let inside =
-                language_start.as_ref().and_then(|start| start.process.inner_port).filter(|_| name == "web" && !run.contains("$PORT"));
-            processes.push(Process { name: Some(name), run: Some(run), port, inner_port: inside, health: None });
+            let inside = language_start
+                .as_ref()
+                .and_then(|start| start.process.inner_port)
+                .filter(|_| name == "web" && !run.contains("$PORT"));
+            processes.push(Process {
+                name: Some(name),
+                run: Some(run),
+                port,
+                inner_port: inside,
+                health: None,
+            });
         }
         if let [one] = processes.as_mut_slice() {
             one.name = None;
         }
     } else if let Some(start) = language_start {
-        let Start { process, because, port_because } = start;
+        let Start {
+            process,
+            because,
+            port_because,
+        } = start;
         let (value, change) = match &process.run {
             Some(run) => (run.clone(), format!("run = {}", project_toml::quoted(run))),
-            None => ("the image's default command".into(), "run = \"COMMAND\"".into()),
+            None => (
+                "the image's default command".into(),
+                "run = \"COMMAND\"".into(),
+            ),
         };
-        draft.decisions.push(Decision { what: "start".into(), value, because, change: Some(change) });
-        draft.decisions.push(explain::port(process.port, &port_because));
+        draft.decisions.push(Decision {
+            what: "start".into(),
+            value,
+            because,
+            change: Some(change),
+        });
+        draft
+            .decisions
+            .push(explain::port(process.port, &port_because));
         processes.push(process);
     } else {
-        let missing = || DetectError::new(format!("detected {}, but found no start command", draft.title), START_HINT);
+        let missing = || {
+            DetectError::new(
+                format!("detected {}, but found no start command", draft.title),
+                START_HINT,
+            )
+        };
         return Err(draft.no_start.unwrap_or_else(missing));
     }
     if let Some(health) = &processes[0].health {
         let (value, because) = match health {
             Health::Path(path) => ((*path).to_owned(), "the framework's health endpoint"),
-            Health::Command { command, .. } => (explain::command_line(command), "the image's HEALTHCHECK"),
+            Health::Command { command, .. } => {
+                (explain::command_line(command), "the image's HEALTHCHECK")
+            }
         };
-        draft.decisions.push(Decision { what: "health".into(), value, because: because.into(), change: Some("health = \"tcp\"".into()) });
+        draft.decisions.push(Decision {
+            what: "health".into(),
+            value,
+            because: because.into(),
+            change: Some("health = \"tcp\"".into()),
+        });
     }
-    let Draft { title, build, start: _, procfile: _, no_start: _, env, release, memory, mut decisions, notes } = draft;
+    let Draft {
+        title,
+        build,
+        start: _,
+        procfile: _,
+        no_start: _,
+        env,
+        release,
+        memory,
+        mut decisions,
+        notes,
+    } = draft;
     if let Some((line, because)) = &release {
         let change = Some(format!("release_command = {}", project_toml::quoted(line)));
-        decisions.push(Decision { what: "release".into(), value: line.clone(), because: because.clone(), change });
+        decisions.push(Decision {
+            what: "release".into(),
+            value: line.clone(),
+            because: because.clone(),
+            change,
+        });
     }
     if let Some(memory) = memory {
         let change = Some(format!("memory = \"{memory}\""));
@@ -428,9 +697,20 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         });
     }
     let release_command = release.map(|(line, _)| line);
-    let mut found = Detected { title, asked: None, build, processes, env, release_command, memory, decisions, notes };
+    let mut found = Detected {
+        title,
+        asked: None,
+        build,
+        processes,
+        env,
+        release_command,
+        memory,
+        decisions,
+        notes,
+    };
     found.decisions = explain::in_order(&found);
     Ok(found)
 }
 
-const START_HINT: &str = "add a Procfile with a line `web: COMMAND`, or an optimus.toml with `run = \"COMMAND\"`";
+const START_HINT: &str =
+    "add a Procfile with a line `web: COMMAND`, or an optimus.toml with `run = \"COMMAND\"`";

@@ -7,12 +7,17 @@ use super::{DetectError, node, procfile, python, unsupported};
 pub(super) fn error(tree: &SourceTree<'_>) -> DetectError {
     let names = tree.list("");
     if names.iter().all(|entry| entry.name.starts_with('.')) {
-        let mut error =
-            DetectError::new("the directory is empty", "add a project to it, or write an optimus.toml with `run = \"COMMAND\"`");
+        let mut error = DetectError::new(
+            "the directory is empty",
+            "add a project to it, or write an optimus.toml with `run = \"COMMAND\"`",
+        );
         error.nothing = true;
         return error;
     }
-    if let Some(error) = python::misspelt(tree).or_else(|| node::misspelt(tree)).or_else(|| procfile::misspelt(tree)) {
+    if let Some(error) = python::misspelt(tree)
+        .or_else(|| node::misspelt(tree))
+        .or_else(|| procfile::misspelt(tree))
+    {
         return error;
     }
     if let Some(other) = unsupported::find(tree).or_else(|| unsupported::find_by_extension(tree)) {
@@ -35,7 +40,10 @@ pub(super) fn error(tree: &SourceTree<'_>) -> DetectError {
     ];
     let mut subprojects = Vec::new();
     for dir in tree.dirs("").into_iter().take(DIRS_MAX) {
-        if let Some((_, language)) = SIGNS.iter().find(|(file, _)| tree.has(&format!("{dir}/{file}"))) {
+        if let Some((_, language)) = SIGNS
+            .iter()
+            .find(|(file, _)| tree.has(&format!("{dir}/{file}")))
+        {
             subprojects.push((dir, *language));
         }
     }
@@ -53,9 +61,15 @@ pub(super) fn error(tree: &SourceTree<'_>) -> DetectError {
             format!("deploy that directory: `optimus deploy {dir}`"),
         ),
         [(dir, _), ..] => {
-            let all: Vec<String> = subprojects.iter().map(|(dir, language)| format!("{dir}/ ({language})")).collect();
+            let all: Vec<String> = subprojects
+                .iter()
+                .map(|(dir, language)| format!("{dir}/ ({language})"))
+                .collect();
             DetectError::new(
-                format!("found multiple projects and none at the root: {}", all.join(", ")),
+                format!(
+                    "found multiple projects and none at the root: {}",
+                    all.join(", ")
+                ),
                 format!(
                     "deploy one of them: `optimus deploy {dir}`, or write an optimus.toml with a [service.NAME] section and a `dir` \
                      for each"

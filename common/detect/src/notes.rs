@@ -13,25 +13,37 @@ pub(super) fn sqlite(settings: &str) -> String {
 
 /// Adds the warnings that apply to every language.
 pub(super) fn add(tree: &SourceTree<'_>, draft: &mut Draft) {
-    let is_site = draft.commands().iter().all(|command| command.starts_with("optimus serve ")) && draft.build.dockerfile.is_none();
+    let is_site = draft
+        .commands()
+        .iter()
+        .all(|command| command.starts_with("optimus serve "))
+        && draft.build.dockerfile.is_none();
     if tree.has(".env") && !is_site && !is_env_ignored(tree) {
         draft.notes.push(
             ".env is uploaded with the source, but Optimus does not apply it: run `optimus secret import .env`, and add it to .gitignore"
                 .into(),
         );
     }
-    if let Some(file) = tree.first(&["nixpacks.toml", "nixpacks.json", "railpack.json", "Aptfile"]) {
+    if let Some(file) = tree.first(&["nixpacks.toml", "nixpacks.json", "railpack.json", "Aptfile"])
+    {
         draft.notes.push(format!("{file} is not read: set its commands in optimus.toml, and use a Dockerfile for system packages"));
     }
 }
 
 /// Whether the directory's own ignore files exclude `.env`. The last matching pattern decides.
 fn is_env_ignored(tree: &SourceTree<'_>) -> bool {
-    let text = [".gitignore", ".optimusignore"].iter().filter_map(|file| tree.text(file)).collect::<Vec<_>>().join("\n");
+    let text = [".gitignore", ".optimusignore"]
+        .iter()
+        .filter_map(|file| tree.text(file))
+        .collect::<Vec<_>>()
+        .join("\n");
     let matches = |pattern: &str| {
         let pattern = pattern.trim_start_matches("**/").trim_start_matches('/');
         matches!(pattern, ".env" | ".env*" | "*.env" | "*.env*" | ".*" | "*")
     };
-    let last = text.lines().map(str::trim).rfind(|line| matches(line.trim_start_matches('!')));
+    let last = text
+        .lines()
+        .map(str::trim)
+        .rfind(|line| matches(line.trim_start_matches('!')));
     last.is_some_and(|line| !line.starts_with('!'))
 }

@@ -8,10 +8,17 @@ use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, FRAMEWORK_MEMORY, START_HINT, node, notes, versions};
 
 /// Entry points, in the order in which frameworks prefer them.
-const INDEXES: [&str; 6] =
-    ["public/index.php", "web/index.php", "public_html/index.php", "www/index.php", "webroot/index.php", "index.php"];
+const INDEXES: [&str; 6] = [
+    "public/index.php",
+    "web/index.php",
+    "public_html/index.php",
+    "www/index.php",
+    "webroot/index.php",
+    "index.php",
+];
 /// The server, with settings that do not depend on the node's `php.ini`: errors go to the log, and `$_ENV` is filled.
-const SERVER: &str = "php -d display_errors=0 -d log_errors=1 -d variables_order=EGPCS -S 0.0.0.0:$PORT -t";
+const SERVER: &str =
+    "php -d display_errors=0 -d log_errors=1 -d variables_order=EGPCS -S 0.0.0.0:$PORT -t";
 /// Matches the launchers of Heroku's PHP buildpack and their options, which exist only there.
 const HEROKU_SERVER: &str = r"(?:\S*/)?heroku-php-(?:apache2|nginx)(?: -[CcFilp] \S+| -v)*";
 
@@ -23,8 +30,10 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     let index = tree.first(&INDEXES);
     let file = tree.first(&["composer.json"]).or(index)?;
     // A JavaScript library may have a composer.json only to be listed on Packagist.
-    let has_program = index.is_some() || (!tree.has("package.json") && !tree.has("index.html") && !tree.has("start.sh"));
-    (procfile.contains("php") || (procfile.is_empty() && has_program && !node::has_server(tree))).then(|| file.to_owned())
+    let has_program = index.is_some()
+        || (!tree.has("package.json") && !tree.has("index.html") && !tree.has("start.sh"));
+    (procfile.contains("php") || (procfile.is_empty() && has_program && !node::has_server(tree)))
+        .then(|| file.to_owned())
 }
 
 fn version(tree: &SourceTree<'_>, composer: &Value) -> (Option<String>, &'static str) {
@@ -33,7 +42,15 @@ fn version(tree: &SourceTree<'_>, composer: &Value) -> (Option<String>, &'static
     }
     match composer.pointer("/require/php").and_then(Value::as_str) {
         // Composer separates alternatives with one bar or two, and its tilde lets the last component grow.
-        Some(text) => (versions::range(&text.replace("||", "|").replace('|', "||").replace('~', "~=")), "composer.json"),
+        Some(text) => (
+            versions::range(
+                &text
+                    .replace("||", "|")
+                    .replace('|', "||")
+                    .replace('~', "~="),
+            ),
+            "composer.json",
+        ),
         None => (None, "no version is specified"),
     }
 }
@@ -41,14 +58,19 @@ fn version(tree: &SourceTree<'_>, composer: &Value) -> (Option<String>, &'static
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let composer: Value = match tree.text("composer.json") {
         Some(text) => serde_json::from_str(&text).map_err(|error| {
-            DetectError::new(format!("composer.json is not valid JSON: {error}"), "fix the file; run `composer validate` for details")
+            DetectError::new(
+                format!("composer.json is not valid JSON: {error}"),
+                "fix the file; run `composer validate` for details",
+            )
         })?,
         None => Value::Null,
     };
     let (version, because) = version(tree, &composer);
     draft.tool("php", version, because, AtRun::SameMinor);
     draft.run_env(&[("PHP_CLI_SERVER_WORKERS", "4")]);
-    let is_symfony = composer.pointer("/require/symfony~1framework-bundle").is_some();
+    let is_symfony = composer
+        .pointer("/require/symfony~1framework-bundle")
+        .is_some();
     if is_symfony {
         // Composer's scripts boot the application, whose development bundles are not installed.
         draft.title = "PHP with Symfony".into();
@@ -61,26 +83,40 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         install(tree, draft);
     }
     node::plan_asset_build(tree, draft)?;
-    let root = tree.first(&INDEXES).map(|index| (index.strip_suffix("/index.php").unwrap_or("."), index));
+    let root = tree
+        .first(&INDEXES)
+        .map(|index| (index.strip_suffix("/index.php").unwrap_or("."), index));
     if tree.has("artisan") {
         laravel(tree, draft);
     } else if let Some((dir, index)) = root {
         draft.set_web_start(format!("{SERVER} {dir}"), index);
     } else {
-        draft.no_start = Some(DetectError::new("detected a PHP project, but found no index.php at the root or in public/", START_HINT));
+        draft.no_start = Some(DetectError::new(
+            "detected a PHP project, but found no index.php at the root or in public/",
+            START_HINT,
+        ));
     }
     let server = SERVER.replace('$', "$$");
-    draft.rewrite_procfile(&format!(r"{HEROKU_SERVER} ([\w./]\S*)"), &format!("{server} ${{1}}"));
+    draft.rewrite_procfile(
+        &format!(r"{HEROKU_SERVER} ([\w./]\S*)"),
+        &format!("{server} ${{1}}"),
+    );
     draft.rewrite_procfile(HEROKU_SERVER, &format!("{server} ."));
     let commands = draft.commands();
-    if commands.iter().any(|command| command.contains(SERVER) || command.contains("artisan serve")) {
+    if commands
+        .iter()
+        .any(|command| command.contains(SERVER) || command.contains("artisan serve"))
+    {
         draft.notes.push(
             "PHP's built-in server ignores .htaccess and nginx rules, and is not designed for public traffic: for that, use a Dockerfile \
              with PHP-FPM or FrankenPHP"
                 .into(),
         );
     }
-    if commands.iter().any(|command| command.ends_with(&format!("{SERVER} ."))) {
+    if commands
+        .iter()
+        .any(|command| command.ends_with(&format!("{SERVER} .")))
+    {
         draft.notes.push("every file of the project can be downloaded: move index.php and the public files to public/".into());
     }
     Ok(())
@@ -90,7 +126,18 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
 fn install(tree: &SourceTree<'_>, draft: &mut Draft) {
     let because = tree.first(&["composer.lock"]).unwrap_or("composer.json");
     draft.tool("composer", None, because, AtRun::No);
-    draft.step("install", because, &["composer", "install", "--no-dev", "--no-interaction", "--no-progress", "--optimize-autoloader"]);
+    draft.step(
+        "install",
+        because,
+        &[
+            "composer",
+            "install",
+            "--no-dev",
+            "--no-interaction",
+            "--no-progress",
+            "--optimize-autoloader",
+        ],
+    );
     draft.cache("packages of composer", ".cache/composer");
     draft.build.path.push("vendor/bin".into());
     if because == "composer.json" {
@@ -103,17 +150,41 @@ fn install(tree: &SourceTree<'_>, draft: &mut Draft) {
 fn laravel(tree: &SourceTree<'_>, draft: &mut Draft) {
     draft.title = "PHP with Laravel".into();
     draft.memory = Some(FRAMEWORK_MEMORY);
-    draft.run_env(&[("APP_DEBUG", "false"), ("APP_ENV", "production"), ("LOG_CHANNEL", "stderr")]);
-    let dirs = ["mkdir", "-p", "storage/framework/cache", "storage/framework/sessions", "storage/framework/views", "storage/logs"];
+    draft.run_env(&[
+        ("APP_DEBUG", "false"),
+        ("APP_ENV", "production"),
+        ("LOG_CHANNEL", "stderr"),
+    ]);
+    let dirs = [
+        "mkdir",
+        "-p",
+        "storage/framework/cache",
+        "storage/framework/sessions",
+        "storage/framework/views",
+        "storage/logs",
+    ];
     draft.step("directories", "Laravel writes there", &dirs);
     // Without --no-reload, the server gets neither the environment nor its workers.
-    draft.set_web_start("php artisan serve --host=0.0.0.0 --port=$PORT --no-reload", "artisan");
+    draft.set_web_start(
+        "php artisan serve --host=0.0.0.0 --port=$PORT --no-reload",
+        "artisan",
+    );
     // A Procfile decides for itself when to migrate.
     if draft.procfile.is_none() && tree.has_dir("database/migrations") {
-        draft.release = Some(("php artisan migrate --force".into(), "database/migrations".into()));
+        draft.release = Some((
+            "php artisan migrate --force".into(),
+            "database/migrations".into(),
+        ));
     }
-    if tree.peek("config/database.php").is_some_and(|text| text.contains("'DB_CONNECTION', 'sqlite'")) {
-        draft.notes.push(notes::sqlite("config/database.php unless DB_CONNECTION is set"));
+    if tree
+        .peek("config/database.php")
+        .is_some_and(|text| text.contains("'DB_CONNECTION', 'sqlite'"))
+    {
+        draft.notes.push(notes::sqlite(
+            "config/database.php unless DB_CONNECTION is set",
+        ));
     }
-    draft.notes.push("Laravel needs the secret APP_KEY: set it with `optimus secret set`".into());
+    draft
+        .notes
+        .push("Laravel needs the secret APP_KEY: set it with `optimus secret set`".into());
 }

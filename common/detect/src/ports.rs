@@ -22,8 +22,11 @@ fn pattern(text: &str) -> Regex {
 }
 
 /// Matches uses of the `PORT` environment variable, but not a constant with that name.
-static GIVEN: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r#"["'`]PORT["'`]|env\.PORT\b|\$\{?PORT\b|\bPORT\b[^;\n]*\}\s*=\s*(?:process|Deno|Bun)\.env"#));
+static GIVEN: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"["'`]PORT["'`]|env\.PORT\b|\$\{?PORT\b|\bPORT\b[^;\n]*\}\s*=\s*(?:process|Deno|Bun)\.env"#,
+    )
+});
 /// Matches hard-coded ports, such as `listen(3000`, `ListenAndServe(":8080"`, `("", 8000)`, `([0, 0, 0, 0], 3000)` and
 /// `port = 5000`.
 static FIXED: LazyLock<Regex> = LazyLock::new(|| {
@@ -39,7 +42,9 @@ static FIXED: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 /// Ports of databases, queues and mail servers. A program that names one is a client.
-const CLIENT_PORTS: [u16; 14] = [25, 465, 587, 1433, 2181, 3306, 5432, 5672, 6379, 9042, 9092, 9200, 11211, 27017];
+const CLIENT_PORTS: [u16; 14] = [
+    25, 465, 587, 1433, 2181, 3306, 5432, 5672, 6379, 9042, 9092, 9200, 11211, 27017,
+];
 
 impl Serialize for Port {
     /// Serializes as in a project file: `"auto"`, a number or nothing.
@@ -57,8 +62,13 @@ pub(super) fn infer(source: &str) -> Port {
     if GIVEN.is_match(source) {
         return Port::Given;
     }
-    let number = |found: regex::Captures<'_>| found.iter().skip(1).flatten().next()?.as_str().parse().ok();
-    FIXED.captures_iter(source).filter_map(number).find(|port| *port > 0 && !CLIENT_PORTS.contains(port)).map_or(Port::None, Port::Fixed)
+    let number =
+        |found: regex::Captures<'_>| found.iter().skip(1).flatten().next()?.as_str().parse().ok();
+    FIXED
+        .captures_iter(source)
+        .filter_map(number)
+        .find(|port| *port > 0 && !CLIENT_PORTS.contains(port))
+        .map_or(Port::None, Port::Fixed)
 }
 
 #[cfg(test)]
@@ -69,7 +79,10 @@ mod tests {
     fn port_is_inferred_from_common_idioms() {
         for (source, expected) in [
             ("app.listen(process.env.PORT || 3000)", Port::Given),
-            ("const { PORT = 3000 } = process.env;\napp.listen(PORT)", Port::Given),
+            (
+                "const { PORT = 3000 } = process.env;\napp.listen(PORT)",
+                Port::Given,
+            ),
             ("int(os.environ.get('PORT', 8000))", Port::Given),
             ("os.Getenv(\"PORT\")", Port::Given),
             ("const PORT = 3000;\napp.listen(PORT)", Port::Fixed(3000)),
@@ -79,8 +92,14 @@ mod tests {
             ("SocketAddr::from(([0, 0, 0, 0], 3000))", Port::Fixed(3000)),
             ("TcpListener::bind(\"127.0.0.1:7878\")", Port::Fixed(7878)),
             ("app.run(port=5000)", Port::Fixed(5000)),
-            ("connect(host=\"db\", port=5432)\nserve(port=8000)", Port::Fixed(8000)),
-            ("redis.NewClient(&redis.Options{Addr: \"localhost:6379\"})", Port::None),
+            (
+                "connect(host=\"db\", port=5432)\nserve(port=8000)",
+                Port::Fixed(8000),
+            ),
+            (
+                "redis.NewClient(&redis.Options{Addr: \"localhost:6379\"})",
+                Port::None,
+            ),
             ("fetch('http://localhost:5000/api')", Port::None),
             ("meet('12:30')", Port::None),
             ("print(42)", Port::None),

@@ -12,7 +12,8 @@ use super::tree::SourceTree;
 const FILE: &str = "Procfile";
 /// Maximum number of `#` characters in a line that are examined as the start of a comment.
 const HASHES_MAX: usize = 100;
-const DUPLICATE_NOTE: &str = "Procfile: `NAME` is defined more than once; the last definition is used";
+const DUPLICATE_NOTE: &str =
+    "Procfile: `NAME` is defined more than once; the last definition is used";
 
 #[derive(Debug)]
 pub(super) struct Procfile {
@@ -25,17 +26,33 @@ pub(super) struct Procfile {
 
 impl Procfile {
     pub fn commands(&self) -> impl Iterator<Item = &String> {
-        self.processes.iter().map(|(_, command)| command).chain(&self.release)
+        self.processes
+            .iter()
+            .map(|(_, command)| command)
+            .chain(&self.release)
     }
 
     /// Replaces matches of `program` where a shell expects a program: at the start of a line, or after `&&`, `||` or `;`.
     pub fn rewrite(&mut self, program: &str, replacement: &str) {
         let compile = |text: String| Regex::new(&text).expect("the built-in regex is valid");
-        let located = compile(format!(r"(?<before>(?:^|&&|\|\||;)\s*(?:\w+=\S*\s+)*(?:exec\s+)?)(?<program>{program})(?<after>\s|$)"));
+        let located = compile(format!(
+            r"(?<before>(?:^|&&|\|\||;)\s*(?:\w+=\S*\s+)*(?:exec\s+)?)(?<program>{program})(?<after>\s|$)"
+        ));
         let whole = compile(format!("^(?:{program})$"));
-        for command in self.processes.iter_mut().map(|(_, command)| command).chain(&mut self.release) {
-            let replace =
-                |found: &Captures<'_>| format!("{}{}{}", &found["before"], whole.replace(&found["program"], replacement), &found["after"]);
+        for command in self
+            .processes
+            .iter_mut()
+            .map(|(_, command)| command)
+            .chain(&mut self.release)
+        {
+            let replace = |found: &Captures<'_>| {
+                format!(
+                    "{}{}{}",
+                    &found["before"],
+                    whole.replace(&found["program"], replacement),
+                    &found["after"]
+                )
+            };
             *command = located.replace_all(command, replace).into_owned();
         }
     }
@@ -44,28 +61,60 @@ impl Procfile {
 /// Removes a trailing comment from a command, and quotes around the whole of it.
 fn clean(command: &str) -> String {
     // A `#` inside quotes leaves an unclosed quote before it.
-    let is_comment = |at: &usize| command[..*at].ends_with([' ', '\t']) && shell_words::split(&command[..*at]).is_ok();
-    let command =
-        command.match_indices('#').map(|(at, _)| at).take(HASHES_MAX).find(is_comment).map_or(command, |at| &command[..at]).trim();
+    let is_comment = |at: &usize| {
+        command[..*at].ends_with([' ', '\t']) && shell_words::split(&command[..*at]).is_ok()
+    };
+    let command = command
+        .match_indices('#')
+        .map(|(at, _)| at)
+        .take(HASHES_MAX)
+        .find(is_comment)
+        .map_or(command, |at| &command[..at])
+        .trim();
     match shell_words::split(command).as_deref() {
-        Ok([whole]) if command.starts_with(['"', '\'']) && whole.contains(' ') && !whole.starts_with(['.', '/']) => whole.clone(),
+        Ok([whole])
+            if command.starts_with(['"', '\''])
+                && whole.contains(' ')
+                && !whole.starts_with(['.', '/']) =>
+        {
+            whole.clone()
+        }
         _ => command.to_owned(),
     }
 }
 
 pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectError> {
-    let Some(text) = tree.text(FILE) else { return Ok(None) };
-    let mut found = Procfile { processes: vec![], release: None, notes: vec![] };
-    for (n, line) in text.lines().enumerate().map(|(n, line)| (n + 1, line.trim())) {
+    let Some(text) = tree.text(FILE) else {
+        return Ok(None);
+    };
+    let mut found = Procfile {
+        processes: vec![],
+        release: None,
+        notes: vec![],
+    };
+    for (n, line) in text
+        .lines()
+        .enumerate()
+        .map(|(n, line)| (n + 1, line.trim()))
+    {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let line_error = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "each line has the form `web: COMMAND`");
-        let (written, command) = line.split_once(':').ok_or_else(|| line_error(format!("has no colon: `{}`", line.escape_debug())))?;
+        let line_error = |why: String| {
+            DetectError::new(
+                format!("line {n} of the Procfile {why}"),
+                "each line has the form `web: COMMAND`",
+            )
+        };
+        let (written, command) = line
+            .split_once(':')
+            .ok_or_else(|| line_error(format!("has no colon: `{}`", line.escape_debug())))?;
         let name = written.trim().to_lowercase().replace('_', "-");
         let command = &clean(command);
         if let Err(error) = Name::from_str(&name) {
-            return Err(line_error(format!("does not start with a valid process name: {error}")));
+            return Err(line_error(format!(
+                "does not start with a valid process name: {error}"
+            )));
         }
         if command.is_empty() {
             return Err(line_error(format!("has no command for `{name}`")));
@@ -74,7 +123,10 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
             return Err(line_error(format!("is invalid: {why}")));
         }
         if name != written.trim() {
-            found.notes.push(format!("Procfile: process `{}` is renamed to `{name}`", written.trim()));
+            found.notes.push(format!(
+                "Procfile: process `{}` is renamed to `{name}`",
+                written.trim()
+            ));
         }
         if name == "release" {
             if found.release.replace(command.to_owned()).is_some() {
@@ -90,14 +142,25 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
         found.processes.push((name, command.to_owned()));
     }
     if found.processes.is_empty() {
-        return Err(DetectError::new("the Procfile defines no process to run", "add a line `web: COMMAND`"));
+        return Err(DetectError::new(
+            "the Procfile defines no process to run",
+            "add a line `web: COMMAND`",
+        ));
     }
     found.processes.sort_by_key(|(name, _)| name != "web");
     Ok(Some(found))
 }
 
 pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
-    let is_misspelling = |name: &String| matches!(name.to_lowercase().as_str(), "procfile" | "procfile.txt" | "profile" | "procfil");
+    let is_misspelling = |name: &String| {
+        matches!(
+            name.to_lowercase().as_str(),
+            "procfile" | "procfile.txt" | "profile" | "procfil"
+        )
+    };
     let name = tree.files("").into_iter().find(is_misspelling)?;
-    Some(DetectError::new(format!("`{name}` is ignored; the file must be named `{FILE}`"), format!("rename it: mv {name} {FILE}")))
+    Some(DetectError::new(
+        format!("`{name}` is ignored; the file must be named `{FILE}`"),
+        format!("rename it: mv {name} {FILE}"),
+    ))
 }

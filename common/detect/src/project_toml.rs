@@ -17,7 +17,9 @@ pub(super) fn quoted(text: &str) -> String {
 /// Renders a complete project file.
 pub fn project_file(name: &Name, found: &Detected) -> String {
     let title = format!("{}{}", found.title[..1].to_uppercase(), &found.title[1..]);
-    let mut text = format!("# {title}. Run `optimus init --explain` to see the reason for each setting and how to change it.\n");
+    let mut text = format!(
+        "# {title}. Run `optimus init --explain` to see the reason for each setting and how to change it.\n"
+    );
     for note in &found.notes {
         let _ = writeln!(text, "# Note: {note}");
     }
@@ -29,7 +31,12 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
         }
         several => {
             for (n, process) in several.iter().enumerate() {
-                let _ = writeln!(text, "{}[service.{}]", if n == 0 { "" } else { "\n" }, process.name.as_deref().unwrap_or(name.as_str()));
+                let _ = writeln!(
+                    text,
+                    "{}[service.{}]",
+                    if n == 0 { "" } else { "\n" },
+                    process.name.as_deref().unwrap_or(name.as_str())
+                );
                 workload(&mut text, found, process, n == 0);
             }
         }
@@ -69,12 +76,21 @@ fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bo
         add(&format!("run = {}", quoted(run)), "");
     }
     match process.port {
-        Port::Given => add("port = \"auto\"", "a free port on the node, passed in $PORT"),
-        Port::Fixed(port) => add(&format!("port = {port}"), "the process ignores $PORT, so only one replica fits on a node"),
+        Port::Given => add(
+            "port = \"auto\"",
+            "a free port on the node, passed in $PORT",
+        ),
+        Port::Fixed(port) => add(
+            &format!("port = {port}"),
+            "the process ignores $PORT, so only one replica fits on a node",
+        ),
         Port::None => {}
     }
     if let Some(port) = process.inner_port {
-        add(&format!("container.ports.http = {port}"), "the port inside the container");
+        add(
+            &format!("container.ports.http = {port}"),
+            "the port inside the container",
+        );
     }
     if let Some(health) = &process.health {
         add(&format!("health = {}", self::health(health)), "");
@@ -83,24 +99,45 @@ fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bo
         add(&format!("memory = \"{memory}\""), "request..limit");
     }
     if let Some(line) = found.release_command.as_ref().filter(|_| is_first) {
-        add(&format!("release_command = {}", quoted(line)), "runs once per deployment, before the first new replica");
+        add(
+            &format!("release_command = {}", quoted(line)),
+            "runs once per deployment, before the first new replica",
+        );
     }
     for (key, value) in &found.env {
         add(&format!("env.{key} = {}", quoted(value)), "");
     }
     // A static site needs no secrets.
-    if process.run.as_ref().is_none_or(|run| !run.starts_with("optimus serve ")) {
-        add("secrets = \"all\"", "all secrets of the environment, or a list of names");
+    if process
+        .run
+        .as_ref()
+        .is_none_or(|run| !run.starts_with("optimus serve "))
+    {
+        add(
+            "secrets = \"all\"",
+            "all secrets of the environment, or a list of names",
+        );
     }
 }
 
 fn health(health: &Health) -> String {
     match health {
         Health::Path(path) => quoted(path),
-        Health::Command { command, interval, timeout } => {
+        Health::Command {
+            command,
+            interval,
+            timeout,
+        } => {
             let command = match command {
                 CommandLine::Shell(line) => quoted(line),
-                CommandLine::Argv(words) => format!("[{}]", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", ")),
+                CommandLine::Argv(words) => format!(
+                    "[{}]",
+                    words
+                        .iter()
+                        .map(|word| quoted(word))
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                ),
             };
             format!("{{ command = {command}, interval = \"{interval}\", timeout = \"{timeout}\" }}")
         }
@@ -111,5 +148,9 @@ fn health(health: &Health) -> String {
 fn build_summary(build: &BuildPlan) -> String {
     let mut names: Vec<&str> = build.steps.iter().map(|step| step.name.as_str()).collect();
     names.dedup();
-    if names.is_empty() { "an image, built on a node".into() } else { format!("on a node: {}", names.join(", ")) }
+    if names.is_empty() {
+        "an image, built on a node".into()
+    } else {
+        format!("on a node: {}", names.join(", "))
+    }
 }

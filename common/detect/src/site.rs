@@ -6,14 +6,25 @@ use super::{AtRun, DetectError, Draft, port_of};
 /// Finds the site's document root and the evidence for it, trying the most likely places first.
 fn root(tree: &SourceTree<'_>) -> Option<(String, String)> {
     if let Some(text) = tree.text("Staticfile") {
-        let named =
-            text.lines().find_map(|line| line.trim().strip_prefix("root:")).map(|dir| dir.trim().trim_matches(['"', '\'', '/']).to_owned());
-        return Some((named.filter(|dir| !dir.is_empty()).unwrap_or_else(|| ".".into()), "Staticfile".into()));
+        let named = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("root:"))
+            .map(|dir| dir.trim().trim_matches(['"', '\'', '/']).to_owned());
+        return Some((
+            named
+                .filter(|dir| !dir.is_empty())
+                .unwrap_or_else(|| ".".into()),
+            "Staticfile".into(),
+        ));
     }
-    let found = ["public", "dist", "_site", "site"].into_iter().find(|dir| tree.has(&format!("{dir}/index.html")));
+    let found = ["public", "dist", "_site", "site"]
+        .into_iter()
+        .find(|dir| tree.has(&format!("{dir}/index.html")));
     match found {
         Some(dir) => Some((dir.to_owned(), format!("{dir}/index.html"))),
-        None => tree.first(&["index.html", "index.htm"]).map(|file| (".".to_owned(), file.to_owned())),
+        None => tree
+            .first(&["index.html", "index.htm"])
+            .map(|file| (".".to_owned(), file.to_owned())),
     }
 }
 
@@ -23,20 +34,33 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some((dir, because)) = root(tree) else {
-        return Err(DetectError::new("no index.html found", "put the site in public/, or set its directory in a Staticfile: `root: DIR`"));
+        return Err(DetectError::new(
+            "no index.html found",
+            "put the site in public/, or set its directory in a Staticfile: `root: DIR`",
+        ));
     };
     if dir != "." && !tree.has_dir(&dir) {
         return Err(DetectError::new(
-            format!("the Staticfile refers to `{}`, which is not a directory", dir.escape_debug()),
+            format!(
+                "the Staticfile refers to `{}`, which is not a directory",
+                dir.escape_debug()
+            ),
             "fix its `root:` line",
         ));
     }
     draft.title = "a static site".into();
-    if let Some(script) = tree.files(if dir == "." { "" } else { &dir }).into_iter().find(|name| name.ends_with(".php")) {
+    if let Some(script) = tree
+        .files(if dir == "." { "" } else { &dir })
+        .into_iter()
+        .find(|name| name.ends_with(".php"))
+    {
         draft.notes.push(format!("{script} will be served as text, not executed: add an index.php to deploy the site as PHP"));
     }
     let enables_fallback = |line: &str| line.split_whitespace().eq(["index_fallback:", "true"]);
-    if tree.text("Staticfile").is_some_and(|text| text.lines().any(enables_fallback)) {
+    if tree
+        .text("Staticfile")
+        .is_some_and(|text| text.lines().any(enables_fallback))
+    {
         serve_app(draft, &dir, &because);
     } else {
         draft.set_web_start(format!("optimus serve {dir}"), because);
@@ -56,7 +80,10 @@ pub(super) fn shell_marker_file(tree: &SourceTree<'_>) -> Option<String> {
 pub(super) fn plan_shell(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let text = tree.text("start.sh").unwrap_or_default();
     let first = text.lines().next().unwrap_or("");
-    let shell = ["bash", "zsh"].into_iter().find(|shell| first.starts_with("#!") && first.contains(shell)).unwrap_or("sh");
+    let shell = ["bash", "zsh"]
+        .into_iter()
+        .find(|shell| first.starts_with("#!") && first.contains(shell))
+        .unwrap_or("sh");
     draft.title = "a script".into();
     if shell != "sh" {
         draft.tool(shell, None, "the first line of start.sh", AtRun::Any);

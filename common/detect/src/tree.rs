@@ -38,17 +38,28 @@ impl Listing for Directory {
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
         let found = match fs::read_dir(self.0.join(dir)) {
             Ok(found) => found,
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(vec![]),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(vec![]);
+            }
             Err(error) => return Err(error),
         };
         let mut entries = Vec::new();
         for entry in found {
             let entry = entry?;
             if entries.len() >= NAMES_MAX {
-                return Err(io::Error::other(format!("it has more than {NAMES_MAX} entries")));
+                return Err(io::Error::other(format!(
+                    "it has more than {NAMES_MAX} entries"
+                )));
             }
             // Symlinks are followed. A name that is not UTF-8 cannot be one that detection looks for.
-            let Ok(name) = entry.file_name().into_string() else { continue };
+            let Ok(name) = entry.file_name().into_string() else {
+                continue;
+            };
             let is_dir = fs::metadata(entry.path()).is_ok_and(|data| data.is_dir());
             entries.push(Entry { name, is_dir });
         }
@@ -60,11 +71,20 @@ impl Listing for Directory {
         match fs::metadata(&path) {
             // Reading a FIFO or a device could block.
             Ok(data) if !data.is_file() => return Ok(None),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(None),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(None);
+            }
             _ => {}
         }
         let mut bytes = Vec::new();
-        fs::File::open(path)?.take(max_bytes as u64).read_to_end(&mut bytes)?;
+        fs::File::open(path)?
+            .take(max_bytes as u64)
+            .read_to_end(&mut bytes)?;
         Ok(Some(bytes))
     }
 }
@@ -79,7 +99,12 @@ pub(super) struct SourceTree<'a> {
 
 impl<'a> SourceTree<'a> {
     pub fn new(listing: &'a dyn Listing) -> Self {
-        SourceTree { listing, names: RefCell::default(), peeks: Cell::new(0), fault: RefCell::default() }
+        SourceTree {
+            listing,
+            names: RefCell::default(),
+            peeks: Cell::new(0),
+            fault: RefCell::default(),
+        }
     }
 
     /// Returns the first read error.
@@ -88,8 +113,14 @@ impl<'a> SourceTree<'a> {
     }
 
     fn record_error(&self, path: &str, why: impl std::fmt::Display) {
-        let path = if path.is_empty() { "the directory" } else { path };
-        self.fault.borrow_mut().get_or_insert_with(|| format!("cannot read {path}: {why}"));
+        let path = if path.is_empty() {
+            "the directory"
+        } else {
+            path
+        };
+        self.fault
+            .borrow_mut()
+            .get_or_insert_with(|| format!("cannot read {path}: {why}"));
     }
 
     /// Lists a directory, sorted so that detection is deterministic.
@@ -102,20 +133,42 @@ impl<'a> SourceTree<'a> {
             vec![]
         });
         entries.sort();
-        self.names.borrow_mut().insert(dir.to_owned(), entries.clone());
+        self.names
+            .borrow_mut()
+            .insert(dir.to_owned(), entries.clone());
         entries
     }
 
     /// Names of the files in a directory.
     pub fn files(&self, dir: &str) -> Vec<String> {
-        self.list(dir).into_iter().filter(|e| !e.is_dir).map(|e| e.name).collect()
+        self.list(dir)
+            .into_iter()
+            .filter(|e| !e.is_dir)
+            .map(|e| e.name)
+            .collect()
     }
 
     /// Names of the subdirectories, without hidden ones and those that hold dependencies or build output.
     pub fn dirs(&self, dir: &str) -> Vec<String> {
-        const NOT_SOURCE: [&str; 9] = ["node_modules", "target", "venv", "vendor", "dist", "build", "__pycache__", "bin", "obj"];
-        let own = |e: &Entry| e.is_dir && !e.name.starts_with('.') && !NOT_SOURCE.contains(&e.name.as_str());
-        self.list(dir).into_iter().filter(own).map(|e| e.name).collect()
+        const NOT_SOURCE: [&str; 9] = [
+            "node_modules",
+            "target",
+            "venv",
+            "vendor",
+            "dist",
+            "build",
+            "__pycache__",
+            "bin",
+            "obj",
+        ];
+        let own = |e: &Entry| {
+            e.is_dir && !e.name.starts_with('.') && !NOT_SOURCE.contains(&e.name.as_str())
+        };
+        self.list(dir)
+            .into_iter()
+            .filter(own)
+            .map(|e| e.name)
+            .collect()
     }
 
     pub fn has(&self, path: &str) -> bool {
@@ -142,9 +195,10 @@ impl<'a> SourceTree<'a> {
             return None;
         }
         match self.listing.read(path, MANIFEST_MAX + 1) {
-            Ok(Some(bytes)) if bytes.len() > MANIFEST_MAX => {
-                self.record_error(path, format_args!("it is larger than {} MiB", MANIFEST_MAX >> 20))
-            }
+            Ok(Some(bytes)) if bytes.len() > MANIFEST_MAX => self.record_error(
+                path,
+                format_args!("it is larger than {} MiB", MANIFEST_MAX >> 20),
+            ),
             Ok(bytes) => return bytes.map(|bytes| decode_text(&bytes)),
             Err(error) => self.record_error(path, error),
         }
@@ -157,14 +211,21 @@ impl<'a> SourceTree<'a> {
             return None;
         }
         self.peeks.set(self.peeks.get() + 1);
-        self.listing.read(path, PEEK_BYTES).ok().flatten().map(|bytes| decode_text(&bytes))
+        self.listing
+            .read(path, PEEK_BYTES)
+            .ok()
+            .flatten()
+            .map(|bytes| decode_text(&bytes))
     }
 }
 
 /// Decodes text, including Windows conventions: a BOM, UTF-16 (`pip freeze > requirements.txt` in PowerShell) and CRLF.
 fn decode_text(bytes: &[u8]) -> String {
     let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = bytes
+            .chunks_exact(2)
+            .map(|pair| unit([pair[0], pair[1]]))
+            .collect();
         String::from_utf16_lossy(&units)
     };
     let text = match bytes {

@@ -40,7 +40,8 @@ const EXTENSIONS: [(&str, &str); 12] = [
     ("pl", "Perl"),
     ("R", "R"),
 ];
-const HINT: &str = "add a Dockerfile, or an optimus.toml with `build = [\"COMMAND\"]` and `run = \"COMMAND\"`";
+const HINT: &str =
+    "add a Dockerfile, or an optimus.toml with `build = [\"COMMAND\"]` and `run = \"COMMAND\"`";
 
 /// A language that Optimus cannot build, and the file that indicates it.
 pub(super) struct Unsupported {
@@ -50,28 +51,51 @@ pub(super) struct Unsupported {
 
 impl Unsupported {
     pub fn error(&self) -> DetectError {
-        DetectError::new(format!("detected {} ({}), which Optimus cannot build automatically", self.language, self.file), HINT)
+        DetectError::new(
+            format!(
+                "detected {} ({}), which Optimus cannot build automatically",
+                self.language, self.file
+            ),
+            HINT,
+        )
     }
 }
 
 pub(super) fn find(tree: &SourceTree<'_>) -> Option<Unsupported> {
-    MANIFESTS.iter().find(|(file, _)| tree.has(file)).map(|(file, language)| Unsupported { language, file: (*file).to_owned() })
+    MANIFESTS
+        .iter()
+        .find(|(file, _)| tree.has(file))
+        .map(|(file, language)| Unsupported {
+            language,
+            file: (*file).to_owned(),
+        })
 }
 
 /// Looks for source files. They are weaker evidence than a manifest, so they count only if nothing else was detected.
 pub(super) fn find_by_extension(tree: &SourceTree<'_>) -> Option<Unsupported> {
-    tree.files("").into_iter().chain(tree.files("src").into_iter().map(|name| format!("src/{name}"))).find_map(|file| {
-        let extension = file.rsplit_once('.')?.1;
-        let (_, language) = EXTENSIONS.iter().find(|(known, _)| *known == extension)?;
-        Some(Unsupported { language, file })
-    })
+    tree.files("")
+        .into_iter()
+        .chain(
+            tree.files("src")
+                .into_iter()
+                .map(|name| format!("src/{name}")),
+        )
+        .find_map(|file| {
+            let extension = file.rsplit_once('.')?.1;
+            let (_, language) = EXTENSIONS.iter().find(|(known, _)| *known == extension)?;
+            Some(Unsupported { language, file })
+        })
 }
 
 /// Rejects a plan that would serve only the pages of such a project, and warns about any other plan that leaves it unbuilt.
 pub(super) fn check(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
-    let Some(other) = find(tree) else { return Ok(()) };
+    let Some(other) = find(tree) else {
+        return Ok(());
+    };
     let commands = draft.commands();
-    let serves_pages = commands.iter().all(|command| command.starts_with("optimus serve "));
+    let serves_pages = commands
+        .iter()
+        .all(|command| command.starts_with("optimus serve "));
     let is_misread = match draft.build.language.as_deref() {
         Some("static") => serves_pages && !tree.has("Staticfile"),
         // A bundler with its own index.html builds a site, even from a language that compiles to JavaScript.
@@ -82,9 +106,13 @@ pub(super) fn check(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Dete
     if is_misread {
         let mut error = other.error();
         let language = draft.build.language.as_deref().unwrap_or_default();
-        error.hint = format!("{HINT}; to deploy only the pages, run `optimus init --language {language}`");
+        error.hint =
+            format!("{HINT}; to deploy only the pages, run `optimus init --language {language}`");
         return Err(error);
     }
-    draft.notes.push(format!("{} indicates {}, which is not built: {HINT}", other.file, other.language));
+    draft.notes.push(format!(
+        "{} indicates {}, which is not built: {HINT}",
+        other.file, other.language
+    ));
     Ok(())
 }

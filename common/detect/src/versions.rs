@@ -12,20 +12,40 @@ struct Range {
 }
 
 /// Returns the version that an asdf (`.tool-versions`) or mise file sets for a tool, and that file's name.
-pub(super) fn from_version_manager(tree: &SourceTree<'_>, names: &[&str]) -> Option<(String, &'static str)> {
+pub(super) fn from_version_manager(
+    tree: &SourceTree<'_>,
+    names: &[&str],
+) -> Option<(String, &'static str)> {
     if let Some(text) = tree.text(".tool-versions") {
-        let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let mut lines = text
+            .lines()
+            .map(|line| line.split_whitespace().collect::<Vec<_>>());
         if let Some(line) = lines.find(|line| line.len() > 1 && names.contains(&line[0])) {
             return Some((line[1].to_owned(), ".tool-versions"));
         }
     }
-    for file in ["mise.toml", ".mise.toml", "mise/config.toml", ".mise/config.toml", ".config/mise.toml", ".config/mise/config.toml"] {
-        let Some(table) = tree.text(file).and_then(|text| text.parse::<Table>().ok()) else { continue };
+    for file in [
+        "mise.toml",
+        ".mise.toml",
+        "mise/config.toml",
+        ".mise/config.toml",
+        ".config/mise.toml",
+        ".config/mise/config.toml",
+    ] {
+        let Some(table) = tree.text(file).and_then(|text| text.parse::<Table>().ok()) else {
+            continue;
+        };
         let found = names.iter().find_map(|name| {
             let value = table.get("tools")?.get(*name)?;
             // The first of several versions is the default.
-            let value = value.as_array().and_then(|all| all.first()).unwrap_or(value);
-            value.as_str().or_else(|| value.get("version")?.as_str()).map(str::to_owned)
+            let value = value
+                .as_array()
+                .and_then(|all| all.first())
+                .unwrap_or(value);
+            value
+                .as_str()
+                .or_else(|| value.get("version")?.as_str())
+                .map(str::to_owned)
         });
         if let Some(found) = found {
             return Some((found, file));
@@ -35,10 +55,17 @@ pub(super) fn from_version_manager(tree: &SourceTree<'_>, names: &[&str]) -> Opt
 }
 
 /// Returns the version in the first of a language's own version `files`, or else that of a version manager.
-pub(super) fn from_files(tree: &SourceTree<'_>, files: &[&'static str], names: &[&str]) -> Option<(String, &'static str)> {
+pub(super) fn from_files(
+    tree: &SourceTree<'_>,
+    files: &[&'static str],
+    names: &[&str],
+) -> Option<(String, &'static str)> {
     let own = files.iter().find_map(|file| {
         let text = tree.text(file)?;
-        let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
+        let line = text
+            .lines()
+            .map(str::trim)
+            .find(|line| !line.is_empty() && !line.starts_with('#'))?;
         Some((line.split_whitespace().next()?.to_owned(), *file))
     });
     own.or_else(|| from_version_manager(tree, names))
@@ -49,7 +76,10 @@ pub(super) fn from_files(tree: &SourceTree<'_>, files: &[&'static str], names: &
 pub(super) fn pin(text: &str, parts: usize) -> Option<String> {
     let numbers: Vec<u64> = numbers(text)?.into_iter().take(parts).collect();
     let end_version = next(&numbers);
-    Some(format_range(&Range { lower: numbers, upper: Some(end_version) }))
+    Some(format_range(&Range {
+        lower: numbers,
+        upper: Some(end_version),
+    }))
 }
 
 /// Parses a range in any package manager's syntax, such as `>=3.9,<4`, `^18`, `~=3.11`, `18.x || >=20` or `1.21`.
@@ -60,7 +90,10 @@ pub(super) fn range(text: &str) -> Option<String> {
         let one = intersect_conditions(part)?;
         span = Some(match span {
             None => one,
-            Some(other) => Range { lower: one.lower.min(other.lower), upper: other.upper.zip(one.upper).map(|(a, b)| a.max(b)) },
+            Some(other) => Range {
+                lower: one.lower.min(other.lower),
+                upper: other.upper.zip(one.upper).map(|(a, b)| a.max(b)),
+            },
         });
     }
     let found = span?;
@@ -69,29 +102,57 @@ pub(super) fn range(text: &str) -> Option<String> {
 
 /// Returns a range with this minimum version.
 pub(super) fn at_least(text: &str) -> Option<String> {
-    numbers(text).map(|min_version| format_range(&Range { lower: min_version, upper: None }))
+    numbers(text).map(|min_version| {
+        format_range(&Range {
+            lower: min_version,
+            upper: None,
+        })
+    })
 }
 
 fn format_range(range: &Range) -> String {
-    let dotted = |parts: &[u64]| parts.iter().map(u64::to_string).collect::<Vec<_>>().join(".");
+    let dotted = |parts: &[u64]| {
+        parts
+            .iter()
+            .map(u64::to_string)
+            .collect::<Vec<_>>()
+            .join(".")
+    };
     let min_version = (!range.lower.is_empty()).then(|| format!(">= {}", dotted(&range.lower)));
-    let end_version = range.upper.as_ref().map(|end_version| format!("< {}", dotted(end_version)));
-    min_version.into_iter().chain(end_version).collect::<Vec<_>>().join(", ")
+    let end_version = range
+        .upper
+        .as_ref()
+        .map(|end_version| format!("< {}", dotted(end_version)));
+    min_version
+        .into_iter()
+        .chain(end_version)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Intersects conditions separated by commas or spaces.
 fn intersect_conditions(text: &str) -> Option<Range> {
     let mut range = Range::default();
-    let text = text.trim().split_once(" - ").map_or(text.to_owned(), |(low, high)| format!(">={low} <={high}")).replace(',', " ");
+    let text = text
+        .trim()
+        .split_once(" - ")
+        .map_or(text.to_owned(), |(low, high)| format!(">={low} <={high}"))
+        .replace(',', " ");
     let mut operator = "";
     for word in text.split_whitespace() {
-        let digits = word.find(|c: char| c.is_ascii_digit() || matches!(c, 'v' | '*' | 'x' | 'X')).unwrap_or(word.len());
+        let digits = word
+            .find(|c: char| c.is_ascii_digit() || matches!(c, 'v' | '*' | 'x' | 'X'))
+            .unwrap_or(word.len());
         let (prefix, version) = word.split_at(digits);
         if version.is_empty() {
             operator = prefix; // `>= 18`: the operator is a separate word
             continue;
         }
-        let operator = if prefix.is_empty() { std::mem::take(&mut operator) } else { prefix };
+        let operator = if prefix.is_empty() {
+            std::mem::take(&mut operator)
+        } else {
+            prefix
+        };
         if version.starts_with(['*', 'x', 'X']) {
             continue;
         }
@@ -104,11 +165,17 @@ fn intersect_conditions(text: &str) -> Option<Range> {
             "!=" => continue,
             "^" => {
                 // A caret fixes the components up to the first nonzero one.
-                let fixed = parts.iter().position(|part| *part != 0).map_or(parts.len(), |at| at + 1);
+                let fixed = parts
+                    .iter()
+                    .position(|part| *part != 0)
+                    .map_or(parts.len(), |at| at + 1);
                 (parts.clone(), Some(next(&parts[..fixed])))
             }
             "~" | "~>" => (parts.clone(), Some(next(&parts[..parts.len().min(2)]))),
-            "~=" => (parts.clone(), Some(next(&parts[..parts.len().saturating_sub(1).max(1)]))),
+            "~=" => (
+                parts.clone(),
+                Some(next(&parts[..parts.len().saturating_sub(1).max(1)])),
+            ),
             "" | "=" | "==" | "===" => {
                 let parts = parts[..parts.len().min(2)].to_vec(); // ignore the patch level
                 (parts.clone(), Some(next(&parts)))

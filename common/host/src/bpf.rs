@@ -16,7 +16,12 @@ pub struct Instruction {
 
 /// Shorthand constructor for an [`Instruction`].
 pub const fn op(code: u8, registers: u8, offset: i16, value: i32) -> Instruction {
-    Instruction { code, registers, offset, value }
+    Instruction {
+        code,
+        registers,
+        offset,
+        value,
+    }
 }
 
 // The few codes used here, from linux/bpf.h.
@@ -54,8 +59,19 @@ const PROG_LOAD: libc::c_int = 5;
 
 pub fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
     // SAFETY: `attributes` outlives the call and its size is passed. The caller is responsible for any pointers in it.
-    let result = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as i32) }
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_bpf,
+            command,
+            std::ptr::from_ref(attributes),
+            size_of::<T>(),
+        )
+    };
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(result as i32)
+    }
 }
 
 /// [`bpf`] for commands that return a file descriptor.

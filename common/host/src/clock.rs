@@ -14,14 +14,19 @@ pub struct HostClock;
 impl Clock for HostClock {
     fn now(&self) -> Timestamp {
         // A time before 1970 is clamped to 1970. Certificates then fail as "not yet valid", which points to the cause.
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
     fn monotonic(&self) -> Duration {
         // Use CLOCK_BOOTTIME, because a host that was suspended for an hour has also been unreachable for an hour.
         let at = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Duration::new(u64::try_from(at.tv_sec).unwrap_or(0), u32::try_from(at.tv_nsec).unwrap_or(0))
+        Duration::new(
+            u64::try_from(at.tv_sec).unwrap_or(0),
+            u32::try_from(at.tv_nsec).unwrap_or(0),
+        )
     }
 
     /// Uses Tokio's timer, which does not advance during suspend. Use [`Clock::monotonic`] to measure elapsed time.

@@ -47,9 +47,16 @@ pub async fn dial(
     let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, resolve(address)).await;
     let addresses: Vec<SocketAddr> = match resolved {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => return Err(DialError::Unreachable(format!("failed to resolve {address}: {error}"))),
+        Ok(Err(error)) => {
+            return Err(DialError::Unreachable(format!(
+                "failed to resolve {address}: {error}"
+            )));
+        }
         Err(_) => {
-            return Err(DialError::Unreachable(format!("failed to resolve {address}: timed out after {} s", RESOLVE_TIMEOUT.as_secs())));
+            return Err(DialError::Unreachable(format!(
+                "failed to resolve {address}: timed out after {} s",
+                RESOLVE_TIMEOUT.as_secs()
+            )));
         }
     };
     let mut attempts: FuturesUnordered<_> = addresses
@@ -59,11 +66,15 @@ pub async fn dial(
             let config = config.clone();
             async move {
                 tokio::time::sleep(ATTEMPT_DELAY * u32::try_from(n).unwrap_or(0)).await;
-                let connecting = endpoint.connect_with(config, to, SERVER_NAME).map_err(|e| DialError::Unreachable(e.to_string()))?;
+                let connecting = endpoint
+                    .connect_with(config, to, SERVER_NAME)
+                    .map_err(|e| DialError::Unreachable(e.to_string()))?;
                 match tokio::time::timeout(attempt_timeout, connecting).await {
                     Ok(Ok(connection)) => Ok(connection),
                     Ok(Err(error)) => Err(to_dial_error(error)),
-                    Err(_) => Err(DialError::Unreachable(format!("no response from {to} (UDP)"))),
+                    Err(_) => Err(DialError::Unreachable(format!(
+                        "no response from {to} (UDP)"
+                    ))),
                 }
             }
         })
@@ -73,17 +84,23 @@ pub async fn dial(
         match result {
             Ok(connection) => return Ok(connection),
             // An error from a peer that responded is more useful to report than a timeout.
-            Err(error @ (DialError::NotTrusted(_) | DialError::Closed(_))) => best_error = Some(error),
+            Err(error @ (DialError::NotTrusted(_) | DialError::Closed(_))) => {
+                best_error = Some(error)
+            }
             Err(error) => best_error = best_error.or(Some(error)),
         }
     }
-    Err(best_error.unwrap_or_else(|| DialError::Unreachable(format!("{address} did not resolve to any address"))))
+    Err(best_error.unwrap_or_else(|| {
+        DialError::Unreachable(format!("{address} did not resolve to any address"))
+    }))
 }
 
 fn to_dial_error(error: ConnectionError) -> DialError {
     match error {
         // Codes from 0x100 are TLS alerts. A locally raised alert means that we rejected the server.
-        ConnectionError::TransportError(e) if (0x100..0x200).contains(&u64::from(e.code)) => DialError::NotTrusted(e.reason),
+        ConnectionError::TransportError(e) if (0x100..0x200).contains(&u64::from(e.code)) => {
+            DialError::NotTrusted(e.reason)
+        }
         ConnectionError::TimedOut => DialError::Unreachable("connection timed out (UDP)".into()),
         other => DialError::Closed(other),
     }

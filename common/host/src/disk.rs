@@ -26,18 +26,32 @@ impl HostDisk {
     /// Returns `WouldBlock` if another process holds the lock. Other OS errors are returned with the path added.
     pub fn open(root: impl AsRef<Path>) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
-        let with_path = |action: &str, e: io::Error| io::Error::new(e.kind(), format!("failed to {action} {}: {e}", root.display()));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&root).map_err(|e| with_path("create", e))?;
+        let with_path = |action: &str, e: io::Error| {
+            io::Error::new(
+                e.kind(),
+                format!("failed to {action} {}: {e}", root.display()),
+            )
+        };
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&root)
+            .map_err(|e| with_path("create", e))?;
         let dir = File::open(&root).map_err(|e| with_path("open", e))?;
-        flock(dir.as_fd(), FlockOperation::NonBlockingLockExclusive).map_err(|e| match io::Error::from(e) {
-            e if e.kind() == io::ErrorKind::WouldBlock => {
-                io::Error::new(io::ErrorKind::WouldBlock, format!("{} is in use by another process", root.display()))
+        flock(dir.as_fd(), FlockOperation::NonBlockingLockExclusive).map_err(|e| {
+            match io::Error::from(e) {
+                e if e.kind() == io::ErrorKind::WouldBlock => io::Error::new(
+                    io::ErrorKind::WouldBlock,
+                    format!("{} is in use by another process", root.display()),
+                ),
+                e => with_path("lock", e),
             }
-            e => with_path("lock", e),
         })?;
         // A new directory is durable only after its parent is synced.
         if let Some(parent) = root.parent().filter(|p| !p.as_os_str().is_empty()) {
-            File::open(parent).and_then(|p| p.sync_all()).map_err(|e| with_path("sync the parent of", e))?;
+            File::open(parent)
+                .and_then(|p| p.sync_all())
+                .map_err(|e| with_path("sync the parent of", e))?;
         }
         Ok(Self { root, dir })
     }
@@ -57,7 +71,12 @@ impl Disk for HostDisk {
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let path = self.path(name)?;
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600);
         // A symlink placed in the directory must not redirect the store.
         options.custom_flags(libc::O_NOFOLLOW | libc::O_CLOEXEC);
         Ok(Box::new(HostFile(options.open(path)?)))
@@ -164,7 +183,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("deep/raft");
         let first = HostDisk::open(&root).unwrap();
-        assert_eq!(HostDisk::open(&root).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(
+            HostDisk::open(&root).unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
         drop(first);
         HostDisk::open(&root).unwrap();
     }
@@ -184,7 +206,10 @@ mod tests {
         let mut five = [1u8; 5];
         file.read_at(0, &mut five).unwrap();
         assert_eq!(&five, b"\0\0xyz");
-        assert_eq!(file.read_at(3, &mut five).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(
+            file.read_at(3, &mut five).unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof
+        );
         disk.remove("a").unwrap();
         assert!(!disk.exists("a").unwrap() && disk.exists("b").unwrap());
         assert!(disk.open("../b").is_err());
@@ -194,7 +219,11 @@ mod tests {
     fn a_link_in_the_directory_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let disk = HostDisk::open(dir.path().join("root")).unwrap();
-        std::os::unix::fs::symlink(dir.path().join("elsewhere"), dir.path().join("root/raft.redb")).unwrap();
+        std::os::unix::fs::symlink(
+            dir.path().join("elsewhere"),
+            dir.path().join("root/raft.redb"),
+        )
+        .unwrap();
         assert!(disk.open("raft.redb").is_err());
         assert!(!dir.path().join("elsewhere").exists());
     }

@@ -70,8 +70,18 @@ impl DiskReserve {
     /// Opens or creates the reserve. On a full disk, a part of it is released for the small files that startup writes.
     pub fn open(path: &Path) -> io::Result<Arc<Self>> {
         let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)?;
-        let reserve = DiskReserve { size: AtomicU64::new(file.metadata()?.len()), file, resizing: Mutex::default() };
+        let file = options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(path)?;
+        let reserve = DiskReserve {
+            size: AtomicU64::new(file.metadata()?.len()),
+            file,
+            resizing: Mutex::default(),
+        };
         if reserve.measure()?.free < RELEASE_STEP {
             reserve.release()?;
         }
@@ -82,7 +92,11 @@ impl DiskReserve {
     fn measure(&self) -> io::Result<Space> {
         let fs = rustix::fs::fstatvfs(&self.file)?;
         let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
-        Ok(Space { capacity: bytes(fs.f_blocks), free: bytes(fs.f_bavail), reserved: self.size.load(Ordering::Relaxed) })
+        Ok(Space {
+            capacity: bytes(fs.f_blocks),
+            free: bytes(fs.f_bavail),
+            reserved: self.size.load(Ordering::Relaxed),
+        })
     }
 
     /// Measures the space now. A file system that cannot be measured is not treated as full.
@@ -134,13 +148,20 @@ impl DiskReserve {
 
     /// Wraps `disk` so that files whose names start with `prefix` use the reserve when the disk is full.
     pub fn protect(self: &Arc<Self>, disk: impl Disk, prefix: &'static str) -> Arc<dyn Disk> {
-        Arc::new(ProtectedDisk { disk, prefix, reserve: self.clone() })
+        Arc::new(ProtectedDisk {
+            disk,
+            prefix,
+            reserve: self.clone(),
+        })
     }
 }
 
 /// Returns whether an operation failed because the disk or the user's quota is full.
 pub fn is_out_of_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Allocates the blocks for bytes `from..to` of a file.
@@ -172,7 +193,10 @@ impl<D: Disk> Disk for ProtectedDisk<D> {
             return self.disk.open(name);
         }
         let file = self.reserve.retry(|| self.disk.open(name))?;
-        Ok(Box::new(ProtectedFile { file, reserve: self.reserve.clone() }))
+        Ok(Box::new(ProtectedFile {
+            file,
+            reserve: self.reserve.clone(),
+        }))
     }
 
     fn exists(&self, name: &str) -> io::Result<bool> {
@@ -231,15 +255,28 @@ mod tests {
     #[test]
     fn levels_suit_small_and_large_disks() {
         let level = |capacity: u64, free: u64, reserved: u64| {
-            Space { capacity: capacity << 20, free: free << 20, reserved: reserved << 20 }.level()
+            Space {
+                capacity: capacity << 20,
+                free: free << 20,
+                reserved: reserved << 20,
+            }
+            .level()
         };
         assert_eq!(level(250_000, 20_000, 64), SpaceLevel::Normal);
         assert_eq!(level(250_000, 63, 64), SpaceLevel::Low);
         assert_eq!(level(250_000, 0, 32), SpaceLevel::Low);
         assert_eq!(level(250_000, 0, 31), SpaceLevel::Critical);
-        assert_eq!(level(250_000, 128, 0), SpaceLevel::Normal, "free space must count like the reserve that it can refill");
+        assert_eq!(
+            level(250_000, 128, 0),
+            SpaceLevel::Normal,
+            "free space must count like the reserve that it can refill"
+        );
         assert_eq!(level(48, 25, 12), SpaceLevel::Normal);
         assert_eq!(level(48, 0, 12), SpaceLevel::Low);
-        assert_eq!(level(0, 0, 0), SpaceLevel::Normal, "some file systems report no size");
+        assert_eq!(
+            level(0, 0, 0),
+            SpaceLevel::Normal,
+            "some file systems report no size"
+        );
     }
 }

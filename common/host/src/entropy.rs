@@ -12,7 +12,9 @@ impl Entropy for HostEntropy {
     /// recoverable.
     fn fill(&self, bytes: &mut [u8]) {
         use rand::TryRngCore as _;
-        rand::rngs::OsRng.try_fill_bytes(bytes).expect("getrandom(2) works on every kernel we run on");
+        rand::rngs::OsRng
+            .try_fill_bytes(bytes)
+            .expect("getrandom(2) works on every kernel we run on");
     }
 }
 

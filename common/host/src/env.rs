@@ -21,6 +21,13 @@ impl HostEnv {
     /// Creates an environment and a tracker for the tasks it spawns, so that they can be joined at shutdown.
     pub fn with_tasks() -> (Env, Tasks) {
         let tasks = Tasks::new();
-        (Env { clock: Arc::new(HostClock), entropy: Arc::new(HostEntropy), spawn: Arc::new(tasks.clone()) }, tasks)
+        (
+            Env {
+                clock: Arc::new(HostClock),
+                entropy: Arc::new(HostEntropy),
+                spawn: Arc::new(tasks.clone()),
+            },
+            tasks,
+        )
     }
 }

@@ -109,11 +109,13 @@ mod armed {
     static ARMED: OnceLock<Vec<ArmedFailpoint>> = OnceLock::new();
 
     pub(super) fn evaluate(point: &str) -> io::Result<()> {
-        let armed = ARMED.get_or_init(|| match std::env::var(FAILPOINTS_ENV).map_or(Ok(Vec::new()), |text| parse(&text)) {
-            Ok(armed) => armed,
-            Err(reason) => {
-                eprintln!("{FAILPOINTS_ENV}: {reason}");
-                std::process::exit(2);
+        let armed = ARMED.get_or_init(|| {
+            match std::env::var(FAILPOINTS_ENV).map_or(Ok(Vec::new()), |text| parse(&text)) {
+                Ok(armed) => armed,
+                Err(reason) => {
+                    eprintln!("{FAILPOINTS_ENV}: {reason}");
+                    std::process::exit(2);
+                }
             }
         });
         for armed in armed.iter().filter(|a| a.point == point) {
@@ -129,7 +131,12 @@ mod armed {
             let signal = match self.action {
                 Action::Kill => libc::SIGKILL,
                 Action::Stop => libc::SIGSTOP,
-                Action::Error => return Err(io::Error::other(format!("failpoint {} triggered on pass {}", self.point, self.at))),
+                Action::Error => {
+                    return Err(io::Error::other(format!(
+                        "failpoint {} triggered on pass {}",
+                        self.point, self.at
+                    )));
+                }
             };
             // Signal this thread, so that it runs no further. SAFETY: `raise` accesses no memory.
             unsafe { libc::raise(signal) };
@@ -140,8 +147,12 @@ mod armed {
     /// Parses a semicolon-separated list of `POINT=ACTION@PASS`.
     pub(super) fn parse(text: &str) -> Result<Vec<ArmedFailpoint>, String> {
         let one = |part: &str| {
-            let (point, rest) = part.split_once('=').ok_or_else(|| format!("`{part}` is not POINT=ACTION@PASS"))?;
-            let (action, at) = rest.split_once('@').ok_or_else(|| format!("`{part}` is missing @PASS"))?;
+            let (point, rest) = part
+                .split_once('=')
+                .ok_or_else(|| format!("`{part}` is not POINT=ACTION@PASS"))?;
+            let (action, at) = rest
+                .split_once('@')
+                .ok_or_else(|| format!("`{part}` is missing @PASS"))?;
             if !POINTS.contains(&point) && !AGENT_POINTS.contains(&point) && point != RESTORE_STEP {
                 return Err(format!("unknown failpoint `{point}`"));
             }
@@ -152,10 +163,21 @@ mod armed {
                 other => return Err(format!("`{other}` is not kill, stop or error")),
             };
             let at =
-                at.parse().ok().filter(|at| *at > 0).ok_or_else(|| format!("`{at}` is not a valid pass number (passes start at 1)"))?;
-            Ok(ArmedFailpoint { point: point.to_owned(), action, at, hits: AtomicU64::new(0) })
+                at.parse().ok().filter(|at| *at > 0).ok_or_else(|| {
+                    format!("`{at}` is not a valid pass number (passes start at 1)")
+                })?;
+            Ok(ArmedFailpoint {
+                point: point.to_owned(),
+                action,
+                at,
+                hits: AtomicU64::new(0),
+            })
         };
-        text.split(';').map(str::trim).filter(|part| !part.is_empty()).map(one).collect()
+        text.split(';')
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+            .map(one)
+            .collect()
     }
 }
 
@@ -167,14 +189,29 @@ mod tests {
     #[test]
     fn points_are_armed_by_name_action_and_pass() {
         let armed = parse("log.before_sync=kill@37; snapshot.before_rename=stop@2;").unwrap();
-        let all: Vec<_> = armed.iter().map(|a| (a.point.as_str(), a.action, a.at)).collect();
-        assert_eq!(all, [("log.before_sync", Action::Kill, 37), ("snapshot.before_rename", Action::Stop, 2)]);
+        let all: Vec<_> = armed
+            .iter()
+            .map(|a| (a.point.as_str(), a.action, a.at))
+            .collect();
+        assert_eq!(
+            all,
+            [
+                ("log.before_sync", Action::Kill, 37),
+                ("snapshot.before_rename", Action::Stop, 2)
+            ]
+        );
         assert!(parse("").unwrap().is_empty());
     }
 
     #[test]
     fn invalid_failpoint_specs_are_rejected() {
-        for bad in ["log.before_sink=kill@1", "log.before_sync", "log.before_sync=kill", "apply.before=kill@0", "apply.before=burn@1"] {
+        for bad in [
+            "log.before_sink=kill@1",
+            "log.before_sync",
+            "log.before_sync=kill",
+            "apply.before=kill@0",
+            "apply.before=burn@1",
+        ] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }

@@ -13,14 +13,24 @@ use rustix::fs::FlockOperation;
 /// Atomically replaces the file at `path` with `bytes`. After a crash, the file has either the old or the new content
 /// in full. The write is durable when this returns.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let name = path.file_name().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"))?;
+    let dir = path
+        .parent()
+        .filter(|p| !p.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    let name = path
+        .file_name()
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"))?;
     let mut temp_path = name.to_os_string();
     // The pid keeps concurrent processes apart. A temporary file left by a crash is overwritten.
     temp_path.push(format!(".tmp.{}", std::process::id()));
     let temp_path = dir.join(temp_path);
     let written = (|| {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temp_path)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(&temp_path)?;
         file.set_permissions(fs::Permissions::from_mode(mode))?; // override the umask, or the mode of a leftover file
         file.write_all(bytes)?;
         file.sync_all()?;
@@ -41,16 +51,24 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Reads a file of at most `max` bytes.
 pub fn read_bounded(path: &Path, max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)?;
+    File::open(path)?
+        .take(max as u64 + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() > max {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is longer than {max} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the file is longer than {max} bytes"),
+        ));
     }
     Ok(bytes)
 }
 
 /// Creates a directory and its parents with mode 0700. An existing directory is left unchanged.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
 }
 
 /// Fails if users other than the owner can access a secret file.
@@ -59,7 +77,9 @@ pub fn check_private(path: &Path) -> io::Result<()> {
     if mode & 0o077 != 0 {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            format!("permissions {mode:03o} allow access by other users; run `chmod 600` on the file"),
+            format!(
+                "permissions {mode:03o} allow access by other users; run `chmod 600` on the file"
+            ),
         ));
     }
     Ok(())
@@ -77,7 +97,9 @@ pub fn lock(file: impl AsFd) -> io::Result<bool> {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(true),
             Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() >= end => return Ok(false),
-            Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => thread::sleep(Duration::from_millis(10)),
+            Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {
+                thread::sleep(Duration::from_millis(10))
+            }
             Err(errno) => return Err(errno.into()),
         }
     }
@@ -106,16 +128,33 @@ impl DataDirLock {
     /// Creates the directory with mode 0700 if needed, and locks it.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join("lock");
-        let io = |source| LockError::Io { path: path.clone(), source };
+        let io = |source| LockError::Io {
+            path: path.clone(),
+            source,
+        };
         create_private_dir(dir).map_err(io)?;
         // Close-on-exec (the std default) stops a child process from keeping the lock.
-        let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path).map_err(io)?;
+        let mut file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&path)
+            .map_err(io)?;
         if !lock(&file).map_err(io)? {
             let mut pid = String::new();
             let _ = (&mut file).take(32).read_to_string(&mut pid); // only used in the error message
             let pid = pid.trim();
-            let pid = if !pid.is_empty() && pid.bytes().all(|b| b.is_ascii_digit()) { pid } else { "unknown" };
-            return Err(LockError::Taken { dir: dir.to_owned(), pid: pid.to_owned() });
+            let pid = if !pid.is_empty() && pid.bytes().all(|b| b.is_ascii_digit()) {
+                pid
+            } else {
+                "unknown"
+            };
+            return Err(LockError::Taken {
+                dir: dir.to_owned(),
+                pid: pid.to_owned(),
+            });
         }
         file.set_len(0).map_err(io)?;
         match writeln!(file, "{}", std::process::id()) {
@@ -141,7 +180,11 @@ mod tests {
         write_private(&path, b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         check_private(&path).unwrap();
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file should remain");
+        assert_eq!(
+            fs::read_dir(dir.path()).unwrap().count(),
+            1,
+            "no temporary file should remain"
+        );
         assert!(read_bounded(&path, 2).is_err());
         assert_eq!(read_bounded(&path, 3).unwrap(), b"new");
     }
@@ -152,7 +195,14 @@ mod tests {
         let data = dir.path().join("data");
         let held = DataDirLock::acquire(&data).unwrap();
         let error = DataDirLock::acquire(&data).unwrap_err().to_string();
-        assert_eq!(error, format!("another optimus process is already using {}, pid {}", data.display(), std::process::id()));
+        assert_eq!(
+            error,
+            format!(
+                "another optimus process is already using {}, pid {}",
+                data.display(),
+                std::process::id()
+            )
+        );
         drop(held);
         DataDirLock::acquire(&data).unwrap();
     }

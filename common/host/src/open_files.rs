@@ -14,7 +14,13 @@ pub fn raise_limit() -> Option<u64> {
     static ORIGINAL_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
     *ORIGINAL_LIMIT.get_or_init(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        if let Err(error) = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum,
+                maximum,
+            },
+        ) {
             tracing::warn!(%error, "failed to raise the open file limit");
         }
         current

@@ -20,7 +20,9 @@ const NAMES_MAX: usize = 256;
 /// Maximum number of addresses kept for one name.
 const ADDRESSES_MAX: usize = 8;
 
-static SYSTEM: LazyLock<Resolver> = LazyLock::new(|| Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.map(|a| a.ip()).collect())));
+static SYSTEM: LazyLock<Resolver> = LazyLock::new(|| {
+    Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.map(|a| a.ip()).collect()))
+});
 
 /// Resolves `host:port`. The first call for a name waits as long as the system resolver does, and may be cancelled.
 ///
@@ -30,9 +32,16 @@ pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     if let Ok(literal) = address.parse() {
         return Ok(vec![literal]);
     }
-    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let parts = address
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let (host, port) = parts.ok_or("expected HOST:PORT")?;
-    Ok(SYSTEM.resolve(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    Ok(SYSTEM
+        .resolve(host)
+        .await?
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect())
 }
 
 type LookupFn = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
@@ -66,7 +75,10 @@ impl NameState {
 
 impl Resolver {
     fn new(lookup: impl Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync + 'static) -> Self {
-        Resolver { lookup: Arc::new(lookup), names: Mutex::default() }
+        Resolver {
+            lookup: Arc::new(lookup),
+            names: Mutex::default(),
+        }
     }
 
     async fn resolve(&self, host: &str) -> Result<Vec<IpAddr>, String> {
@@ -82,7 +94,11 @@ impl Resolver {
             None => _ = finished.await,
         }
         let state = receiver.borrow();
-        if state.known.is_empty() { Err(state.error.clone()) } else { Ok(state.known.clone()) }
+        if state.known.is_empty() {
+            Err(state.error.clone())
+        } else {
+            Ok(state.known.clone())
+        }
     }
 
     /// Starts a lookup of `host` unless one is running. The returned receiver is notified when the lookup ends.
@@ -90,12 +106,22 @@ impl Resolver {
         let mut names = self.names.lock();
         if names.len() >= NAMES_MAX
             && !names.contains_key(host)
-            && let Some(oldest) = names.iter().min_by_key(|(_, state)| state.borrow().started).map(|(name, _)| name.clone())
+            && let Some(oldest) = names
+                .iter()
+                .min_by_key(|(_, state)| state.borrow().started)
+                .map(|(name, _)| name.clone())
         {
             names.remove(&oldest);
         }
-        let unknown = || NameState { started: Instant::now(), is_running: false, known: Vec::new(), error: String::new() };
-        let sender = names.entry(host.to_owned()).or_insert_with(|| watch::Sender::new(unknown()));
+        let unknown = || NameState {
+            started: Instant::now(),
+            is_running: false,
+            known: Vec::new(),
+            error: String::new(),
+        };
+        let sender = names
+            .entry(host.to_owned())
+            .or_insert_with(|| watch::Sender::new(unknown()));
         let receiver = sender.subscribe();
         let mut was_running = false;
         sender.send_if_modified(|state| {
@@ -110,10 +136,12 @@ impl Resolver {
             let lookup = self.lookup.clone();
             let host = host.to_owned();
             let results = sender.clone();
-            let spawned = std::thread::Builder::new().name("resolver".into()).spawn(move || {
-                let result = lookup(&host);
-                results.send_modify(|state| state.finish(result));
-            });
+            let spawned = std::thread::Builder::new()
+                .name("resolver".into())
+                .spawn(move || {
+                    let result = lookup(&host);
+                    results.send_modify(|state| state.finish(result));
+                });
             if let Err(error) = spawned {
                 sender.send_modify(|state| state.finish(Err(error)));
             }
@@ -140,13 +168,18 @@ mod tests {
         let answers = Mutex::new(answers);
         let resolver = Resolver::new(move |_| {
             let ip = answers.lock().recv().ok().flatten();
-            ip.map(|ip| vec![IpAddr::from(ip)]).ok_or_else(|| io::Error::other("no such name"))
+            ip.map(|ip| vec![IpAddr::from(ip)])
+                .ok_or_else(|| io::Error::other("no such name"))
         });
         (resolver, answer)
     }
 
     /// Completes the running lookup of `s`, or a new one, with `result`.
-    async fn complete(resolver: &Resolver, answer: &mpsc::Sender<Option<[u8; 4]>>, result: Option<[u8; 4]>) {
+    async fn complete(
+        resolver: &Resolver,
+        answer: &mpsc::Sender<Option<[u8; 4]>>,
+        result: Option<[u8; 4]>,
+    ) {
         let mut lookup = resolver.start_lookup("s");
         answer.send(result).unwrap();
         lookup.changed().await.unwrap();
@@ -155,7 +188,10 @@ mod tests {
     #[tokio::test]
     async fn slow_lookup_outlives_its_caller_and_the_last_addresses_are_used_meanwhile() {
         let (resolver, answer) = scripted();
-        assert!(resolver.resolve("s").now_or_never().is_none(), "the caller gives up before the first result");
+        assert!(
+            resolver.resolve("s").now_or_never().is_none(),
+            "the caller gives up before the first result"
+        );
         complete(&resolver, &answer, Some(OLD)).await;
         assert_eq!(resolver.resolve("s").await.unwrap(), [IpAddr::from(OLD)]);
         complete(&resolver, &answer, Some(NEW)).await;
@@ -174,7 +210,10 @@ mod tests {
 
     #[tokio::test]
     async fn literal_and_malformed_addresses_need_no_lookup() {
-        assert_eq!(resolve("[::1]:7601").await.unwrap(), ["[::1]:7601".parse::<SocketAddr>().unwrap()]);
+        assert_eq!(
+            resolve("[::1]:7601").await.unwrap(),
+            ["[::1]:7601".parse::<SocketAddr>().unwrap()]
+        );
         assert_eq!(resolve("server").await.unwrap_err(), "expected HOST:PORT");
     }
 }

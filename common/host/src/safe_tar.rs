@@ -11,7 +11,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, UTIME_OMIT};
+use rustix::fs::{
+    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, UTIME_OMIT,
+};
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
@@ -28,56 +30,113 @@ pub struct ConfinedDir(OwnedFd);
 
 impl ConfinedDir {
     pub fn open(dir: &Path) -> io::Result<Self> {
-        Ok(ConfinedDir(rustix::fs::open(dir, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?))
+        Ok(ConfinedDir(rustix::fs::open(
+            dir,
+            OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?))
     }
 
     /// Opens `path`. Symlinks resolve inside the root, and magic links such as `/proc/self/fd/N` are rejected.
     fn open_path(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        with_retries(|| rustix::fs::openat2(&self.0, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve))
+        with_retries(|| {
+            rustix::fs::openat2(
+                &self.0,
+                path,
+                flags | OFlags::CLOEXEC,
+                Mode::empty(),
+                resolve,
+            )
+        })
     }
 
     /// Returns the disk usage in bytes beneath `dir`, counting at most [`ENTRIES_MAX`] entries.
     pub fn disk_usage(&self, dir: &Path) -> io::Result<u64> {
         let mut remaining = ENTRIES_MAX;
-        Ok(dir_disk_usage(&self.open_path(dir, OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut remaining))
+        Ok(dir_disk_usage(
+            &self.open_path(dir, OFlags::RDONLY | OFlags::DIRECTORY)?,
+            0,
+            &mut remaining,
+        ))
     }
 
     /// Calls the visitor with a readable descriptor and an is-directory flag for each file and directory, up to
     /// [`ENTRIES_MAX`]. Entries that disappear are skipped. The visitor's first error ends the walk.
-    pub fn walk(&self, mut visit: impl FnMut(BorrowedFd<'_>, bool) -> io::Result<()>) -> io::Result<()> {
+    pub fn walk(
+        &self,
+        mut visit: impl FnMut(BorrowedFd<'_>, bool) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut remaining = ENTRIES_MAX;
-        walk_dir(&self.open_path(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY)?, 0, &mut remaining, &mut visit)
+        walk_dir(
+            &self.open_path(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY)?,
+            0,
+            &mut remaining,
+            &mut visit,
+        )
     }
 
     /// Opens a regular file for reading. Other file types are rejected, because reading a pipe could block forever.
     pub fn open_file(&self, path: &Path) -> io::Result<File> {
         let file = File::from(self.open_path(path, OFlags::RDONLY | OFlags::NONBLOCK)?);
         if !file.metadata()?.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "not a regular file",
+            ));
         }
         Ok(file)
     }
 
     /// Lists up to [`ENTRIES_MAX`] entries of a directory with their metadata, without opening them.
-    pub fn list(&self, dir: &Path) -> io::Result<impl Iterator<Item = (OsString, Metadata)> + use<>> {
+    pub fn list(
+        &self,
+        dir: &Path,
+    ) -> io::Result<impl Iterator<Item = (OsString, Metadata)> + use<>> {
         let dir = self.open_path(dir, OFlags::RDONLY | OFlags::DIRECTORY)?;
-        let entries = std::fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?.take(ENTRIES_MAX as usize);
+        let entries = std::fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?
+            .take(ENTRIES_MAX as usize);
         // Skip entries that were deleted concurrently.
-        Ok(entries.flatten().filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?))))
+        Ok(entries
+            .flatten()
+            .filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?))))
     }
 
     /// Archives `path` under a single top-level entry named after its last component. If there is none (`.`), the name
     /// of the resolved directory is used.
     pub fn pack(&self, path: &Path, out: impl Write) -> io::Result<()> {
         let found = self.open_path(path, OFlags::PATH)?;
-        let real = || std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?.file_name().map(PathBuf::from);
-        let top = path.file_name().map(PathBuf::from).or_else(real).unwrap_or_else(|| PathBuf::from("root"));
-        let mut packer = Packer { tar: tar::Builder::new(out), entries: 0 };
+        let real = || {
+            std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd()))
+                .ok()?
+                .file_name()
+                .map(PathBuf::from)
+        };
+        let top = path
+            .file_name()
+            .map(PathBuf::from)
+            .or_else(real)
+            .unwrap_or_else(|| PathBuf::from("root"));
+        let mut packer = Packer {
+            tar: tar::Builder::new(out),
+            entries: 0,
+        };
         match kind(&rustix::fs::fstat(&found)?) {
-            FileType::Directory => packer.directory(&self.open_path(path, OFlags::RDONLY | OFlags::DIRECTORY)?, &top, 0)?,
-            FileType::RegularFile => packer.file(self.open_path(path, OFlags::RDONLY | OFlags::NONBLOCK)?, &top)?,
-            _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file or directory")),
+            FileType::Directory => packer.directory(
+                &self.open_path(path, OFlags::RDONLY | OFlags::DIRECTORY)?,
+                &top,
+                0,
+            )?,
+            FileType::RegularFile => packer.file(
+                self.open_path(path, OFlags::RDONLY | OFlags::NONBLOCK)?,
+                &top,
+            )?,
+            _ => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "not a regular file or directory",
+                ));
+            }
         }
         packer.tar.into_inner()?.flush()
     }
@@ -88,9 +147,17 @@ impl ConfinedDir {
         let (base, name) = match self.open_path(path, OFlags::RDONLY | OFlags::DIRECTORY) {
             Ok(dir) => (dir, None),
             Err(Errno::NOENT | Errno::NOTDIR) => {
-                let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-                let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-                (self.open_path(parent, OFlags::RDONLY | OFlags::DIRECTORY)?, Some(name))
+                let name = path
+                    .file_name()
+                    .ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+                let parent = path
+                    .parent()
+                    .filter(|p| !p.as_os_str().is_empty())
+                    .unwrap_or(Path::new("."));
+                (
+                    self.open_path(parent, OFlags::RDONLY | OFlags::DIRECTORY)?,
+                    Some(name),
+                )
             }
             Err(error) => return Err(error.into()),
         };
@@ -103,8 +170,9 @@ impl ConfinedDir {
                 return Err(invalid_data(format!("more than {ENTRIES_MAX} entries")));
             }
             let inner = destination_path(&entry.path()?, name)?;
-            extract_entry(&base, &inner, &mut entry)
-                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", inner.display())))?;
+            extract_entry(&base, &inner, &mut entry).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", inner.display()))
+            })?;
         }
         // Drain the trailing padding so that the sender can finish.
         io::copy(&mut archive.into_inner(), &mut io::sink())?;
@@ -121,7 +189,11 @@ pub struct CallbackWriter<F> {
 impl<F: FnMut(Vec<u8>) -> bool> Write for CallbackWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(self.chunk_max)];
-        if (self.send)(chunk.to_vec()) { Ok(chunk.len()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+        if (self.send)(chunk.to_vec()) {
+            Ok(chunk.len())
+        } else {
+            Err(io::ErrorKind::BrokenPipe.into())
+        }
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -138,14 +210,21 @@ pub struct CallbackReader<F> {
 
 impl<F: FnMut() -> Option<Vec<u8>>> CallbackReader<F> {
     pub fn new(take: F) -> Self {
-        CallbackReader { next_chunk: take, chunk: Vec::new(), position: 0, ended: false }
+        CallbackReader {
+            next_chunk: take,
+            chunk: Vec::new(),
+            position: 0,
+            ended: false,
+        }
     }
 }
 
 impl<F: FnMut() -> Option<Vec<u8>>> Read for CallbackReader<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.position == self.chunk.len() && !self.ended {
-            let chunk = (self.next_chunk)().ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"))?;
+            let chunk = (self.next_chunk)().ok_or_else(|| {
+                io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated")
+            })?;
             self.ended = chunk.is_empty();
             self.chunk = chunk;
             self.position = 0;
@@ -173,15 +252,22 @@ fn with_retries<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errn
 }
 
 fn dir_disk_usage(dir: &OwnedFd, depth: usize, remaining: &mut u64) -> u64 {
-    let Ok(entries) = Dir::read_from(dir) else { return 0 };
+    let Ok(entries) = Dir::read_from(dir) else {
+        return 0;
+    };
     let mut bytes = 0;
-    for entry in entries.filter_map(Result::ok).filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
+    for entry in entries
+        .filter_map(Result::ok)
+        .filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."))
+    {
         if *remaining == 0 {
             break;
         }
         *remaining -= 1;
         // An entry that was deleted concurrently counts as zero.
-        let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else {
+            continue;
+        };
         bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;
         if kind(&stat) == FileType::Directory && depth < DEPTH_MAX {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -199,18 +285,25 @@ fn walk_dir(
     remaining: &mut u64,
     visit: &mut dyn FnMut(BorrowedFd<'_>, bool) -> io::Result<()>,
 ) -> io::Result<()> {
-    for entry in Dir::read_from(dir)?.filter_map(Result::ok).filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b"..")) {
+    for entry in Dir::read_from(dir)?
+        .filter_map(Result::ok)
+        .filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."))
+    {
         if *remaining == 0 {
             break;
         }
         *remaining -= 1;
-        let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        let Ok(stat) = rustix::fs::statat(dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW) else {
+            continue;
+        };
         let is_dir = kind(&stat) == FileType::Directory;
         if !is_dir && kind(&stat) != FileType::RegularFile {
             continue;
         }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let Ok(inner) = rustix::fs::openat(dir, entry.file_name(), flags, Mode::empty()) else { continue };
+        let Ok(inner) = rustix::fs::openat(dir, entry.file_name(), flags, Mode::empty()) else {
+            continue;
+        };
         visit(inner.as_fd(), is_dir)?;
         if is_dir && depth < DEPTH_MAX {
             walk_dir(&inner, depth + 1, remaining, visit)?;
@@ -257,12 +350,19 @@ impl<W: Write> Packer<W> {
         }
         let mut header = self.header(&stat, EntryType::Regular, size)?;
         // Write exactly the size in the header, even if the file grows or shrinks.
-        self.tar.append_data(&mut header, name, (&mut file).chain(io::repeat(0)).take(size))
+        self.tar.append_data(
+            &mut header,
+            name,
+            (&mut file).chain(io::repeat(0)).take(size),
+        )
     }
 
     fn directory(&mut self, dir: &OwnedFd, name: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(invalid_data(format!("{}: directories are nested more than {DEPTH_MAX} levels deep", name.display())));
+            return Err(invalid_data(format!(
+                "{}: directories are nested more than {DEPTH_MAX} levels deep",
+                name.display()
+            )));
         }
         let mut header = self.header(&rustix::fs::fstat(dir)?, EntryType::Directory, 0)?;
         self.tar.append_data(&mut header, name, io::empty())?;
@@ -276,16 +376,31 @@ impl<W: Write> Packer<W> {
         names.sort();
         for found in names {
             let inner = name.join(OsStr::from_bytes(found.to_bytes()));
-            let at = |flags| rustix::fs::openat(dir, &found, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
+            let at = |flags| {
+                rustix::fs::openat(
+                    dir,
+                    &found,
+                    flags | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+                    Mode::empty(),
+                )
+            };
             let packed = (|| {
                 let stat = rustix::fs::statat(dir, &found, AtFlags::SYMLINK_NOFOLLOW)?;
                 match kind(&stat) {
-                    FileType::RegularFile => self.file(at(OFlags::RDONLY | OFlags::NONBLOCK)?, &inner),
-                    FileType::Directory => self.directory(&at(OFlags::RDONLY | OFlags::DIRECTORY)?, &inner, depth + 1),
+                    FileType::RegularFile => {
+                        self.file(at(OFlags::RDONLY | OFlags::NONBLOCK)?, &inner)
+                    }
+                    FileType::Directory => {
+                        self.directory(&at(OFlags::RDONLY | OFlags::DIRECTORY)?, &inner, depth + 1)
+                    }
                     FileType::Symlink => {
                         let target = rustix::fs::readlinkat(dir, &found, Vec::new())?;
                         let mut header = self.header(&stat, EntryType::Symlink, 0)?;
-                        self.tar.append_link(&mut header, &inner, OsStr::from_bytes(target.to_bytes()))
+                        self.tar.append_link(
+                            &mut header,
+                            &inner,
+                            OsStr::from_bytes(target.to_bytes()),
+                        )
                     }
                     _ => Ok(()), // skip sockets, pipes and devices
                 }
@@ -293,7 +408,10 @@ impl<W: Write> Packer<W> {
             match packed {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {} // deleted concurrently
                 Err(error) if error.get_ref().is_none() => {
-                    return Err(io::Error::new(error.kind(), format!("{}: {error}", inner.display())));
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("{}: {error}", inner.display()),
+                    ));
                 }
                 other => other?,
             }
@@ -310,21 +428,40 @@ fn destination_path(path: &Path, name: Option<&OsStr>) -> io::Result<PathBuf> {
             (Component::Normal(_) | Component::CurDir, Some(name)) if n == 0 => inner.push(name),
             (Component::Normal(part), _) => inner.push(part),
             (Component::CurDir, _) => {}
-            _ => return Err(invalid_data(format!("{}: path points outside the destination directory", path.display()))),
+            _ => {
+                return Err(invalid_data(format!(
+                    "{}: path points outside the destination directory",
+                    path.display()
+                )));
+            }
         }
     }
     Ok(inner)
 }
 
 /// Extracts one entry beneath `base`.
-fn extract_entry(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
-    let Some(name) = inner.file_name() else { return Ok(()) }; // the base directory itself
+fn extract_entry(
+    base: &OwnedFd,
+    inner: &Path,
+    entry: &mut tar::Entry<'_, impl Read>,
+) -> io::Result<()> {
+    let Some(name) = inner.file_name() else {
+        return Ok(());
+    }; // the base directory itself
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     let open = |dir: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode| {
         with_retries(|| rustix::fs::openat2(dir, path, flags | OFlags::CLOEXEC, mode, resolve))
     };
-    let parent = inner.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let parent = open(base.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+    let parent = inner
+        .parent()
+        .filter(|p| !p.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    let parent = open(
+        base.as_fd(),
+        parent,
+        OFlags::RDONLY | OFlags::DIRECTORY,
+        Mode::empty(),
+    )?;
     // Strip the setuid, setgid and sticky bits, so that a copied program cannot run as another user.
     let mode = Mode::from_raw_mode(entry.header().mode().unwrap_or(0o644) & 0o777);
     let kind = entry.header().entry_type();
@@ -334,30 +471,55 @@ fn extract_entry(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl R
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
-            open(parent.as_fd(), Path::new(name), OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+            open(
+                parent.as_fd(),
+                Path::new(name),
+                OFlags::RDONLY | OFlags::DIRECTORY,
+                Mode::empty(),
+            )?;
             return Ok(());
         }
         EntryType::Symlink => {
-            let target = entry.link_name()?.ok_or_else(|| invalid_data("symlink has no target".into()))?;
+            let target = entry
+                .link_name()?
+                .ok_or_else(|| invalid_data("symlink has no target".into()))?;
             match rustix::fs::unlinkat(&parent, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(error) => return Err(error.into()),
             }
             return Ok(rustix::fs::symlinkat(&*target, &parent, name)?);
         }
-        EntryType::Regular => open(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::CREATE | OFlags::NONBLOCK, mode)?,
-        _ => return Err(invalid_data("not a regular file, directory or symlink".into())),
+        EntryType::Regular => open(
+            parent.as_fd(),
+            Path::new(name),
+            OFlags::WRONLY | OFlags::CREATE | OFlags::NONBLOCK,
+            mode,
+        )?,
+        _ => {
+            return Err(invalid_data(
+                "not a regular file, directory or symlink".into(),
+            ));
+        }
     };
     if self::kind(&rustix::fs::fstat(&fd)?) != FileType::RegularFile {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the destination exists and is not a regular file"));
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the destination exists and is not a regular file",
+        ));
     }
     rustix::fs::ftruncate(&fd, 0)?;
     let mut file = File::from(fd);
     io::copy(entry, &mut file)?;
     let modified = i64::try_from(entry.header().mtime().unwrap_or(0)).unwrap_or(0);
     let times = Timestamps {
-        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-        last_modification: Timespec { tv_sec: modified, tv_nsec: 0 },
+        last_access: Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_OMIT,
+        },
+        last_modification: Timespec {
+            tv_sec: modified,
+            tv_nsec: 0,
+        },
     };
     let _ = rustix::fs::futimens(&file, &times); // only the file's owner may set its times
     Ok(())
@@ -373,7 +535,10 @@ mod tests {
 
     fn packed(root: &Path, path: &str) -> Vec<u8> {
         let mut archive = Vec::new();
-        ConfinedDir::open(root).unwrap().pack(Path::new(path), &mut archive).unwrap();
+        ConfinedDir::open(root)
+            .unwrap()
+            .pack(Path::new(path), &mut archive)
+            .unwrap();
         archive
     }
 
@@ -384,7 +549,11 @@ mod tests {
         fs::create_dir_all(from.path().join("conf/sub")).unwrap();
         fs::write(from.path().join("conf/a"), vec![b'x'; 100_000]).unwrap();
         fs::write(from.path().join("conf/sub/run"), "#!").unwrap();
-        fs::set_permissions(from.path().join("conf/sub/run"), fs::Permissions::from_mode(0o4755)).unwrap();
+        fs::set_permissions(
+            from.path().join("conf/sub/run"),
+            fs::Permissions::from_mode(0o4755),
+        )
+        .unwrap();
         symlink("sub/run", from.path().join("conf/link")).unwrap();
         let archive = packed(from.path(), "/conf");
         let root = ConfinedDir::open(to.path()).unwrap();
@@ -394,8 +563,19 @@ mod tests {
         for base in ["conf", "other", "other/conf"] {
             let base = to.path().join(base);
             assert_eq!(fs::read(base.join("a")).unwrap().len(), 100_000);
-            assert_eq!(fs::metadata(base.join("sub/run")).unwrap().permissions().mode() & 0o7777, 0o755, "no special bits");
-            assert_eq!(fs::read_link(base.join("link")).unwrap(), Path::new("sub/run"));
+            assert_eq!(
+                fs::metadata(base.join("sub/run"))
+                    .unwrap()
+                    .permissions()
+                    .mode()
+                    & 0o7777,
+                0o755,
+                "no special bits"
+            );
+            assert_eq!(
+                fs::read_link(base.join("link")).unwrap(),
+                Path::new("sub/run")
+            );
         }
         assert!(root.disk_usage(Path::new("other")).unwrap() >= 200_000);
         let contents = packed(from.path(), "conf/sub/..");
@@ -415,18 +595,34 @@ mod tests {
             let archive = packed(&dir.path().join("root"), path);
             let mut archive = tar::Archive::new(&archive[..]);
             let mut text = String::new();
-            archive.entries().unwrap().next().unwrap().unwrap().read_to_string(&mut text).unwrap();
+            archive
+                .entries()
+                .unwrap()
+                .next()
+                .unwrap()
+                .unwrap()
+                .read_to_string(&mut text)
+                .unwrap();
             assert_eq!(text, "in", "{path}");
         }
-        let own = ConfinedDir::open(Path::new("/")).unwrap().pack(Path::new("/proc/self/root"), io::sink());
-        assert!(own.is_err(), "magic links must be rejected because they can point outside the root");
+        let own = ConfinedDir::open(Path::new("/"))
+            .unwrap()
+            .pack(Path::new("/proc/self/root"), io::sink());
+        assert!(
+            own.is_err(),
+            "magic links must be rejected because they can point outside the root"
+        );
     }
 
     #[test]
     fn archive_cannot_write_through_its_own_links() {
         let dir = tempfile::tempdir().unwrap();
         let outside = tempfile::tempdir().unwrap();
-        let entry = |tar: &mut tar::Builder<Vec<u8>>, kind, name: &str, target: Option<&Path>, data: &[u8]| {
+        let entry = |tar: &mut tar::Builder<Vec<u8>>,
+                     kind,
+                     name: &str,
+                     target: Option<&Path>,
+                     data: &[u8]| {
             let mut header = Header::new_gnu();
             header.set_entry_type(kind);
             header.set_mode(0o644);
@@ -441,17 +637,39 @@ mod tests {
         };
         let root = ConfinedDir::open(dir.path()).unwrap();
         let mut through = tar::Builder::new(Vec::new());
-        entry(&mut through, EntryType::Symlink, "x", Some(outside.path()), b"");
+        entry(
+            &mut through,
+            EntryType::Symlink,
+            "x",
+            Some(outside.path()),
+            b"",
+        );
         entry(&mut through, EntryType::Regular, "x/planted", None, b"bad");
-        assert!(root.unpack(Path::new("."), &through.into_inner().unwrap()[..]).is_err());
+        assert!(
+            root.unpack(Path::new("."), &through.into_inner().unwrap()[..])
+                .is_err()
+        );
         for name in ["../planted", "a/../../planted"] {
             let mut above = tar::Builder::new(Vec::new());
             entry(&mut above, EntryType::Regular, name, None, b"bad");
-            assert!(root.unpack(Path::new("."), &above.into_inner().unwrap()[..]).is_err(), "{name}");
+            assert!(
+                root.unpack(Path::new("."), &above.into_inner().unwrap()[..])
+                    .is_err(),
+                "{name}"
+            );
         }
         let mut hard = tar::Builder::new(Vec::new());
-        entry(&mut hard, EntryType::Link, "h", Some(Path::new("/etc/passwd")), b"");
-        assert!(root.unpack(Path::new("."), &hard.into_inner().unwrap()[..]).is_err());
+        entry(
+            &mut hard,
+            EntryType::Link,
+            "h",
+            Some(Path::new("/etc/passwd")),
+            b"",
+        );
+        assert!(
+            root.unpack(Path::new("."), &hard.into_inner().unwrap()[..])
+                .is_err()
+        );
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
         assert!(!dir.path().parent().unwrap().join("planted").exists());
     }

@@ -36,14 +36,22 @@ pub async fn restart_on_panic<F: Future<Output = ()>>(
     let mut pause = BACKOFF_INITIAL;
     loop {
         let began = clock.monotonic();
-        if AssertUnwindSafe(Box::pin(begin())).catch_unwind().await.is_ok() {
+        if AssertUnwindSafe(Box::pin(begin()))
+            .catch_unwind()
+            .await
+            .is_ok()
+        {
             return;
         }
         PANICS.fetch_add(1, Ordering::Relaxed);
         if clock.monotonic().saturating_sub(began) > BACKOFF_MAX {
             pause = BACKOFF_INITIAL;
         }
-        tracing::error!(task = name, ?pause, "background loop panicked (this is a bug); restarting it after a delay");
+        tracing::error!(
+            task = name,
+            ?pause,
+            "background loop panicked (this is a bug); restarting it after a delay"
+        );
         if end.run_until_cancelled(clock.sleep(pause)).await.is_none() {
             return;
         }
@@ -76,12 +84,14 @@ impl Tasks {
 impl Spawn for Tasks {
     /// Spawns `task`. A panic is logged and ends only that task.
     fn spawn(&self, name: &'static str, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.0.spawn(std::future::poll_fn(move |cx| match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(cx))) {
-            Ok(poll) => poll,
-            Err(_) => {
-                PANICS.fetch_add(1, Ordering::Relaxed);
-                tracing::error!(task = name, "background task panicked");
-                Poll::Ready(())
+        self.0.spawn(std::future::poll_fn(move |cx| {
+            match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(cx))) {
+                Ok(poll) => poll,
+                Err(_) => {
+                    PANICS.fetch_add(1, Ordering::Relaxed);
+                    tracing::error!(task = name, "background task panicked");
+                    Poll::Ready(())
+                }
             }
         }));
     }
@@ -123,7 +133,10 @@ mod tests {
                 let _ = receiver.await;
             }),
         );
-        assert!(!tasks.join(Duration::from_millis(20)).await, "join should time out while a task is still running");
+        assert!(
+            !tasks.join(Duration::from_millis(20)).await,
+            "join should time out while a task is still running"
+        );
         let _ = sender.send(());
         assert!(tasks.join(Duration::from_secs(10)).await);
         assert_eq!(tasks.running(), 0);

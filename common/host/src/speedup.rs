@@ -13,7 +13,9 @@ pub const SPEEDUP_ENV: &str = "OPTIMUS_TEST_SPEEDUP";
 const FACTOR_MAX: u32 = 10;
 
 static FACTOR: LazyLock<u32> = LazyLock::new(|| {
-    let Some(text) = std::env::var_os(SPEEDUP_ENV) else { return 1 };
+    let Some(text) = std::env::var_os(SPEEDUP_ENV) else {
+        return 1;
+    };
     parse_factor(&text.to_string_lossy()).unwrap_or_else(|| {
         eprintln!("{SPEEDUP_ENV}: {text:?} is not a whole number from 1 to {FACTOR_MAX}");
         std::process::exit(2)
@@ -22,11 +24,17 @@ static FACTOR: LazyLock<u32> = LazyLock::new(|| {
 
 /// Divides an interval by the test's factor, if there is one. An invalid factor exits the process.
 pub fn shorten(interval: Duration) -> Duration {
-    if cfg!(debug_assertions) { interval / *FACTOR } else { interval }
+    if cfg!(debug_assertions) {
+        interval / *FACTOR
+    } else {
+        interval
+    }
 }
 
 fn parse_factor(text: &str) -> Option<u32> {
-    text.parse().ok().filter(|factor| (1..=FACTOR_MAX).contains(factor))
+    text.parse()
+        .ok()
+        .filter(|factor| (1..=FACTOR_MAX).contains(factor))
 }
 
 #[cfg(test)]

@@ -28,7 +28,10 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { format: Format::Text, filter: "info".into() }
+        Options {
+            format: Format::Text,
+            filter: "info".into(),
+        }
     }
 }
 
@@ -47,10 +50,19 @@ pub enum TelemetryError {
 
 /// Installs the global log subscriber. Call this once per process.
 pub fn init(options: &Options) -> Result<(), TelemetryError> {
-    let filter = std::env::var(FILTER_VARIABLE).ok().filter(|f| !f.is_empty()).unwrap_or_else(|| options.filter.clone());
-    let env = EnvFilter::try_new(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
-    let colour = std::io::IsTerminal::is_terminal(&std::io::stderr()) && std::env::var_os("NO_COLOR").is_none();
-    let builder = tracing_subscriber::fmt().with_env_filter(env).with_writer(std::io::stderr).with_ansi(colour).with_target(false);
+    let filter = std::env::var(FILTER_VARIABLE)
+        .ok()
+        .filter(|f| !f.is_empty())
+        .unwrap_or_else(|| options.filter.clone());
+    let env =
+        EnvFilter::try_new(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
+    let colour = std::io::IsTerminal::is_terminal(&std::io::stderr())
+        && std::env::var_os("NO_COLOR").is_none();
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(env)
+        .with_writer(std::io::stderr)
+        .with_ansi(colour)
+        .with_target(false);
     match options.format {
         Format::Text => builder.try_init(),
         Format::Json => builder.json().flatten_event(true).try_init(),
@@ -83,6 +95,9 @@ mod tests {
         #[error("failed to open the ledger")]
         struct Outer(#[source] std::io::Error);
         let error = Outer(std::io::Error::other("disk on fire"));
-        assert_eq!(ErrorChain(&error).to_string(), "failed to open the ledger: disk on fire");
+        assert_eq!(
+            ErrorChain(&error).to_string(),
+            "failed to open the ledger: disk on fire"
+        );
     }
 }

@@ -16,7 +16,12 @@ pub(crate) struct Entry {
 /// # Errors
 /// Returns the line and the cause.
 pub fn parse(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let pair = |Entry { line, name, value }| Ok((name, value.ok_or_else(|| format!("line {line}: expected NAME=value"))?));
+    let pair = |Entry { line, name, value }| {
+        Ok((
+            name,
+            value.ok_or_else(|| format!("line {line}: expected NAME=value"))?,
+        ))
+    };
     entries(bytes, "$")?.into_iter().map(pair).collect()
 }
 
@@ -31,8 +36,13 @@ fn entries(bytes: &[u8], literal_dollar: &str) -> Result<Vec<Entry>, String> {
     let mut rest = text.as_str();
     let mut line = 1;
     while !rest.is_empty() {
-        let (entry, after) = statement(rest, literal_dollar).map_err(|cause| format!("line {line}: {cause}"))?;
-        entries.extend(entry.map(|(name, value)| Entry { line, name: name.to_owned(), value }));
+        let (entry, after) =
+            statement(rest, literal_dollar).map_err(|cause| format!("line {line}: {cause}"))?;
+        entries.extend(entry.map(|(name, value)| Entry {
+            line,
+            name: name.to_owned(),
+            value,
+        }));
         line += rest[..rest.len() - after.len()].matches('\n').count();
         rest = after;
     }
@@ -42,15 +52,25 @@ fn entries(bytes: &[u8], literal_dollar: &str) -> Result<Vec<Entry>, String> {
 type Assignment<'t> = (&'t str, Option<String>);
 
 /// Parses the comment, blank line or assignment at the start of `text`, and returns the text after it.
-fn statement<'t>(text: &'t str, literal_dollar: &str) -> Result<(Option<Assignment<'t>>, &'t str), String> {
+fn statement<'t>(
+    text: &'t str,
+    literal_dollar: &str,
+) -> Result<(Option<Assignment<'t>>, &'t str), String> {
     let is_blank = |c: char| c.is_whitespace() && c != '\n';
     let split_line = |text: &'t str| text.split_once('\n').unwrap_or((text, ""));
     let text = text.trim_start_matches(is_blank);
     if text.is_empty() || text.starts_with(['#', '\n']) {
         return Ok((None, split_line(text).1));
     }
-    let text = text.strip_prefix("export").filter(|rest| rest.starts_with(is_blank)).unwrap_or(text).trim_start_matches(is_blank);
-    let (name, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && !"_.-[]".contains(c)).unwrap_or(text.len()));
+    let text = text
+        .strip_prefix("export")
+        .filter(|rest| rest.starts_with(is_blank))
+        .unwrap_or(text)
+        .trim_start_matches(is_blank);
+    let (name, rest) = text.split_at(
+        text.find(|c: char| !c.is_alphanumeric() && !"_.-[]".contains(c))
+            .unwrap_or(text.len()),
+    );
     let rest = rest.trim_start_matches(is_blank);
     if name.is_empty() {
         return Err("expected NAME=value".into());
@@ -59,18 +79,32 @@ fn statement<'t>(text: &'t str, literal_dollar: &str) -> Result<(Option<Assignme
         if rest.is_empty() || rest.starts_with(['\n', '#']) {
             return Ok((Some((name, None)), split_line(rest).1));
         }
-        return Err("expected NAME=value; a name can contain only letters, digits and _ . -".into());
+        return Err(
+            "expected NAME=value; a name can contain only letters, digits and _ . -".into(),
+        );
     };
     let value = raw.trim_start_matches(is_blank);
     let Some(quote) = value.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
         let (line, after) = split_line(raw);
-        let comment = line.match_indices('#').map(|(at, _)| at).find(|at| line[..*at].ends_with(is_blank));
-        return Ok((Some((name, Some(line[..comment.unwrap_or(line.len())].trim().to_owned()))), after));
+        let comment = line
+            .match_indices('#')
+            .map(|(at, _)| at)
+            .find(|at| line[..*at].ends_with(is_blank));
+        return Ok((
+            Some((
+                name,
+                Some(line[..comment.unwrap_or(line.len())].trim().to_owned()),
+            )),
+            after,
+        ));
     };
-    let (value, after) = quoted(&value[1..], quote, literal_dollar).ok_or_else(|| format!("the value of {name} has no closing {quote}"))?;
+    let (value, after) = quoted(&value[1..], quote, literal_dollar)
+        .ok_or_else(|| format!("the value of {name} has no closing {quote}"))?;
     let (trailing, after) = split_line(after);
     if !trailing.trim().is_empty() && !trailing.trim().starts_with('#') {
-        return Err(format!("the value of {name} has text after its closing {quote}; write a quote inside the value as \\{quote}"));
+        return Err(format!(
+            "the value of {name} has text after its closing {quote}; write a quote inside the value as \\{quote}"
+        ));
     }
     Ok((Some((name, Some(value))), after))
 }
@@ -118,18 +152,35 @@ mod tests {
             (r"A='a\n\'$b'", r"a\n'$b"),
             ("A='one\n\ntwo'", "one\n\ntwo"),
         ] {
-            assert_eq!(parse(line.as_bytes()).unwrap(), [("A".to_owned(), value.to_owned())], "{line}");
+            assert_eq!(
+                parse(line.as_bytes()).unwrap(),
+                [("A".to_owned(), value.to_owned())],
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn encodings_and_line_ends_give_the_same_result() {
         let text = "B=é\n# comment\n\nA=\"1\n2\"\n";
-        let expected = [("B".to_owned(), "é".to_owned()), ("A".to_owned(), "1\n2".to_owned())];
-        for (mark, end) in [("", "\n"), ("\u{feff}", "\n"), ("\u{feff}", "\r\n"), ("", "\r")] {
+        let expected = [
+            ("B".to_owned(), "é".to_owned()),
+            ("A".to_owned(), "1\n2".to_owned()),
+        ];
+        for (mark, end) in [
+            ("", "\n"),
+            ("\u{feff}", "\n"),
+            ("\u{feff}", "\r\n"),
+            ("", "\r"),
+        ] {
             let text = format!("{mark}{}", text.replace('\n', end));
-            let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-            for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            let utf16 =
+                |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+            for bytes in [
+                text.clone().into_bytes(),
+                utf16(u16::to_le_bytes),
+                utf16(u16::to_be_bytes),
+            ] {
                 assert_eq!(parse(&bytes).unwrap(), expected, "{bytes:?}");
             }
         }
@@ -138,14 +189,20 @@ mod tests {
     #[test]
     fn errors_name_the_line_and_cause_but_no_value() {
         for (bytes, expected) in [
-            (&b"A='1\n2'\nB=\"hunter2"[..], "line 3: the value of B has no closing \""),
+            (
+                &b"A='1\n2'\nB=\"hunter2"[..],
+                "line 3: the value of B has no closing \"",
+            ),
             (b"A='hunter2'x", "line 1: the value of A has text after"),
             (b"\nhunter2", "line 2: expected NAME=value"),
             (b"MY KEY=hunter2", "line 1: expected NAME=value"),
             (b"A=1\nB=hunter2\xe9", "line 2: the text is not valid UTF-8"),
         ] {
             let error = parse(bytes).unwrap_err();
-            assert!(error.starts_with(expected) && !error.contains("hunter2"), "{error}");
+            assert!(
+                error.starts_with(expected) && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 }

@@ -34,6 +34,10 @@ fn reader(path: &Path) -> Option<Reader> {
 /// # Errors
 /// Returns the cause if the file cannot be read or parsed.
 pub fn read(path: &Path) -> Result<Imported, String> {
-    let convert = reader(path).ok_or("the file name is not that of a Compose file, Procfile or Nomad job")?;
-    convert(&text::decode(&text::read_bytes(path)?)?, path.parent().unwrap_or(path))
+    let convert =
+        reader(path).ok_or("the file name is not that of a Compose file, Procfile or Nomad job")?;
+    convert(
+        &text::decode(&text::read_bytes(path)?)?,
+        path.parent().unwrap_or(path),
+    )
 }

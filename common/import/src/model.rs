@@ -54,7 +54,10 @@ pub struct ImportWarning {
 impl Imported {
     /// Records a dropped or changed setting, unless the same warning exists.
     pub(crate) fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        let warning = ImportWarning { what: what.into(), why: why.into() };
+        let warning = ImportWarning {
+            what: what.into(),
+            why: why.into(),
+        };
         if !self.lost.contains(&warning) {
             self.lost.push(warning);
         }
@@ -74,10 +77,13 @@ impl Imported {
             fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
             for (key, value) in fields {
                 let inline = inline_toml(value);
-                match value.as_object().filter(|_| inline.len() > INLINE_TABLE_MAX) {
-                    Some(table) => {
-                        table.iter().for_each(|(name, value)| _ = writeln!(text, "{key}.{} = {}", toml_key(name), inline_toml(value)))
-                    }
+                match value
+                    .as_object()
+                    .filter(|_| inline.len() > INLINE_TABLE_MAX)
+                {
+                    Some(table) => table.iter().for_each(|(name, value)| {
+                        _ = writeln!(text, "{key}.{} = {}", toml_key(name), inline_toml(value))
+                    }),
                     None => _ = writeln!(text, "{key} = {inline}"),
                 }
             }
@@ -87,8 +93,15 @@ impl Imported {
 }
 
 fn toml_key(key: &str) -> String {
-    let is_bare = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-    if is_bare { key.to_owned() } else { inline_toml(&json!(key)) }
+    let is_bare = !key.is_empty()
+        && key
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    if is_bare {
+        key.to_owned()
+    } else {
+        inline_toml(&json!(key))
+    }
 }
 
 /// Formats a value as inline TOML.
@@ -97,9 +110,15 @@ fn inline_toml(value: &Value) -> String {
         Value::Null => "\"\"".into(),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::String(_) => value.to_string().replace('\u{7f}', "\\u007F"), // JSON string escapes are valid in TOML
-        Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")
+        ),
         Value::Object(fields) => {
-            let all: Vec<String> = fields.iter().map(|(name, value)| format!("{} = {}", toml_key(name), inline_toml(value))).collect();
+            let all: Vec<String> = fields
+                .iter()
+                .map(|(name, value)| format!("{} = {}", toml_key(name), inline_toml(value)))
+                .collect();
             format!("{{ {} }}", all.join(", "))
         }
     }
@@ -107,10 +126,27 @@ fn inline_toml(value: &Value) -> String {
 
 /// Converts text to the closest valid Optimus name.
 pub(crate) fn sanitize_name(text: &str) -> String {
-    let sanitize = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
-    let text: String = text.to_lowercase().chars().map(sanitize).take(NAME_MAX).collect();
-    let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
-    if text.is_empty() { "app".into() } else { text.to_owned() }
+    let sanitize = |c: char| {
+        if c.is_ascii_lowercase() || c.is_ascii_digit() {
+            c
+        } else {
+            '-'
+        }
+    };
+    let text: String = text
+        .to_lowercase()
+        .chars()
+        .map(sanitize)
+        .take(NAME_MAX)
+        .collect();
+    let text = text
+        .trim_start_matches(|c: char| !c.is_ascii_lowercase())
+        .trim_end_matches('-');
+    if text.is_empty() {
+        "app".into()
+    } else {
+        text.to_owned()
+    }
 }
 
 /// Returns the text of a string, number or boolean.
@@ -124,7 +160,11 @@ pub(crate) fn scalar(value: &Value) -> Option<String> {
 
 /// Returns the number of nested levels under a value.
 pub(crate) fn depth_of(value: &Value) -> usize {
-    let items = value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(Map::values));
+    let items = value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain(value.as_object().into_iter().flat_map(Map::values));
     items.map(|item| 1 + depth_of(item)).max().unwrap_or(0)
 }
 
@@ -144,15 +184,25 @@ pub(crate) fn set_ports(fields: &mut Map<String, Value>, ports: Vec<(String, Val
 /// Parses a size such as `512m`, `1.5g`, `256MiB` or a byte count.
 pub(crate) fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_lowercase();
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
-    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit.trim().trim_end_matches('b').trim_end_matches('i'))?;
+    let (number, unit) = text.split_at(
+        text.find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(text.len()),
+    );
+    let power = ["", "k", "m", "g", "t"]
+        .iter()
+        .position(|known| *known == unit.trim().trim_end_matches('b').trim_end_matches('i'))?;
     Some((number.parse::<f64>().ok()? * (1u64 << (10 * power)) as f64) as u64)
 }
 
 /// Formats a size in project file syntax, rounded up to whole kibibytes.
 pub(crate) fn format_size(bytes: u64) -> String {
-    let exact = [(40, 'T'), (30, 'G'), (20, 'M')].into_iter().find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1u64 << shift));
-    exact.map_or_else(|| format!("{}K", bytes.div_ceil(1024)), |(shift, unit)| format!("{}{unit}", bytes >> shift))
+    let exact = [(40, 'T'), (30, 'G'), (20, 'M')]
+        .into_iter()
+        .find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1u64 << shift));
+    exact.map_or_else(
+        || format!("{}K", bytes.div_ceil(1024)),
+        |(shift, unit)| format!("{}{unit}", bytes >> shift),
+    )
 }
 
 /// Sets the field at a dotted path such as `container.ports`, and creates the tables that lead to it.
@@ -163,15 +213,35 @@ pub(crate) fn set_field(fields: &mut Map<String, Value>, path: &str, value: Valu
 /// Returns the field at a dotted path, which is null if it is new.
 pub(crate) fn field_mut<'f>(fields: &'f mut Map<String, Value>, path: &str) -> &'f mut Value {
     let mut keys = path.split('.');
-    let first = fields.entry(keys.next().unwrap_or(path)).or_insert(Value::Null);
+    let first = fields
+        .entry(keys.next().unwrap_or(path))
+        .or_insert(Value::Null);
     keys.fold(first, |table, key| &mut table[key])
 }
 
 /// Adds an entry to a workload's `files`, under an unused name that resembles the last part of `path`.
 pub(crate) fn add_file(fields: &mut Map<String, Value>, path: &str, file: Value) {
-    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
-    let base: String = path.rsplit('/').next().unwrap_or(path).trim_start_matches('.').chars().map(sanitize).take(100).collect();
-    let base = if base.is_empty() { "file".to_owned() } else { base };
+    let sanitize = |c: char| {
+        if c.is_ascii_alphanumeric() || "._-".contains(c) {
+            c
+        } else {
+            '-'
+        }
+    };
+    let base: String = path
+        .rsplit('/')
+        .next()
+        .unwrap_or(path)
+        .trim_start_matches('.')
+        .chars()
+        .map(sanitize)
+        .take(100)
+        .collect();
+    let base = if base.is_empty() {
+        "file".to_owned()
+    } else {
+        base
+    };
     let files = field_mut(fields, "files");
     let name = unused_name(&base, |name| files.get(name).is_some());
     files[name] = file;
@@ -179,7 +249,8 @@ pub(crate) fn add_file(fields: &mut Map<String, Value>, path: &str, file: Value)
 
 /// Returns `base`, or `base` with the lowest numeric suffix that is not taken.
 pub(crate) fn unused_name(base: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let mut candidates = std::iter::once(base.to_owned()).chain((2..).map(|n| format!("{base}{n}")));
+    let mut candidates =
+        std::iter::once(base.to_owned()).chain((2..).map(|n| format!("{base}{n}")));
     candidates.find(|name| !is_taken(name)).unwrap_or_default()
 }
 

@@ -13,19 +13,30 @@ use super::{Imported, ImportedWorkload};
 const DEFAULT_NAME: &str = "web";
 
 pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
-    let detected =
-        detect::detect(&Directory(dir.to_owned()), &Options::default()).map_err(|error| format!("{}; {}", error.message, error.hint))?;
+    let detected = detect::detect(&Directory(dir.to_owned()), &Options::default())
+        .map_err(|error| format!("{}; {}", error.message, error.hint))?;
     let default_name = Name::new(DEFAULT_NAME).map_err(|error| error.to_string())?;
-    let file: Map<String, Value> = toml::from_str(&detect::project_file(&default_name, &detected)).map_err(|error| error.to_string())?;
+    let file: Map<String, Value> = toml::from_str(&detect::project_file(&default_name, &detected))
+        .map_err(|error| error.to_string())?;
     let services = match file.get("service") {
         Some(Value::Object(several)) => several.clone(),
         _ => Map::from_iter([(DEFAULT_NAME.to_owned(), Value::Object(file))]),
     };
     let mut imported = Imported::default();
     for (name, fields) in services {
-        let fields = fields.as_object().into_iter().flatten().filter(|(key, _)| *key != "name");
-        let fields = fields.map(|(key, value)| (key.clone(), value.clone())).collect();
-        imported.workloads.push(ImportedWorkload { kind: "service", name, fields });
+        let fields = fields
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| *key != "name");
+        let fields = fields
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
+        imported.workloads.push(ImportedWorkload {
+            kind: "service",
+            name,
+            fields,
+        });
     }
     for note in detected.notes {
         imported.warn("Procfile", note);
@@ -44,14 +55,32 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("requirements.txt"), "gunicorn\n").unwrap();
             std::fs::write(dir.path().join(PROCFILE), bytes).unwrap();
-            crate::read(&dir.path().join(PROCFILE)).unwrap().to_project_file(PROCFILE)
+            crate::read(&dir.path().join(PROCFILE))
+                .unwrap()
+                .to_project_file(PROCFILE)
         };
-        let text = "# Processes\nweb: ./serve 'a # b' $PORT # comment\nworker: export A=1; ./work\n";
+        let text =
+            "# Processes\nweb: ./serve 'a # b' $PORT # comment\nworker: export A=1; ./work\n";
         let expected = import(text.as_bytes());
-        assert!(expected.contains("[service.worker]") && expected.contains("./serve 'a # b' $PORT"), "{expected}");
-        for variant in [format!("\u{feff}{text}"), text.replace('\n', "\r\n"), text.replace('\n', "\r")] {
+        assert!(
+            expected.contains("[service.worker]") && expected.contains("./serve 'a # b' $PORT"),
+            "{expected}"
+        );
+        for variant in [
+            format!("\u{feff}{text}"),
+            text.replace('\n', "\r\n"),
+            text.replace('\n', "\r"),
+        ] {
             assert_eq!(import(variant.as_bytes()), expected, "{variant:?}");
         }
-        assert_eq!(import(&format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()), expected);
+        assert_eq!(
+            import(
+                &format!("\u{feff}{text}")
+                    .encode_utf16()
+                    .flat_map(u16::to_le_bytes)
+                    .collect::<Vec<u8>>()
+            ),
+            expected
+        );
     }
 }

@@ -29,11 +29,19 @@ pub(crate) struct Node<'s> {
 
 impl Source {
     pub fn new(root: Value) -> Self {
-        Source { root, used: RefCell::default(), opened: RefCell::default() }
+        Source {
+            root,
+            used: RefCell::default(),
+            opened: RefCell::default(),
+        }
     }
 
     pub fn root(&self) -> Node<'_> {
-        Node { source: self, value: &self.root, path: Vec::new() }
+        Node {
+            source: self,
+            value: &self.root,
+            path: Vec::new(),
+        }
     }
 
     /// Returns the outermost values that were not used. Null counts as absent.
@@ -56,13 +64,24 @@ impl Source {
 
 impl<'s> Node<'s> {
     fn child(&self, key: &str, value: &'s Value) -> Node<'s> {
-        Node { source: self.source, value, path: self.path.iter().cloned().chain([key.to_owned()]).collect() }
+        Node {
+            source: self.source,
+            value,
+            path: self.path.iter().cloned().chain([key.to_owned()]).collect(),
+        }
     }
 
     fn children(&self) -> Vec<Node<'s>> {
         match self.value {
-            Value::Object(table) => table.iter().map(|(key, value)| self.child(key, value)).collect(),
-            Value::Array(items) => items.iter().enumerate().map(|(n, value)| self.child(&n.to_string(), value)).collect(),
+            Value::Object(table) => table
+                .iter()
+                .map(|(key, value)| self.child(key, value))
+                .collect(),
+            Value::Array(items) => items
+                .iter()
+                .enumerate()
+                .map(|(n, value)| self.child(&n.to_string(), value))
+                .collect(),
             _ => Vec::new(),
         }
     }
@@ -139,7 +158,13 @@ impl<'s> Node<'s> {
 
     /// Returns whether the value is one of `texts`, and marks it as used if so.
     pub fn accept(&self, texts: &[&str]) -> bool {
-        self.read(|text| texts.iter().any(|known| known.eq_ignore_ascii_case(text)).then_some(())).is_some()
+        self.read(|text| {
+            texts
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(text))
+                .then_some(())
+        })
+        .is_some()
     }
 }
 
@@ -154,10 +179,23 @@ mod tests {
             "list": [{ "x": 1, "y": 2 }], "ignored": { "deep": 1 }, "scalar": 1,
         }));
         let root = source.root();
-        assert_eq!((root.get("a").get("read").parse::<u8>(), root.get("a").get("invalid").parse::<u8>()), (Some(1), None));
-        assert!(root.get("list").items()[0].get("x").accept(&["1"]) && !root.get("scalar").get("key").exists());
+        assert_eq!(
+            (
+                root.get("a").get("read").parse::<u8>(),
+                root.get("a").get("invalid").parse::<u8>()
+            ),
+            (Some(1), None)
+        );
+        assert!(
+            root.get("list").items()[0].get("x").accept(&["1"])
+                && !root.get("scalar").get("key").exists()
+        );
         root.get("ignored").mark_used();
-        let unused: Vec<String> = source.unused().iter().map(|node| node.path().join(".")).collect();
+        let unused: Vec<String> = source
+            .unused()
+            .iter()
+            .map(|node| node.path().join("."))
+            .collect();
         assert_eq!(unused, ["a.invalid", "a.unknown", "list.0.y", "scalar"]);
     }
 }

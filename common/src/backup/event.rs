@@ -209,11 +209,17 @@ impl std::fmt::Display for WalReplayEnd {
         }
         match (&self.next, &self.missing) {
             (Some(next), _) => write!(f, ", the first excluded change is from {next}")?,
-            (None, Some(missing)) => write!(f, "; later changes are lost because WAL segment {missing} is missing")?,
+            (None, Some(missing)) => write!(
+                f,
+                "; later changes are lost because WAL segment {missing} is missing"
+            )?,
             (None, None) => f.write_str("; the WAL ends there")?,
         }
         match self.pending {
-            Some(since) => write!(f, "; database changes since {since} may not be archived yet, and a restore will also include them"),
+            Some(since) => write!(
+                f,
+                "; database changes since {since} may not be archived yet, and a restore will also include them"
+            ),
             None => Ok(()),
         }
     }
@@ -269,6 +275,10 @@ pub struct FileProblem {
 
 impl BackupFailure {
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
-        BackupFailure { kind, message: message.into(), problems: vec![] }
+        BackupFailure {
+            kind,
+            message: message.into(),
+            problems: vec![],
+        }
     }
 }

@@ -77,7 +77,11 @@ pub enum RepositoryAccess {
         #[serde(serialize_with = "crate::secret::sent")]
         secret: SecretValue,
         /// The session token, if the key is temporary.
-        #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "crate::secret::sent")]
+        #[serde(
+            default,
+            skip_serializing_if = "Option::is_none",
+            serialize_with = "crate::secret::sent"
+        )]
         token: Option<SecretValue>,
     },
     /// Relayed through the servers to the node that hosts the repository.

@@ -47,14 +47,16 @@ pub enum DecodeError {
 
 /// Encodes the bincode payload of a wire message.
 pub fn to_wire<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, config::standard()).expect("wire types contain no unsized maps or untagged values")
+    bincode::serde::encode_to_vec(value, config::standard())
+        .expect("wire types contain no unsized maps or untagged values")
 }
 
 /// Decodes the bincode payload of a wire message; bytes left over are an error.
 pub fn from_wire<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     // The limit bounds the allocation that a malicious length prefix can cause.
     let limited = config::standard().with_limit::<FRAME_MAX>();
-    let (value, used) = bincode::serde::decode_from_slice(bytes, limited).map_err(|e| DecodeError::Payload(e.to_string()))?;
+    let (value, used) = bincode::serde::decode_from_slice(bytes, limited)
+        .map_err(|e| DecodeError::Payload(e.to_string()))?;
     if used != bytes.len() {
         return Err(DecodeError::Trailing(bytes.len() - used));
     }
@@ -76,12 +78,19 @@ pub fn frame<T: Serialize>(kind: u16, version: u16, value: &T) -> Vec<u8> {
 pub fn frame_head(head: [u8; FRAME_HEAD]) -> Result<(u16, u16, usize), DecodeError> {
     let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     if length < 4 {
-        return Err(DecodeError::Truncated { found: length, needed: 4 });
+        return Err(DecodeError::Truncated {
+            found: length,
+            needed: 4,
+        });
     }
     if length > FRAME_MAX {
         return Err(DecodeError::TooLong { length });
     }
-    Ok((u16::from_le_bytes([head[4], head[5]]), u16::from_le_bytes([head[6], head[7]]), length - 4))
+    Ok((
+        u16::from_le_bytes([head[4], head[5]]),
+        u16::from_le_bytes([head[6], head[7]]),
+        length - 4,
+    ))
 }
 
 /// Deepest nesting accepted by [`from_msgpack`]. Reasons can nest, so the recursion on untrusted input needs a bound.
@@ -104,7 +113,10 @@ fn write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
 }
 
 /// Appends `value` as MessagePack with field names. Unlike [`to_msgpack`], it does not panic if serialization fails.
-pub fn try_write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> Result<(), MsgpackWriteError> {
+pub fn try_write_msgpack<T: Serialize>(
+    bytes: &mut Vec<u8>,
+    value: &T,
+) -> Result<(), MsgpackWriteError> {
     rmp_serde::encode::write_named(bytes, value)
 }
 
@@ -131,11 +143,21 @@ pub fn envelope<T: Serialize>(kind: u16, version: u16, value: &T) -> Vec<u8> {
 
 /// Wraps raw bytes in a disk envelope.
 pub fn envelope_bytes(kind: u16, version: u16, payload: &[u8]) -> Vec<u8> {
-    build_envelope(kind, version, Vec::with_capacity(ENVELOPE_HEAD + payload.len() + 4), |out| out.extend_from_slice(payload))
+    build_envelope(
+        kind,
+        version,
+        Vec::with_capacity(ENVELOPE_HEAD + payload.len() + 4),
+        |out| out.extend_from_slice(payload),
+    )
 }
 
 /// Adds the header and checksum around the payload that `write` appends. `out` must be empty.
-fn build_envelope(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn build_envelope(
+    kind: u16,
+    version: u16,
+    mut out: Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>),
+) -> Vec<u8> {
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&kind.to_le_bytes());
     out.extend_from_slice(&version.to_le_bytes());
@@ -151,7 +173,10 @@ fn build_envelope(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(
 /// Verifies an envelope and returns its kind, version and payload.
 pub fn open_envelope(bytes: &[u8]) -> Result<(u16, u16, &[u8]), DecodeError> {
     if bytes.len() < ENVELOPE_HEAD + 4 {
-        return Err(DecodeError::Truncated { found: bytes.len(), needed: ENVELOPE_HEAD + 4 });
+        return Err(DecodeError::Truncated {
+            found: bytes.len(),
+            needed: ENVELOPE_HEAD + 4,
+        });
     }
     if &bytes[..4] != MAGIC {
         return Err(DecodeError::Magic);
@@ -161,7 +186,10 @@ pub fn open_envelope(bytes: &[u8]) -> Result<(u16, u16, &[u8]), DecodeError> {
     let length = u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]) as usize;
     let end = ENVELOPE_HEAD + length;
     if bytes.len() < end + 4 {
-        return Err(DecodeError::Truncated { found: bytes.len(), needed: end + 4 });
+        return Err(DecodeError::Truncated {
+            found: bytes.len(),
+            needed: end + 4,
+        });
     }
     if bytes.len() > end + 4 {
         return Err(DecodeError::Trailing(bytes.len() - end - 4));
@@ -175,7 +203,11 @@ pub fn open_envelope(bytes: &[u8]) -> Result<(u16, u16, &[u8]), DecodeError> {
 }
 
 /// Decodes an envelope that must have the given kind and version.
-pub fn from_envelope<T: DeserializeOwned>(kind: u16, version: u16, bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn from_envelope<T: DeserializeOwned>(
+    kind: u16,
+    version: u16,
+    bytes: &[u8],
+) -> Result<T, DecodeError> {
     match open_envelope(bytes)? {
         (k, v, payload) if k == kind && v == version => from_msgpack(payload),
         (kind, version, _) => Err(DecodeError::Unknown { kind, version }),
@@ -200,12 +232,21 @@ mod tests {
     #[test]
     fn envelope_round_trips_and_detects_damage() {
         let bytes = envelope(3, 1, &("hello", 7u64));
-        assert_eq!(from_envelope::<(String, u64)>(3, 1, &bytes).unwrap(), ("hello".into(), 7));
+        assert_eq!(
+            from_envelope::<(String, u64)>(3, 1, &bytes).unwrap(),
+            ("hello".into(), 7)
+        );
         for i in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[i] ^= 0x40;
-            assert!(from_envelope::<(String, u64)>(3, 1, &bad).is_err(), "byte {i}");
-            assert!(from_envelope::<(String, u64)>(3, 1, &bytes[..i]).is_err(), "cut at {i}");
+            assert!(
+                from_envelope::<(String, u64)>(3, 1, &bad).is_err(),
+                "byte {i}"
+            );
+            assert!(
+                from_envelope::<(String, u64)>(3, 1, &bytes[..i]).is_err(),
+                "cut at {i}"
+            );
         }
     }
 
@@ -216,7 +257,13 @@ mod tests {
         let found = bytes.len();
         let length = 300 << 20;
         bytes[8..ENVELOPE_HEAD].copy_from_slice(&(length as u32).to_le_bytes());
-        assert_eq!(open_envelope(&bytes), Err(DecodeError::Truncated { found, needed: ENVELOPE_HEAD + length + 4 }));
+        assert_eq!(
+            open_envelope(&bytes),
+            Err(DecodeError::Truncated {
+                found,
+                needed: ENVELOPE_HEAD + length + 4
+            })
+        );
     }
 
     #[test]

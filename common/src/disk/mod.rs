@@ -55,8 +55,12 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
 /// dot.
 pub fn check_name(name: &str) -> io::Result<()> {
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    if name.is_empty() || name.len() > NAME_MAX || name.starts_with('.') || !name.bytes().all(plain) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid file name {name:?}")));
+    if name.is_empty() || name.len() > NAME_MAX || name.starts_with('.') || !name.bytes().all(plain)
+    {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("invalid file name {name:?}"),
+        ));
     }
     Ok(())
 }
@@ -71,7 +75,11 @@ mod tests {
             assert!(check_name(bad).is_err(), "{bad:?} was accepted");
         }
         assert!(check_name(&"x".repeat(129)).is_err());
-        for valid in ["raft.redb", "snapshot-00000000000000000010-000001.snap", "x.tmp"] {
+        for valid in [
+            "raft.redb",
+            "snapshot-00000000000000000010-000001.snap",
+            "x.tmp",
+        ] {
             check_name(valid).expect(valid);
         }
     }

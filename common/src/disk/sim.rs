@@ -28,7 +28,11 @@ pub enum Change {
     /// A file was renamed.
     Rename { from: String, to: String },
     /// Bytes were written at an offset.
-    Write { file: u64, offset: u64, data: Arc<[u8]> },
+    Write {
+        file: u64,
+        offset: u64,
+        data: Arc<[u8]>,
+    },
     /// A file was resized.
     SetLen { file: u64, len: u64 },
     /// `sync_data` of one file.
@@ -82,7 +86,9 @@ impl Image {
                 content[start..start + overwritten.len()].copy_from_slice(overwritten);
                 content.extend_from_slice(appended);
             }
-            Change::SetLen { file, len } => Arc::make_mut(self.files.entry(*file).or_default()).resize(*len as usize, 0),
+            Change::SetLen { file, len } => {
+                Arc::make_mut(self.files.entry(*file).or_default()).resize(*len as usize, 0)
+            }
             Change::SyncData { .. } | Change::SyncDir => {}
         }
     }
@@ -108,7 +114,12 @@ struct State {
 impl State {
     fn used(&self) -> u64 {
         // An unlinked file frees its space immediately, as if its last handle were closed.
-        self.visible.names.values().filter_map(|file| self.visible.files.get(file)).map(|f| f.len() as u64).sum()
+        self.visible
+            .names
+            .values()
+            .filter_map(|file| self.visible.files.get(file))
+            .map(|f| f.len() as u64)
+            .sum()
     }
 
     /// Counts a mutation. Fails if the power is cut at or before this mutation.
@@ -130,7 +141,12 @@ impl State {
         }
         match &change {
             Change::SyncData { file } => self.persist_file(*file),
-            Change::SyncDir => self.persist(|c| matches!(c, Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. })),
+            Change::SyncDir => self.persist(|c| {
+                matches!(
+                    c,
+                    Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. }
+                )
+            }),
             _ => {
                 self.visible.apply(&change);
                 self.pending.push(change);
@@ -148,8 +164,22 @@ impl State {
     fn persist_file(&mut self, file: u64) {
         let of_file = |c: &mut Change| matches!(c, Change::Write { file: f, .. } | Change::SetLen { file: f, .. } if *f == file);
         let covered: Vec<Change> = self.pending.extract_if(.., of_file).collect();
-        let written: usize = covered.iter().map(|c| if let Change::Write { data, .. } = c { data.len() } else { 0 }).sum();
-        match self.visible.files.get(&file).filter(|content| written >= content.len()) {
+        let written: usize = covered
+            .iter()
+            .map(|c| {
+                if let Change::Write { data, .. } = c {
+                    data.len()
+                } else {
+                    0
+                }
+            })
+            .sum();
+        match self
+            .visible
+            .files
+            .get(&file)
+            .filter(|content| written >= content.len())
+        {
             // The whole file was written, as with a snapshot. Share the visible content instead of replaying the
             // writes.
             Some(content) => {
@@ -209,7 +239,9 @@ impl MemDisk {
             next_file: s.next_file,
             ..State::default()
         };
-        Self { state: Arc::new(Mutex::new(copy)) }
+        Self {
+            state: Arc::new(Mutex::new(copy)),
+        }
     }
 
     /// Returns the number of unsynced changes.
@@ -228,7 +260,11 @@ impl MemDisk {
             Crash::Prefix { keep, tear } => {
                 pending.iter().take(keep).for_each(|c| s.durable.apply(c));
                 if tear && let Some(Change::Write { file, offset, data }) = pending.get(keep) {
-                    s.durable.apply(&Change::Write { file: *file, offset: *offset, data: data[..data.len() / 2].into() });
+                    s.durable.apply(&Change::Write {
+                        file: *file,
+                        offset: *offset,
+                        data: data[..data.len() / 2].into(),
+                    });
                 }
             }
             Crash::Scattered { seed } => scatter(&mut s.durable, &pending, seed),
@@ -268,11 +304,22 @@ impl MemDisk {
     pub fn corrupt(&self, name: &str, offset: u64, mask: u8) -> io::Result<()> {
         let mut s = self.lock();
         let file = *s.visible.names.get(name).ok_or_else(|| not_found(name))?;
-        let State { visible: visible_image, durable, .. } = &mut *s;
+        let State {
+            visible: visible_image,
+            durable,
+            ..
+        } = &mut *s;
         for image in [visible_image, durable] {
-            let Some(content) = image.files.get_mut(&file) else { continue };
+            let Some(content) = image.files.get_mut(&file) else {
+                continue;
+            };
             let byte = Arc::make_mut(content).get_mut(offset as usize);
-            *byte.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{name} is shorter than {offset}")))? ^= mask;
+            *byte.ok_or_else(|| {
+                io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    format!("{name} is shorter than {offset}"),
+                )
+            })? ^= mask;
         }
         Ok(())
     }
@@ -288,7 +335,11 @@ fn scatter(durable: &mut Image, pending: &[Change], seed: u64) {
                 0 => {}
                 1 if data.len() > SECTOR => {
                     let sectors = splitmix(&mut random) as usize % (data.len() / SECTOR);
-                    durable.apply(&Change::Write { file: *file, offset: *offset, data: data[..sectors * SECTOR].into() });
+                    durable.apply(&Change::Write {
+                        file: *file,
+                        offset: *offset,
+                        data: data[..sectors * SECTOR].into(),
+                    });
                 }
                 _ => durable.apply(change),
             },
@@ -326,11 +377,18 @@ impl Disk for MemDisk {
             None => {
                 s.count_mutation()?;
                 let file = s.next_file;
-                s.change(Change::Create { name: name.to_owned(), file });
+                s.change(Change::Create {
+                    name: name.to_owned(),
+                    file,
+                });
                 file
             }
         };
-        Ok(Box::new(MemFile { state: self.state.clone(), file, generation: s.generation }))
+        Ok(Box::new(MemFile {
+            state: self.state.clone(),
+            file,
+            generation: s.generation,
+        }))
     }
 
     fn exists(&self, name: &str) -> io::Result<bool> {
@@ -343,7 +401,9 @@ impl Disk for MemDisk {
             return Err(not_found(name));
         }
         s.count_mutation()?;
-        s.change(Change::Remove { name: name.to_owned() });
+        s.change(Change::Remove {
+            name: name.to_owned(),
+        });
         Ok(())
     }
 
@@ -354,7 +414,10 @@ impl Disk for MemDisk {
             return Err(not_found(from));
         }
         s.count_mutation()?;
-        s.change(Change::Rename { from: from.to_owned(), to: to.to_owned() });
+        s.change(Change::Rename {
+            from: from.to_owned(),
+            to: to.to_owned(),
+        });
         Ok(())
     }
 
@@ -388,7 +451,9 @@ impl MemFile {
     fn lock(&self) -> io::Result<MutexGuard<'_, State>> {
         let s = self.state.lock();
         if s.generation != self.generation {
-            return Err(io::Error::other("file was opened before the simulated crash"));
+            return Err(io::Error::other(
+                "file was opened before the simulated crash",
+            ));
         }
         Ok(s)
     }
@@ -396,37 +461,68 @@ impl MemFile {
 
 impl DiskFile for MemFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.lock()?.visible.files.get(&self.file).map_or(0, |f| f.len() as u64))
+        Ok(self
+            .lock()?
+            .visible
+            .files
+            .get(&self.file)
+            .map_or(0, |f| f.len() as u64))
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let s = self.lock()?;
-        let content: &[u8] = s.visible.files.get(&self.file).map_or(&[], |f| f.as_slice());
-        let from = usize::try_from(offset).ok().and_then(|start| content.get(start..start.checked_add(into.len())?));
+        let content: &[u8] = s
+            .visible
+            .files
+            .get(&self.file)
+            .map_or(&[], |f| f.as_slice());
+        let from = usize::try_from(offset)
+            .ok()
+            .and_then(|start| content.get(start..start.checked_add(into.len())?));
         into.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut s = self.lock()?;
-        let len = s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64);
+        let len = s
+            .visible
+            .files
+            .get(&self.file)
+            .map_or(0, |f| f.len() as u64);
         let growth = (offset + data.len() as u64).saturating_sub(len);
-        if s.capacity.is_some_and(|limit| growth > 0 && s.used() + growth > limit) {
+        if s.capacity
+            .is_some_and(|limit| growth > 0 && s.used() + growth > limit)
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         s.count_mutation()?;
-        s.change(Change::Write { file: self.file, offset, data: data.into() });
+        s.change(Change::Write {
+            file: self.file,
+            offset,
+            data: data.into(),
+        });
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut s = self.lock()?;
-        let growth = len.saturating_sub(s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64));
-        if s.capacity.is_some_and(|limit| growth > 0 && s.used() + growth > limit) {
+        let growth = len.saturating_sub(
+            s.visible
+                .files
+                .get(&self.file)
+                .map_or(0, |f| f.len() as u64),
+        );
+        if s.capacity
+            .is_some_and(|limit| growth > 0 && s.used() + growth > limit)
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         s.count_mutation()?;
-        s.change(Change::SetLen { file: self.file, len });
+        s.change(Change::SetLen {
+            file: self.file,
+            len,
+        });
         Ok(())
     }
 
@@ -455,8 +551,15 @@ mod tests {
         a.write_at(0, b"one").unwrap();
         a.sync_data().unwrap();
         disk.crash(Crash::LoseAll);
-        assert_eq!(disk.list().unwrap(), Vec::<String>::new(), "the name was never synced");
-        assert!(a.write_at(0, b"x").is_err(), "a handle opened before the crash must be invalid");
+        assert_eq!(
+            disk.list().unwrap(),
+            Vec::<String>::new(),
+            "the name was never synced"
+        );
+        assert!(
+            a.write_at(0, b"x").is_err(),
+            "a handle opened before the crash must be invalid"
+        );
 
         let a = disk.open("a").unwrap();
         a.write_at(0, b"one").unwrap();
@@ -477,9 +580,15 @@ mod tests {
         a.write_at(0, b"aaaa").unwrap();
         a.write_at(0, b"bbbb").unwrap();
         let torn = disk.fork();
-        torn.crash(Crash::Prefix { keep: 1, tear: true });
+        torn.crash(Crash::Prefix {
+            keep: 1,
+            tear: true,
+        });
         assert_eq!(content(&torn, "a"), b"bbaa");
-        disk.crash(Crash::Prefix { keep: 1, tear: false });
+        disk.crash(Crash::Prefix {
+            keep: 1,
+            tear: false,
+        });
         assert_eq!(content(&disk, "a"), b"aaaa");
     }
 
@@ -492,7 +601,10 @@ mod tests {
         assert!(a.sync_data().is_err());
         disk.set_capacity(Some(4));
         a.write_at(0, b"1234").unwrap();
-        assert_eq!(a.write_at(4, b"5").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(
+            a.write_at(4, b"5").unwrap_err().kind(),
+            io::ErrorKind::StorageFull
+        );
         disk.set_capacity(None);
         disk.power_off_after(1);
         a.write_at(4, b"5").unwrap();
@@ -513,7 +625,11 @@ mod tests {
         assert_eq!(replayed.pending(), disk.pending());
         assert_eq!(content(&replayed, "a"), content(&disk, "a"));
         replayed.open("b").unwrap().write_at(0, b"b").unwrap();
-        assert_eq!(content(&replayed, "a"), content(&disk, "a"), "writing a new file must not change an existing one");
+        assert_eq!(
+            content(&replayed, "a"),
+            content(&disk, "a"),
+            "writing a new file must not change an existing one"
+        );
         replayed.remove("b").unwrap();
         let replayed = MemDisk::new();
         disk.journal().iter().for_each(|c| replayed.redo(c));

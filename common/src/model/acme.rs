@@ -35,7 +35,11 @@ impl std::str::FromStr for AcmeChallengeType {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = [Self::Auto, Self::Http01, Self::TlsAlpn01].into_iter().find(|kind| kind.as_str() == text);
-        found.ok_or_else(|| format!("unknown challenge type {text:?}; use auto, http-01 or tls-alpn-01"))
+        let found = [Self::Auto, Self::Http01, Self::TlsAlpn01]
+            .into_iter()
+            .find(|kind| kind.as_str() == text);
+        found.ok_or_else(|| {
+            format!("unknown challenge type {text:?}; use auto, http-01 or tls-alpn-01")
+        })
     }
 }

@@ -79,7 +79,12 @@ impl Alert {
         let project = self.project.clone();
         let environment = self.environment.clone();
         let workload = self.workload.clone();
-        AlertScope { nodes: project.is_none(), project, environment, workload }
+        AlertScope {
+            nodes: project.is_none(),
+            project,
+            environment,
+            workload,
+        }
     }
 }
 
@@ -92,7 +97,9 @@ pub struct AlertAcknowledgement {
 }
 
 /// What a rule or a silence applies to. Without any field, it is all workloads of the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 #[serde(deny_unknown_fields)]
 pub struct AlertScope {
     /// All nodes and the control plane. Excludes the other fields.
@@ -109,39 +116,85 @@ pub struct AlertScope {
 }
 
 impl AlertScope {
-    pub const NODES: AlertScope = AlertScope { nodes: true, project: None, environment: None, workload: None };
-    pub const WORKLOADS: AlertScope = AlertScope { nodes: false, project: None, environment: None, workload: None };
+    pub const NODES: AlertScope = AlertScope {
+        nodes: true,
+        project: None,
+        environment: None,
+        workload: None,
+    };
+    pub const WORKLOADS: AlertScope = AlertScope {
+        nodes: false,
+        project: None,
+        environment: None,
+        workload: None,
+    };
 
     pub fn of_workload(key: &WorkloadKey) -> Self {
-        let WorkloadKey { project, environment, workload } = key.clone();
-        AlertScope { nodes: false, project: Some(project), environment: Some(environment), workload: Some(workload) }
+        let WorkloadKey {
+            project,
+            environment,
+            workload,
+        } = key.clone();
+        AlertScope {
+            nodes: false,
+            project: Some(project),
+            environment: Some(environment),
+            workload: Some(workload),
+        }
     }
 
     /// Returns the workload, if the scope is a single one.
     pub fn workload_key(&self) -> Option<WorkloadKey> {
-        Some(WorkloadKey { project: self.project.clone()?, environment: self.environment.clone()?, workload: self.workload.clone()? })
+        Some(WorkloadKey {
+            project: self.project.clone()?,
+            environment: self.environment.clone()?,
+            workload: self.workload.clone()?,
+        })
     }
 
     /// Returns why the fields do not form a scope.
     pub fn error(&self) -> Option<&'static str> {
         match self {
-            AlertScope { workload: Some(_), environment: None, .. } => Some("`workload` needs `environment` and `project`"),
-            AlertScope { environment: Some(_), project: None, .. } => Some("`environment` needs `project`"),
-            AlertScope { nodes: true, project: Some(_), .. } => Some("a scope has either `nodes` or `project`, not both"),
+            AlertScope {
+                workload: Some(_),
+                environment: None,
+                ..
+            } => Some("`workload` needs `environment` and `project`"),
+            AlertScope {
+                environment: Some(_),
+                project: None,
+                ..
+            } => Some("`environment` needs `project`"),
+            AlertScope {
+                nodes: true,
+                project: Some(_),
+                ..
+            } => Some("a scope has either `nodes` or `project`, not both"),
             _ => None,
         }
     }
 
     /// Returns whether this scope equals or contains `other`.
     pub fn covers(&self, other: &AlertScope) -> bool {
-        let pairs = [(&self.project, &other.project), (&self.environment, &other.environment), (&self.workload, &other.workload)];
-        self.nodes == other.nodes && pairs.iter().all(|(own, other)| own.is_none() || own == other)
+        let pairs = [
+            (&self.project, &other.project),
+            (&self.environment, &other.environment),
+            (&self.workload, &other.workload),
+        ];
+        self.nodes == other.nodes
+            && pairs
+                .iter()
+                .all(|(own, other)| own.is_none() || own == other)
     }
 }
 
 impl fmt::Display for AlertScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = [&self.project, &self.environment, &self.workload].into_iter().flatten().map(Name::as_str).collect();
+        let names: Vec<&str> = [&self.project, &self.environment, &self.workload]
+            .into_iter()
+            .flatten()
+            .map(Name::as_str)
+            .collect();
         match (self.nodes, names.is_empty()) {
             (true, _) => f.write_str("all nodes"),
             (false, true) => f.write_str("all workloads"),
@@ -155,11 +208,17 @@ pub fn describe_rule(spec: &AlertRuleSpec) -> String {
     let when = match (spec.metric, spec.above, spec.below, spec.condition) {
         _ if spec.disabled => return "disabled".to_owned(),
         (Some(metric), Some(above), ..) => format!("{metric} above {}", metric.format(above.get())),
-        (Some(metric), _, Some(below), _) => format!("{metric} below {}", metric.format(below.get())),
+        (Some(metric), _, Some(below), _) => {
+            format!("{metric} below {}", metric.format(below.get()))
+        }
         (.., Some(condition)) => condition.to_string(),
         _ => return "never".to_owned(),
     };
-    if spec.duration == Span(0) { when } else { format!("{when} for {}", spec.duration) }
+    if spec.duration == Span(0) {
+        when
+    } else {
+        format!("{when} for {}", spec.duration)
+    }
 }
 
 /// Suppresses the notifications of matching alerts for a time.
@@ -186,14 +245,28 @@ impl Silence {
     pub fn matches(&self, alert: &Alert) -> bool {
         self.rule.as_ref().is_none_or(|rule| *rule == alert.rule)
             && (self.node.is_none() || self.node == alert.node)
-            && self.scope.as_ref().is_none_or(|scope| scope.covers(&alert.scope()))
+            && self
+                .scope
+                .as_ref()
+                .is_none_or(|scope| scope.covers(&alert.scope()))
     }
 
     /// Describes the alerts that the silence matches.
     pub fn describe(&self) -> String {
-        let rule = self.rule.as_ref().map_or_else(|| "all alerts".to_owned(), Name::to_string);
-        let scope = self.scope.as_ref().map(|scope| format!(" of {scope}")).unwrap_or_default();
-        let node = self.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
+        let rule = self
+            .rule
+            .as_ref()
+            .map_or_else(|| "all alerts".to_owned(), Name::to_string);
+        let scope = self
+            .scope
+            .as_ref()
+            .map(|scope| format!(" of {scope}"))
+            .unwrap_or_default();
+        let node = self
+            .node
+            .as_ref()
+            .map(|node| format!(" on node {node}"))
+            .unwrap_or_default();
         format!("{rule}{scope}{node}")
     }
 }

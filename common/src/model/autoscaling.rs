@@ -69,11 +69,33 @@ pub enum ScaleHold {
 
 impl fmt::Display for ScaleDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ScaleDecision { at: _, from, to, cause, load } = self;
-        write!(f, "autoscaled from {from} to {to} {}: ", if *to == 1 { "replica" } else { "replicas" })?;
+        let ScaleDecision {
+            at: _,
+            from,
+            to,
+            cause,
+            load,
+        } = self;
+        write!(
+            f,
+            "autoscaled from {from} to {to} {}: ",
+            if *to == 1 { "replica" } else { "replicas" }
+        )?;
         match (cause, load) {
-            (ScaleCause::Load, Some(ScaleLoad { metric, value, target })) => {
-                write!(f, "{metric} was {} per replica, and the target is {}", metric.format(value.get()), metric.format(target.get()))
+            (
+                ScaleCause::Load,
+                Some(ScaleLoad {
+                    metric,
+                    value,
+                    target,
+                }),
+            ) => {
+                write!(
+                    f,
+                    "{metric} was {} per replica, and the target is {}",
+                    metric.format(value.get()),
+                    metric.format(target.get())
+                )
             }
             (ScaleCause::Load, None) => f.write_str("the load changed"),
             (ScaleCause::Schedule, _) => f.write_str("a schedule raised the minimum"),
@@ -89,7 +111,9 @@ impl fmt::Display for ScaleHold {
             ScaleHold::Deployment => "a deployment is in progress",
             ScaleHold::MissingMetrics => "metrics are missing",
             ScaleHold::Starting => "replicas are starting or not ready",
-            ScaleHold::Stabilizing => "the load must stay low for longer before replicas are removed",
+            ScaleHold::Stabilizing => {
+                "the load must stay low for longer before replicas are removed"
+            }
             ScaleHold::Maximum => "the load needs more replicas than the maximum",
             ScaleHold::Quota => "the quota allows no more replicas",
             ScaleHold::Capacity => "no node can take another replica",

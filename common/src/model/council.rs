@@ -154,7 +154,10 @@ impl RecommendationTopic {
 #[serde(rename_all = "snake_case")]
 pub enum CouncilAction {
     /// A live resize of every replica.
-    Resize { from: ReplicaLimits, to: ReplicaLimits },
+    Resize {
+        from: ReplicaLimits,
+        to: ReplicaLimits,
+    },
     /// A rollback from one release to another.
     RollBack { from: u64, to: u64 },
 }
@@ -162,17 +165,29 @@ pub enum CouncilAction {
 impl CouncilAction {
     /// Returns the lines of the project file that change, each before and after. Empty for a rollback.
     pub fn diff(&self) -> Vec<(String, String)> {
-        let CouncilAction::Resize { from, to } = self else { return Vec::new() };
-        from.lines().into_iter().zip(to.lines()).filter(|(before, after)| before != after).collect()
+        let CouncilAction::Resize { from, to } = self else {
+            return Vec::new();
+        };
+        from.lines()
+            .into_iter()
+            .zip(to.lines())
+            .filter(|(before, after)| before != after)
+            .collect()
     }
 }
 
 impl fmt::Display for CouncilAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CouncilAction::RollBack { from, to } => write!(f, "roll back from release {from} to release {to}"),
+            CouncilAction::RollBack { from, to } => {
+                write!(f, "roll back from release {from} to release {to}")
+            }
             CouncilAction::Resize { .. } => {
-                write!(f, "set {}", Vec::from_iter(self.diff().into_iter().map(|(_, line)| line)).join(" and "))
+                write!(
+                    f,
+                    "set {}",
+                    Vec::from_iter(self.diff().into_iter().map(|(_, line)| line)).join(" and ")
+                )
             }
         }
     }
@@ -196,7 +211,9 @@ impl fmt::Display for OutcomeCheck {
         match self {
             OutcomeCheck::NoOutOfMemory => f.write_str("no replica runs out of memory"),
             OutcomeCheck::NoCrashes => f.write_str("no replica crashes"),
-            OutcomeCheck::AtMost { metric, percent } => write!(f, "{metric} averages at most {percent}%"),
+            OutcomeCheck::AtMost { metric, percent } => {
+                write!(f, "{metric} averages at most {percent}%")
+            }
         }
     }
 }
@@ -267,7 +284,13 @@ pub struct HealingPolicy {
 
 impl Default for HealingPolicy {
     fn default() -> Self {
-        HealingPolicy { modes: HealingAction::ALL.iter().map(|action| (*action, HealingMode::Suggest)).collect(), watch: DEFAULT_WATCH }
+        HealingPolicy {
+            modes: HealingAction::ALL
+                .iter()
+                .map(|action| (*action, HealingMode::Suggest))
+                .collect(),
+            watch: DEFAULT_WATCH,
+        }
     }
 }
 

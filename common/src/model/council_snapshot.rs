@@ -26,7 +26,11 @@ pub enum CouncilSubject {
 
 impl CouncilSubject {
     pub fn workload(&self) -> Option<&WorkloadKey> {
-        if let CouncilSubject::Workload(key) = self { Some(key) } else { None }
+        if let CouncilSubject::Workload(key) = self {
+            Some(key)
+        } else {
+            None
+        }
     }
 }
 
@@ -163,22 +167,49 @@ pub struct ReplicaLimits {
 }
 
 impl From<Resources> for ReplicaLimits {
-    fn from(Resources { cpu, memory_request, memory_limit, .. }: Resources) -> Self {
-        ReplicaLimits { cpu, memory_request, memory_limit }
+    fn from(
+        Resources {
+            cpu,
+            memory_request,
+            memory_limit,
+            ..
+        }: Resources,
+    ) -> Self {
+        ReplicaLimits {
+            cpu,
+            memory_request,
+            memory_limit,
+        }
     }
 }
 
 impl ReplicaLimits {
     /// Sets the memory limit. A request that equals the old limit, or exceeds the new one, follows it.
     pub fn with_memory(self, limit: Bytes) -> Self {
-        let memory_request = if self.memory_request == self.memory_limit { limit } else { self.memory_request.min(limit) };
-        ReplicaLimits { memory_request, memory_limit: limit, ..self }
+        let memory_request = if self.memory_request == self.memory_limit {
+            limit
+        } else {
+            self.memory_request.min(limit)
+        };
+        ReplicaLimits {
+            memory_request,
+            memory_limit: limit,
+            ..self
+        }
     }
 
     /// Returns the `cpu` and `memory` lines of a project file.
     pub fn lines(&self) -> [String; 2] {
-        let ReplicaLimits { cpu, memory_request: request, memory_limit: limit } = self;
-        let memory = if request == limit { limit.to_string() } else { format!("{request}..{limit}") };
+        let ReplicaLimits {
+            cpu,
+            memory_request: request,
+            memory_limit: limit,
+        } = self;
+        let memory = if request == limit {
+            limit.to_string()
+        } else {
+            format!("{request}..{limit}")
+        };
         [format!("cpu = {cpu}"), format!("memory = \"{memory}\"")]
     }
 }
@@ -197,7 +228,10 @@ impl Headroom {
 
     /// Returns whether the growth of a replica's reservation is within the bounds.
     pub fn allows_growth(&self, from: ReplicaLimits, to: ReplicaLimits) -> bool {
-        self.allows(Millicores(to.cpu.0.saturating_sub(from.cpu.0)), Bytes(to.memory_request.0.saturating_sub(from.memory_request.0)))
+        self.allows(
+            Millicores(to.cpu.0.saturating_sub(from.cpu.0)),
+            Bytes(to.memory_request.0.saturating_sub(from.memory_request.0)),
+        )
     }
 }
 

@@ -42,7 +42,10 @@ impl DeploymentPhase {
     /// Returns whether the deployment has ended.
     pub fn is_final(self) -> bool {
         use DeploymentPhase::*;
-        matches!(self, Succeeded | Failed | RolledBack | Superseded | Cancelled)
+        matches!(
+            self,
+            Succeeded | Failed | RolledBack | Superseded | Cancelled
+        )
     }
 
     /// Returns whether the deployment is still progressing towards the new release.

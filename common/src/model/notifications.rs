@@ -62,7 +62,10 @@ impl fmt::Display for ReceiverKind {
 impl std::str::FromStr for ReceiverKind {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or_else(|| format!("unknown receiver kind `{text}`"))
+        Self::ALL
+            .into_iter()
+            .find(|kind| kind.as_str() == text)
+            .ok_or_else(|| format!("unknown receiver kind `{text}`"))
     }
 }
 
@@ -83,7 +86,9 @@ pub struct ReceiverRoute {
 
 impl ReceiverRoute {
     pub fn matches(&self, alert: &Alert) -> bool {
-        let allows = |names: &[Name], name: Option<&Name>| names.is_empty() || name.is_some_and(|name| names.contains(name));
+        let allows = |names: &[Name], name: Option<&Name>| {
+            names.is_empty() || name.is_some_and(|name| names.contains(name))
+        };
         alert.severity >= self.min_severity
             && allows(&self.projects, alert.project.as_ref())
             && allows(&self.environments, alert.environment.as_ref())
@@ -118,44 +123,73 @@ pub struct ReceiverSettings {
 impl ReceiverSettings {
     /// Returns the first reason why the settings are invalid.
     pub fn error(&self) -> Option<String> {
-        let ReceiverSettings { kind, route, group_wait, from, to, interval, console_url } = self;
+        let ReceiverSettings {
+            kind,
+            route,
+            group_wait,
+            from,
+            to,
+            interval,
+            console_url,
+        } = self;
         let is_email = *kind == ReceiverKind::Email;
         let is_heartbeat = *kind == ReceiverKind::Heartbeat;
         let unused = [
             ("route", is_heartbeat && *route != ReceiverRoute::default()),
-            ("group_wait", group_wait.is_some() && (is_heartbeat || *kind == ReceiverKind::Alertmanager)),
+            (
+                "group_wait",
+                group_wait.is_some() && (is_heartbeat || *kind == ReceiverKind::Alertmanager),
+            ),
             ("from", from.is_some() && !is_email),
             ("to", !to.is_empty() && !is_email),
             ("interval", interval.is_some() && !is_heartbeat),
         ];
-        let is_bad_text = |text: &String| text.len() > RECEIVER_TEXT_MAX || text.contains(char::is_control);
+        let is_bad_text =
+            |text: &String| text.len() > RECEIVER_TEXT_MAX || text.contains(char::is_control);
         let is_bad_url = |url: &String| {
-            let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+            let rest = url
+                .strip_prefix("https://")
+                .or_else(|| url.strip_prefix("http://"));
             rest.is_none_or(|rest| rest.is_empty() || rest.contains([' ', '@', '<', '>', '?', '#']))
         };
-        Some(if let Some((field, _)) = unused.iter().find(|(_, is_unused)| *is_unused) {
-            format!("`{field}` does not apply to a receiver of kind `{kind}`")
-        } else if is_email && (from.is_none() || to.is_empty()) {
-            "a receiver of kind `email` needs `from` and `to`".to_owned()
-        } else if route.projects.len().max(route.environments.len()).max(to.len()) > RECEIVER_LIST_MAX {
-            format!("`projects`, `environments` and `to` may each have at most {RECEIVER_LIST_MAX} items")
-        } else if from.iter().chain(to).chain(console_url).any(is_bad_text) {
-            format!("e-mail addresses and `console_url` must be one line of at most {RECEIVER_TEXT_MAX} bytes")
-        } else if console_url.as_ref().is_some_and(is_bad_url) {
-            "`console_url` must be a URL such as https://optimus.example.com, without credentials or a query".to_owned()
-        } else if group_wait.is_some_and(|wait| wait > GROUP_WAIT_MAX) {
-            format!("`group_wait` must be at most {GROUP_WAIT_MAX}")
-        } else if interval.is_some_and(|interval| interval < HEARTBEAT_INTERVAL_MIN) {
-            format!("`interval` must be at least {HEARTBEAT_INTERVAL_MIN}")
-        } else {
-            return None;
-        })
+        Some(
+            if let Some((field, _)) = unused.iter().find(|(_, is_unused)| *is_unused) {
+                format!("`{field}` does not apply to a receiver of kind `{kind}`")
+            } else if is_email && (from.is_none() || to.is_empty()) {
+                "a receiver of kind `email` needs `from` and `to`".to_owned()
+            } else if route
+                .projects
+                .len()
+                .max(route.environments.len())
+                .max(to.len())
+                > RECEIVER_LIST_MAX
+            {
+                format!(
+                    "`projects`, `environments` and `to` may each have at most {RECEIVER_LIST_MAX} items"
+                )
+            } else if from.iter().chain(to).chain(console_url).any(is_bad_text) {
+                format!(
+                    "e-mail addresses and `console_url` must be one line of at most {RECEIVER_TEXT_MAX} bytes"
+                )
+            } else if console_url.as_ref().is_some_and(is_bad_url) {
+                "`console_url` must be a URL such as https://optimus.example.com, without credentials or a query".to_owned()
+            } else if group_wait.is_some_and(|wait| wait > GROUP_WAIT_MAX) {
+                format!("`group_wait` must be at most {GROUP_WAIT_MAX}")
+            } else if interval.is_some_and(|interval| interval < HEARTBEAT_INTERVAL_MIN) {
+                format!("`interval` must be at least {HEARTBEAT_INTERVAL_MIN}")
+            } else {
+                return None;
+            },
+        )
     }
 
     /// Describes what the receiver gets, such as `critical alerts of project shop`.
     pub fn describe_traffic(&self) -> String {
         if self.kind == ReceiverKind::Heartbeat {
-            return format!("a request every {}", self.interval.unwrap_or(HEARTBEAT_INTERVAL_DEFAULT));
+            return format!(
+                "a request every {}",
+                self.interval.unwrap_or(HEARTBEAT_INTERVAL_DEFAULT)
+            );
         }
         let severities = match self.route.min_severity {
             Severity::Info => "all",
@@ -164,9 +198,20 @@ impl ReceiverSettings {
         };
         let list = |label: &str, names: &[Name]| match names {
             [] => String::new(),
-            _ => format!(" {label} {}", names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")),
+            _ => format!(
+                " {label} {}",
+                names
+                    .iter()
+                    .map(Name::as_str)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            ),
         };
-        format!("{severities} alerts{}{}", list("of project", &self.route.projects), list("in environment", &self.route.environments))
+        format!(
+            "{severities} alerts{}{}",
+            list("of project", &self.route.projects),
+            list("in environment", &self.route.environments)
+        )
     }
 }
 

@@ -67,8 +67,16 @@ pub struct PreviewSettings {
 
 impl Default for PreviewSettings {
     fn default() -> Self {
-        let quota = QuotaLimits { copies: Some(10), ..QuotaLimits::default() };
-        PreviewSettings { enabled: false, expiry: Span::secs(7 * 24 * 3600), max: 10, quota }
+        let quota = QuotaLimits {
+            copies: Some(10),
+            ..QuotaLimits::default()
+        };
+        PreviewSettings {
+            enabled: false,
+            expiry: Span::secs(7 * 24 * 3600),
+            max: 10,
+            quota,
+        }
     }
 }
 
@@ -170,7 +178,10 @@ pub enum PipelineStatus {
 impl PipelineStatus {
     /// Returns whether the run has ended.
     pub fn is_final(self) -> bool {
-        !matches!(self, PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting)
+        !matches!(
+            self,
+            PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting
+        )
     }
 
     pub fn as_str(self) -> &'static str {

@@ -24,7 +24,11 @@ pub struct DesiredSetFrame {
 impl DesiredSetFrame {
     /// Applies a delta, which turns this set into the next one.
     pub fn apply_delta(&mut self, delta: DesiredSetDelta) {
-        let DesiredSetDelta { generation, allocs, gone } = delta;
+        let DesiredSetDelta {
+            generation,
+            allocs,
+            gone,
+        } = delta;
         let outdated: BTreeSet<AllocId> = allocs.iter().map(|alloc| alloc.id).chain(gone).collect();
         self.generation = generation;
         self.allocs.retain(|alloc| !outdated.contains(&alloc.id));

@@ -126,7 +126,8 @@ impl NodeFingerprint {
             self.proxy = None;
         }
         if version < toolchains::SINCE_VERSION {
-            self.attributes.retain(|name, _| !toolchains::is_extended_attribute(name));
+            self.attributes
+                .retain(|name, _| !toolchains::is_extended_attribute(name));
         }
         self
     }
@@ -148,7 +149,9 @@ impl HostReserve {
 }
 
 /// Devices of one kind with the same attributes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema,
+)]
 pub struct DeviceGroup {
     /// The vendor, for example `nvidia`.
     pub vendor: String,

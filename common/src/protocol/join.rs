@@ -58,6 +58,8 @@ pub struct ServerJoinResponse {
 
 impl std::fmt::Debug for ServerJoinResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ServerJoinResponse").field("server", &self.server).finish_non_exhaustive()
+        f.debug_struct("ServerJoinResponse")
+            .field("server", &self.server)
+            .finish_non_exhaustive()
     }
 }

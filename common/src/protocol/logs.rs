@@ -28,7 +28,10 @@ pub struct LogSearch {
 
 impl From<LogSearch> for LogRequest {
     fn from(LogSearch { request, grep }: LogSearch) -> Self {
-        LogRequest { grep: Some(grep), ..request }
+        LogRequest {
+            grep: Some(grep),
+            ..request
+        }
     }
 }
 

@@ -193,7 +193,12 @@ mod tests {
 
     #[test]
     fn phase_all_is_indexed_by_discriminant() {
-        assert!(Phase::ALL.into_iter().enumerate().all(|(n, phase)| phase as usize == n));
+        assert!(
+            Phase::ALL
+                .into_iter()
+                .enumerate()
+                .all(|(n, phase)| phase as usize == n)
+        );
     }
 
     #[test]
@@ -202,19 +207,31 @@ mod tests {
         let bytes = message.encode();
         let (kind, version, length) = codec::frame_head(bytes[..8].try_into().unwrap()).unwrap();
         assert_eq!(length, bytes.len() - codec::FRAME_HEAD);
-        assert_eq!(Message::decode(kind, version, &bytes[8..]).unwrap(), message);
+        assert_eq!(
+            Message::decode(kind, version, &bytes[8..]).unwrap(),
+            message
+        );
         assert!(Message::decode(999, 1, &[]).is_err());
     }
 
     #[test]
     fn v1_bytes_still_decode() {
         // Ping { n: 300 } as release 0.1 wrote it.
-        assert_eq!(Message::Ping(Ping { n: 300 }).encode(), [7, 0, 0, 0, 6, 0, 1, 0, 251, 44, 1]);
+        assert_eq!(
+            Message::Ping(Ping { n: 300 }).encode(),
+            [7, 0, 0, 0, 6, 0, 1, 0, 251, 44, 1]
+        );
     }
 
     #[test]
     fn a_status_with_a_nested_reason_survives_msgpack() {
-        let exit = Exit { code: Some(1), signal: None, oom: None, at: Timestamp(5), ran_for: Span(7) };
+        let exit = Exit {
+            code: Some(1),
+            signal: None,
+            oom: None,
+            at: Timestamp(5),
+            ran_for: Span(7),
+        };
         let status = AllocStatus {
             id: AllocId(uuid::Uuid::from_u128(7)),
             seq: 1,
@@ -236,6 +253,9 @@ mod tests {
             volumes: vec![],
             child_oom_kills: None,
         };
-        assert_eq!(Blob::encode(&status).decode::<AllocStatus>().unwrap(), status);
+        assert_eq!(
+            Blob::encode(&status).decode::<AllocStatus>().unwrap(),
+            status
+        );
     }
 }

@@ -42,7 +42,10 @@ pub struct ScrapeError {
 
 impl ScrapeError {
     pub fn new(code: &str, message: impl Into<String>) -> Self {
-        ScrapeError { code: code.to_owned(), message: message.into() }
+        ScrapeError {
+            code: code.to_owned(),
+            message: message.into(),
+        }
     }
 }
 

@@ -26,7 +26,9 @@ pub struct Report {
 }
 
 /// The phase of a replica, as last reported by its agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
     /// Placed, but not yet picked up by the agent.
@@ -47,8 +49,15 @@ pub enum Phase {
 
 impl Phase {
     /// All phases, ordered so that `ALL[phase as usize]` is `phase`.
-    pub const ALL: [Phase; 7] =
-        [Phase::Pending, Phase::Starting, Phase::Running, Phase::Backoff, Phase::Stopping, Phase::Stopped, Phase::Failed];
+    pub const ALL: [Phase; 7] = [
+        Phase::Pending,
+        Phase::Starting,
+        Phase::Running,
+        Phase::Backoff,
+        Phase::Stopping,
+        Phase::Stopped,
+        Phase::Failed,
+    ];
 
     pub fn is_terminal(self) -> bool {
         matches!(self, Phase::Stopped | Phase::Failed)
@@ -133,7 +142,10 @@ impl AllocStatus {
 
     /// Returns the reason for the last exit, if it was a failure and the replica has not been ready since.
     fn crash_reason(&self) -> Option<Reason> {
-        let exit = self.last_exit.clone().filter(|exit| !self.ready && self.restarts > 0 && exit.code != Some(0))?;
+        let exit = self
+            .last_exit
+            .clone()
+            .filter(|exit| !self.ready && self.restarts > 0 && exit.code != Some(0))?;
         Some(match exit.oom {
             Some(oom) => Reason::OutOfMemory { exit, oom },
             None => Reason::Exited { exit },
@@ -143,7 +155,9 @@ impl AllocStatus {
     /// Returns the status's reason. If that is only "starting" or absent, the last crash is preferred.
     pub fn effective_reason(&self) -> Option<Reason> {
         let is_starting = matches!(self.reason, None | Some(Reason::Starting));
-        self.crash_reason().filter(|_| is_starting).or_else(|| self.reason.clone())
+        self.crash_reason()
+            .filter(|_| is_starting)
+            .or_else(|| self.reason.clone())
     }
 
     /// Like [`Self::effective_reason`], with the last log line attached to a failure.
@@ -153,10 +167,18 @@ impl AllocStatus {
             Some(Reason::NotReady { .. }) => self.crash_reason().or_else(|| self.reason.clone())?,
             _ => self.effective_reason()?,
         };
-        match self.last_lines.iter().rev().find(|line| !line.trim().is_empty()) {
+        match self
+            .last_lines
+            .iter()
+            .rev()
+            .find(|line| !line.trim().is_empty())
+        {
             Some(line) if !reason.is_benign() => {
                 let line = line.trim().chars().take(LAST_LINE_MAX).collect();
-                Some(Reason::LastLine { reason: Box::new(reason), line })
+                Some(Reason::LastLine {
+                    reason: Box::new(reason),
+                    line,
+                })
             }
             _ => Some(reason),
         }

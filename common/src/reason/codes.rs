@@ -223,7 +223,11 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for code in CODES {
             assert!(seen.insert(code.code), "{} is used twice", code.code);
-            assert!(code.code.starts_with("OPT-") && code.code.len() == 8, "{}", code.code);
+            assert!(
+                code.code.starts_with("OPT-") && code.code.len() == 8,
+                "{}",
+                code.code
+            );
             assert!(!code.about.is_empty());
         }
     }

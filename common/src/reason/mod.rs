@@ -396,7 +396,12 @@ pub enum Reason {
 impl Reason {
     /// Returns whether the root cause is a replica that the scheduler cannot place.
     pub fn is_unschedulable(&self) -> bool {
-        matches!(self.root_cause(), Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::DaemonNodeMismatch { .. })
+        matches!(
+            self.root_cause(),
+            Reason::NoNodeFits { .. }
+                | Reason::OverQuota { .. }
+                | Reason::DaemonNodeMismatch { .. }
+        )
     }
 
     /// The registered code of this reason.
@@ -464,8 +469,13 @@ impl Reason {
     /// Returns the root cause, such as the exit behind a crash loop or missed deadline.
     pub fn root_cause(&self) -> &Reason {
         match self {
-            Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root_cause(),
-            Reason::NoRollbackTarget { last, .. } | Reason::AfterStopRunning { last } => last.root_cause(),
+            Reason::CrashLoop { last, .. }
+            | Reason::DeadlinePassed {
+                last: Some(last), ..
+            } => last.root_cause(),
+            Reason::NoRollbackTarget { last, .. } | Reason::AfterStopRunning { last } => {
+                last.root_cause()
+            }
             Reason::LastLine { reason, .. } => reason.root_cause(),
             other => other,
         }
@@ -507,37 +517,89 @@ impl fmt::Display for InfeasibleReason {
             InfeasibleReason::Cordoned => write!(f, "node is cordoned"),
             InfeasibleReason::DiskFull => write!(f, "node's disk is full"),
             InfeasibleReason::EngineDown => write!(f, "node's container engine is not responding"),
-            InfeasibleReason::Cpu { requested, free } => write!(f, "insufficient CPU: requested {requested} cores, {free} free"),
+            InfeasibleReason::Cpu { requested, free } => write!(
+                f,
+                "insufficient CPU: requested {requested} cores, {free} free"
+            ),
             InfeasibleReason::Memory { requested, free } => {
-                write!(f, "insufficient memory: requested {}, {} free", requested.human(), free.human())
+                write!(
+                    f,
+                    "insufficient memory: requested {}, {} free",
+                    requested.human(),
+                    free.human()
+                )
             }
-            InfeasibleReason::PortReserved { port } => write!(f, "port {port} is reserved by another replica"),
+            InfeasibleReason::PortReserved { port } => {
+                write!(f, "port {port} is reserved by another replica")
+            }
             InfeasibleReason::NoFreePort => write!(f, "no free port in the node's dynamic range"),
             InfeasibleReason::DriverMissing { driver } => write!(f, "node has no {driver} driver"),
-            InfeasibleReason::Constraint { rule, found: Some(found) } => {
+            InfeasibleReason::Constraint {
+                rule,
+                found: Some(found),
+            } => {
                 write!(f, "constraint {rule} not met: the node's value is {found}")
             }
-            InfeasibleReason::Constraint { rule, found: None } => write!(f, "constraint {rule} not met: the node has no such attribute"),
-            InfeasibleReason::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
-            InfeasibleReason::Pool { wanted, found } => write!(f, "requires pool {wanted}; the node is in {found}"),
-            InfeasibleReason::Disk { requested, free } => {
-                write!(f, "insufficient disk: requested {}, {} free", requested.human(), free.human())
+            InfeasibleReason::Constraint { rule, found: None } => write!(
+                f,
+                "constraint {rule} not met: the node has no such attribute"
+            ),
+            InfeasibleReason::Architecture { wanted, found } => {
+                write!(f, "built for {wanted}; the node is {found}")
             }
-            InfeasibleReason::Devices { kind, requested, free } => {
-                write!(f, "insufficient devices: requested {requested} {kind}, {free} free")
+            InfeasibleReason::Pool { wanted, found } => {
+                write!(f, "requires pool {wanted}; the node is in {found}")
+            }
+            InfeasibleReason::Disk { requested, free } => {
+                write!(
+                    f,
+                    "insufficient disk: requested {}, {} free",
+                    requested.human(),
+                    free.human()
+                )
+            }
+            InfeasibleReason::Devices {
+                kind,
+                requested,
+                free,
+            } => {
+                write!(
+                    f,
+                    "insufficient devices: requested {requested} {kind}, {free} free"
+                )
             }
             InfeasibleReason::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
-            InfeasibleReason::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
-            InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is in use by {by} and is not shared"),
-            InfeasibleReason::DistinctHosts => write!(f, "the workload requires distinct hosts and already has a replica on this node"),
-            InfeasibleReason::Quota { scope, resource: what, requested, remaining } => {
+            InfeasibleReason::VolumeElsewhere { volume, node } => {
+                write!(f, "volume {volume} is on {node}")
+            }
+            InfeasibleReason::VolumeInUse { volume, by } => {
+                write!(f, "volume {volume} is in use by {by} and is not shared")
+            }
+            InfeasibleReason::DistinctHosts => write!(
+                f,
+                "the workload requires distinct hosts and already has a replica on this node"
+            ),
+            InfeasibleReason::Quota {
+                scope,
+                resource: what,
+                requested,
+                remaining,
+            } => {
                 let format_amount = |n: &u64| match what.as_str() {
-                    "cpu" => format!("{} cores", Millicores(u32::try_from(*n).unwrap_or(u32::MAX))),
+                    "cpu" => format!(
+                        "{} cores",
+                        Millicores(u32::try_from(*n).unwrap_or(u32::MAX))
+                    ),
                     "memory" | "disk" => Bytes(*n).human(),
                     _ => n.to_string(),
                 };
                 let resource = if what == "copies" { "replica" } else { what };
-                write!(f, "{resource} quota of {scope} exceeded: requested {}, {} left", format_amount(requested), format_amount(remaining))
+                write!(
+                    f,
+                    "{resource} quota of {scope} exceeded: requested {}, {} left",
+                    format_amount(requested),
+                    format_amount(remaining)
+                )
             }
         }
     }
@@ -556,7 +618,11 @@ impl fmt::Display for Exit {
 
 /// Rounds a duration down to whole seconds for display, if it is at least ten seconds.
 fn rounded(span: Span) -> Span {
-    if span.0 >= 10_000 { Span(span.0 / 1000 * 1000) } else { span }
+    if span.0 >= 10_000 {
+        Span(span.0 / 1000 * 1000)
+    } else {
+        span
+    }
 }
 
 impl fmt::Display for Reason {
@@ -566,45 +632,107 @@ impl fmt::Display for Reason {
             NoNodes => write!(f, "no node has joined the cluster"),
             NoNodeFits { nodes, counts } => {
                 write!(f, "unschedulable")?;
-                for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, reason: refusal } }) in counts.iter().enumerate() {
+                for (
+                    i,
+                    InfeasibleNodeCount {
+                        nodes,
+                        nearest:
+                            InfeasibleNode {
+                                node,
+                                reason: refusal,
+                            },
+                    },
+                ) in counts.iter().enumerate()
+                {
                     let separator = if i == 0 { ":" } else { ";" };
                     match nodes {
                         1 => write!(f, "{separator} {node}: {refusal}")?,
-                        _ => write!(f, "{separator} {nodes} nodes: {refusal} (closest fit: {node})")?,
+                        _ => write!(
+                            f,
+                            "{separator} {nodes} nodes: {refusal} (closest fit: {node})"
+                        )?,
                     }
                 }
-                for (i, InfeasibleNode { node, reason: refusal }) in nodes.iter().enumerate() {
+                for (
+                    i,
+                    InfeasibleNode {
+                        node,
+                        reason: refusal,
+                    },
+                ) in nodes.iter().enumerate()
+                {
                     write!(f, "{} {node}: {refusal}", if i == 0 { ":" } else { ";" })?;
                 }
                 Ok(())
             }
-            OverQuota { scope, resource: what, requested, remaining } => {
-                let refusal =
-                    InfeasibleReason::Quota { scope: scope.clone(), resource: what.clone(), requested: *requested, remaining: *remaining };
+            OverQuota {
+                scope,
+                resource: what,
+                requested,
+                remaining,
+            } => {
+                let refusal = InfeasibleReason::Quota {
+                    scope: scope.clone(),
+                    resource: what.clone(),
+                    requested: *requested,
+                    remaining: *remaining,
+                };
                 write!(f, "{refusal}")
             }
             WaitingForNode { node } => write!(f, "waiting for {node} to report"),
             NodeDown { node, since } => write!(f, "node {node} has not responded since {since}"),
             CommandNotFound { command } => write!(f, "command `{command}` not found on the node"),
-            NotExecutable { command } => write!(f, "`{command}` is not executable by the workload's user"),
-            DirMissing { dir } => write!(f, "directory {dir} does not exist on the node or is not accessible"),
+            NotExecutable { command } => {
+                write!(f, "`{command}` is not executable by the workload's user")
+            }
+            DirMissing { dir } => write!(
+                f,
+                "directory {dir} does not exist on the node or is not accessible"
+            ),
             UserUnknown { user } => write!(f, "user `{user}` does not exist on the node"),
-            PortTaken { port, holder: Some(holder) } => write!(f, "port {port} is in use by {holder}"),
-            PortTaken { port, holder: None } => write!(f, "port {port} is in use by another process"),
+            PortTaken {
+                port,
+                holder: Some(holder),
+            } => write!(f, "port {port} is in use by {holder}"),
+            PortTaken { port, holder: None } => {
+                write!(f, "port {port} is in use by another process")
+            }
             LimitNotEnforceable { what, why } => write!(f, "cannot enforce {what}: {why}"),
             StartFailed { step, error } => write!(f, "failed to {step}: {error}"),
-            LogDiskFull { path, dropped_lines } => write!(f, "log disk at {path} is full; {dropped_lines} lines dropped"),
+            LogDiskFull {
+                path,
+                dropped_lines,
+            } => write!(
+                f,
+                "log disk at {path} is full; {dropped_lines} lines dropped"
+            ),
             Starting => write!(f, "starting"),
-            Fetching { total: Bytes(0), .. } => write!(f, "downloading the image, artifact or toolchain"),
-            Fetching { done, total } => write!(f, "downloading the image or artifact: {done} of {total}"),
-            NotReady { probe, last, listening, port } => {
+            Fetching {
+                total: Bytes(0), ..
+            } => write!(f, "downloading the image, artifact or toolchain"),
+            Fetching { done, total } => {
+                write!(f, "downloading the image or artifact: {done} of {total}")
+            }
+            NotReady {
+                probe,
+                last,
+                listening,
+                port,
+            } => {
                 write!(f, "{probe} not passing: {last}")?;
                 match port {
                     Some(port) if !listening.contains(port) => match listening.as_slice() {
-                        [] => write!(f, "; the process is not listening on any port, PORT is {port}"),
+                        [] => write!(
+                            f,
+                            "; the process is not listening on any port, PORT is {port}"
+                        ),
                         ports => {
                             let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-                            write!(f, "; the process is listening on {}, PORT is {port}", ports.join(", "))
+                            write!(
+                                f,
+                                "; the process is listening on {}, PORT is {port}",
+                                ports.join(", ")
+                            )
                         }
                     },
                     _ => Ok(()),
@@ -619,19 +747,38 @@ impl fmt::Display for Reason {
                 oom.peak.human(),
                 rounded(exit.ran_for)
             ),
-            CrashLoop { restarts, next_start: Timestamp(0), last } => write!(f, "crash loop: {restarts} restarts; {last}"),
-            CrashLoop { restarts, next_start, last } => {
-                write!(f, "crash loop: {restarts} restarts, next start at {next_start}; {last}")
+            CrashLoop {
+                restarts,
+                next_start: Timestamp(0),
+                last,
+            } => write!(f, "crash loop: {restarts} restarts; {last}"),
+            CrashLoop {
+                restarts,
+                next_start,
+                last,
+            } => {
+                write!(
+                    f,
+                    "crash loop: {restarts} restarts, next start at {next_start}; {last}"
+                )
             }
             ExitUnknown { what } => write!(f, "exit status unknown: {what}"),
             LeaseEnded { exit } => {
-                write!(f, "lease expired: no server was reachable, so the replica was killed after {}", rounded(exit.ran_for))
+                write!(
+                    f,
+                    "lease expired: no server was reachable, so the replica was killed after {}",
+                    rounded(exit.ran_for)
+                )
             }
             StopRequested => write!(f, "stopped on request"),
             Preempted { by } => write!(f, "preempted by higher-priority workload {by}"),
             AfterStopRunning { last } => write!(f, "running `after_stop`; {last}"),
             Replaced { release } => write!(f, "replaced by release {release}"),
-            DeadlinePassed { deadline, replica, last } => {
+            DeadlinePassed {
+                deadline,
+                replica,
+                last,
+            } => {
                 write!(f, "no progress for {deadline}")?;
                 if let Some(replica) = replica {
                     write!(f, "; {replica}")?;
@@ -646,17 +793,26 @@ impl fmt::Display for Reason {
             WaitsFor { workload } => write!(f, "waiting for {workload} to be ready"),
             AwaitingPromotion => write!(f, "waiting for promotion"),
             Paused { since, why: None } => write!(f, "paused since {since}"),
-            Paused { since, why: Some(why) } => write!(f, "paused since {since}: {why}"),
+            Paused {
+                since,
+                why: Some(why),
+            } => write!(f, "paused since {since}: {why}"),
             Baking { until } => write!(f, "baking: must stay healthy until {until}"),
             AnalysisFailed { what } => write!(f, "{what}"),
             NoRollbackTarget { release, last } => {
-                write!(f, "{last}; the previous release {release} has the same spec, so there is nothing to roll back to")
+                write!(
+                    f,
+                    "{last}; the previous release {release} has the same spec, so there is nothing to roll back to"
+                )
             }
             Aborted { why: None } => write!(f, "aborted"),
             Aborted { why: Some(why) } => write!(f, "aborted: {why}"),
             AwaitingApproval { until } => write!(f, "waiting for approval until {until}"),
             Frozen { until, why: None } => write!(f, "the environment is frozen until {until}"),
-            Frozen { until, why: Some(why) } => write!(f, "the environment is frozen until {until}: {why}"),
+            Frozen {
+                until,
+                why: Some(why),
+            } => write!(f, "the environment is frozen until {until}: {why}"),
             NotApproved { within } => write!(f, "not approved within {within}"),
             ReleaseCommand { why } => write!(f, "the release command failed: {why}"),
             Missing { what } => write!(f, "{what}"),
@@ -667,16 +823,42 @@ impl fmt::Display for Reason {
             FilesChanged { files } => write!(f, "restarted because {files} changed"),
             Backups { what } => write!(f, "backups: {what}"),
             ScrapeFailed { why } => write!(f, "cannot scrape metrics: {why}"),
-            VolumeFull { volume, used, size } => write!(f, "volume {volume} is using {} of {}", used.human(), size.human()),
-            DiskNearlyFull { used, limit } => write!(f, "using {} of its {} disk limit", used.human(), limit.human()),
-            EngineDown { error } => write!(f, "the node's container engine is not responding: {error}"),
-            ReleaseCommandRunning { node, release } => write!(f, "the release command for release {release} is running on {node}"),
+            VolumeFull { volume, used, size } => write!(
+                f,
+                "volume {volume} is using {} of {}",
+                used.human(),
+                size.human()
+            ),
+            DiskNearlyFull { used, limit } => write!(
+                f,
+                "using {} of its {} disk limit",
+                used.human(),
+                limit.human()
+            ),
+            EngineDown { error } => {
+                write!(f, "the node's container engine is not responding: {error}")
+            }
+            ReleaseCommandRunning { node, release } => write!(
+                f,
+                "the release command for release {release} is running on {node}"
+            ),
             Building { node: None, .. } => write!(f, "waiting for a node with free build capacity"),
-            Building { node: Some(node), step: 0, .. } => write!(f, "building on {node}: preparing"),
-            Building { node: Some(node), step, total: of, command: what } if step <= of => {
+            Building {
+                node: Some(node),
+                step: 0,
+                ..
+            } => write!(f, "building on {node}: preparing"),
+            Building {
+                node: Some(node),
+                step,
+                total: of,
+                command: what,
+            } if step <= of => {
                 write!(f, "building on {node}: step {step} of {of}: {what}")
             }
-            Building { node: Some(node), .. } => write!(f, "building on {node}: packing the output"),
+            Building {
+                node: Some(node), ..
+            } => write!(f, "building on {node}: packing the output"),
             BuildFailed { why, last_lines: _ } => write!(f, "the build failed: {why}"),
             LastLine { reason, line } => write!(f, "{reason}; last log line: {line}"),
         }

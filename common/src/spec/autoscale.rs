@@ -76,11 +76,19 @@ impl Autoscale {
 
     /// Returns the minimum number of replicas at `now`, including the schedules.
     pub fn min_at(&self, now: Timestamp) -> u32 {
-        self.schedules.iter().filter(|schedule| schedule.is_open(now)).map(|schedule| schedule.min).fold(self.min, u32::max).min(self.max)
+        self.schedules
+            .iter()
+            .filter(|schedule| schedule.is_open(now))
+            .map(|schedule| schedule.min)
+            .fold(self.min, u32::max)
+            .min(self.max)
     }
 
     fn has_target(&self) -> bool {
-        self.cpu.is_some() || self.memory.is_some() || self.request_rate.is_some() || self.concurrency.is_some()
+        self.cpu.is_some()
+            || self.memory.is_some()
+            || self.request_rate.is_some()
+            || self.concurrency.is_some()
     }
 }
 
@@ -95,9 +103,13 @@ impl ScaleSchedule {
     }
 
     fn is_open(&self, now: Timestamp) -> bool {
-        let Ok(openings) = self.openings() else { return false };
+        let Ok(openings) = self.openings() else {
+            return false;
+        };
         let (latest, _) = openings.between(Timestamp(now.0.saturating_sub(2 * DAY.0)), now, 1);
-        latest.first().is_some_and(|opening| openings.closes(self.window, opening.at) > now)
+        latest
+            .first()
+            .is_some_and(|opening| openings.closes(self.window, opening.at) > now)
     }
 }
 
@@ -110,53 +122,114 @@ impl SpecReader<'_> {
             && let Some((min, max)) = text.split_once("..")
         {
             let (Ok(min), Ok(max)) = (min.trim().parse(), max.trim().parse()) else {
-                let message = format!("`replicas` is \"{}\"; a range needs two whole numbers, such as \"2..10\"", printable(text));
+                let message = format!(
+                    "`replicas` is \"{}\"; a range needs two whole numbers, such as \"2..10\"",
+                    printable(text)
+                );
                 self.error(&entry.node.span, Some(&entry.key), message);
                 return (None, None);
             };
-            return (None, Some(Box::new(self.autoscale(f.get("autoscale"), Autoscale::new(min, max)))));
+            return (
+                None,
+                Some(Box::new(
+                    self.autoscale(f.get("autoscale"), Autoscale::new(min, max)),
+                )),
+            );
         }
         // An overlay may fix the count of a service that scales in other environments.
         if let Some(table) = f.entries.iter().find(|entry| entry.key == "autoscale")
             && (table.overlay.is_some() || replicas.is_none_or(|entry| entry.overlay.is_none()))
         {
-            self.error(&table.key_span, Some("autoscale"), "`autoscale` needs a range of replicas").hint =
-                Some("set `replicas = \"2..10\"`".into());
+            self.error(
+                &table.key_span,
+                Some("autoscale"),
+                "`autoscale` needs a range of replicas",
+            )
+            .hint = Some("set `replicas = \"2..10\"`".into());
         }
-        (replicas.and_then(|entry| self.integer(&entry.key, &entry.node, 0, REPLICAS_MAX.into())).map(|n| n as u32), None)
+        (
+            replicas
+                .and_then(|entry| self.integer(&entry.key, &entry.node, 0, REPLICAS_MAX.into()))
+                .map(|n| n as u32),
+            None,
+        )
     }
 
     fn autoscale(&mut self, node: Option<&Node>, default: Autoscale) -> Autoscale {
-        let Some(f) = self.nested("autoscale", node) else { return default };
+        let Some(f) = self.nested("autoscale", node) else {
+            return default;
+        };
         let policy = self.within("autoscale", |r| Autoscale {
-            cpu: f.get("cpu").and_then(|n| r.integer("cpu", n, 1, PERCENT_TARGET_MAX.into())).map(|n| n as u32),
-            memory: f.get("memory").and_then(|n| r.integer("memory", n, 1, PERCENT_TARGET_MAX.into())).map(|n| n as u32),
-            request_rate: f.get("request_rate").and_then(|n| r.number("request_rate", n)),
-            concurrency: f.get("concurrency").and_then(|n| r.number("concurrency", n)),
-            down_after: f.get("down_after").and_then(|n| r.span("down_after", n)).unwrap_or(default.down_after),
-            idle_after: f.get("idle_after").and_then(|n| r.span("idle_after", n)).unwrap_or(default.idle_after),
+            cpu: f
+                .get("cpu")
+                .and_then(|n| r.integer("cpu", n, 1, PERCENT_TARGET_MAX.into()))
+                .map(|n| n as u32),
+            memory: f
+                .get("memory")
+                .and_then(|n| r.integer("memory", n, 1, PERCENT_TARGET_MAX.into()))
+                .map(|n| n as u32),
+            request_rate: f
+                .get("request_rate")
+                .and_then(|n| r.number("request_rate", n)),
+            concurrency: f
+                .get("concurrency")
+                .and_then(|n| r.number("concurrency", n)),
+            down_after: f
+                .get("down_after")
+                .and_then(|n| r.span("down_after", n))
+                .unwrap_or(default.down_after),
+            idle_after: f
+                .get("idle_after")
+                .and_then(|n| r.span("idle_after", n))
+                .unwrap_or(default.idle_after),
             schedules: match f.get("schedules") {
-                Some(Node { value: Value::List(items), .. }) => items.iter().filter_map(|item| r.scale_schedule(item)).collect(),
-                node => node.and_then(|node| r.scale_schedule(node)).into_iter().collect(),
+                Some(Node {
+                    value: Value::List(items),
+                    ..
+                }) => items
+                    .iter()
+                    .filter_map(|item| r.scale_schedule(item))
+                    .collect(),
+                node => node
+                    .and_then(|node| r.scale_schedule(node))
+                    .into_iter()
+                    .collect(),
             },
             ..default
         });
-        if policy.has_target() { policy } else { Autoscale { cpu: default.cpu, ..policy } }
+        if policy.has_target() {
+            policy
+        } else {
+            Autoscale {
+                cpu: default.cpu,
+                ..policy
+            }
+        }
     }
 
     fn scale_schedule(&mut self, node: &Node) -> Option<ScaleSchedule> {
-        let f = Fields { entries: self.table("schedules", node)? };
+        let f = Fields {
+            entries: self.table("schedules", node)?,
+        };
         self.within("schedules", |r| {
-            r.reject_unknown_keys(f.entries, &["window", "days", "timezone", "min"], "autoscale.schedules");
+            r.reject_unknown_keys(
+                f.entries,
+                &["window", "days", "timezone", "min"],
+                "autoscale.schedules",
+            );
             let (Some(window), Some(min)) = (f.get("window"), f.get("min")) else {
-                r.error(&node.span, None, "a schedule needs `window` and `min`").hint =
-                    Some("{ window = \"08:00-18:00\", min = 4 }".into());
+                r.error(&node.span, None, "a schedule needs `window` and `min`")
+                    .hint = Some("{ window = \"08:00-18:00\", min = 4 }".into());
                 return None;
             };
             Some(ScaleSchedule {
                 window: r.word("window", window)?,
-                days: f.get("days").map_or(Some("*".into()), |n| r.text("days", n))?,
-                timezone: f.get("timezone").map_or(Some("UTC".into()), |n| r.text("timezone", n))?,
+                days: f
+                    .get("days")
+                    .map_or(Some("*".into()), |n| r.text("days", n))?,
+                timezone: f
+                    .get("timezone")
+                    .map_or(Some("UTC".into()), |n| r.text("timezone", n))?,
                 min: r.integer("min", min, 1, REPLICAS_MAX.into())? as u32,
             })
         })
@@ -164,37 +237,82 @@ impl SpecReader<'_> {
 }
 
 pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
-    let Some(policy) = spec.autoscale.as_deref() else { return };
-    let Autoscale { min, max, cpu, memory, request_rate, concurrency, down_after, idle_after, schedules } = policy;
-    rules.require(spec.kind == Kind::Service, "replicas", || "only a service can have a range of replicas".into());
-    rules.require(spec.replicas.is_none(), "replicas", || "an autoscaled service cannot also have a fixed number of replicas".into());
+    let Some(policy) = spec.autoscale.as_deref() else {
+        return;
+    };
+    let Autoscale {
+        min,
+        max,
+        cpu,
+        memory,
+        request_rate,
+        concurrency,
+        down_after,
+        idle_after,
+        schedules,
+    } = policy;
+    rules.require(spec.kind == Kind::Service, "replicas", || {
+        "only a service can have a range of replicas".into()
+    });
+    rules.require(spec.replicas.is_none(), "replicas", || {
+        "an autoscaled service cannot also have a fixed number of replicas".into()
+    });
     rules.require(min < max && *max <= REPLICAS_MAX, "replicas", || {
         format!("`replicas` is \"{min}..{max}\"; the minimum must be less than the maximum, which is at most {REPLICAS_MAX}")
     });
     let has_requests = spec.kind != Kind::Service || spec.is_web_service();
-    rules.require(*min > 0 || has_requests, "replicas", || "only a web service can scale to 0, because a request starts it again".into());
-    rules.require(policy.has_target(), "autoscale", || "`autoscale` needs a target".into());
+    rules.require(*min > 0 || has_requests, "replicas", || {
+        "only a web service can scale to 0, because a request starts it again".into()
+    });
+    rules.require(policy.has_target(), "autoscale", || {
+        "`autoscale` needs a target".into()
+    });
     for (path, percent) in [("autoscale.cpu", cpu), ("autoscale.memory", memory)] {
-        rules.require(percent.is_none_or(|percent| (1..=PERCENT_TARGET_MAX).contains(&percent)), path, || {
-            format!("`{path}` must be from 1 to {PERCENT_TARGET_MAX}")
+        rules.require(
+            percent.is_none_or(|percent| (1..=PERCENT_TARGET_MAX).contains(&percent)),
+            path,
+            || format!("`{path}` must be from 1 to {PERCENT_TARGET_MAX}"),
+        );
+    }
+    for (path, target) in [
+        ("autoscale.request_rate", request_rate),
+        ("autoscale.concurrency", concurrency),
+    ] {
+        rules.require(
+            target.is_none_or(|target| target.get() >= 0.01),
+            path,
+            || format!("`{path}` must be at least 0.01"),
+        );
+        rules.require(target.is_none() || has_requests, path, || {
+            format!("`{path}` needs a web service: add `port` or `domain`")
         });
     }
-    for (path, target) in [("autoscale.request_rate", request_rate), ("autoscale.concurrency", concurrency)] {
-        rules.require(target.is_none_or(|target| target.get() >= 0.01), path, || format!("`{path}` must be at least 0.01"));
-        rules.require(target.is_none() || has_requests, path, || format!("`{path}` needs a web service: add `port` or `domain`"));
-    }
-    for (path, span) in [("autoscale.down_after", down_after), ("autoscale.idle_after", idle_after)] {
-        rules.require((Span::secs(10)..=DAY).contains(span), path, || format!("`{path}` must be from 10s to 24h"));
+    for (path, span) in [
+        ("autoscale.down_after", down_after),
+        ("autoscale.idle_after", idle_after),
+    ] {
+        rules.require((Span::secs(10)..=DAY).contains(span), path, || {
+            format!("`{path}` must be from 10s to 24h")
+        });
     }
     let path = "autoscale.schedules";
-    rules.require(schedules.len() <= SCHEDULES_MAX, path, || format!("at most {SCHEDULES_MAX} schedules are allowed"));
+    rules.require(schedules.len() <= SCHEDULES_MAX, path, || {
+        format!("at most {SCHEDULES_MAX} schedules are allowed")
+    });
     for schedule in schedules.iter().take(SCHEDULES_MAX) {
-        rules
-            .require(schedule.min <= *max, path, || format!("a schedule's `min` is {}, above the maximum of {max} replicas", schedule.min));
+        rules.require(schedule.min <= *max, path, || {
+            format!(
+                "a schedule's `min` is {}, above the maximum of {max} replicas",
+                schedule.min
+            )
+        });
         if let Err(error) = schedule.openings() {
             rules.require(false, path, || match error {
                 CronError::Zone(message) => message,
-                CronError::Line(_) => format!("invalid `days` \"{}\"; write them as \"mon-fri\" or \"sat,sun\"", printable(&schedule.days)),
+                CronError::Line(_) => format!(
+                    "invalid `days` \"{}\"; write them as \"mon-fri\" or \"sat,sun\"",
+                    printable(&schedule.days)
+                ),
             });
         }
     }
@@ -209,27 +327,62 @@ mod tests {
     #[test]
     fn range_scales_on_cpu_unless_another_target_is_set() {
         let spec = read("replicas = '2..10'").unwrap();
-        assert_eq!((spec.replicas, spec.autoscale.as_deref()), (None, Some(&Autoscale::new(2, 10))));
-        assert_eq!(read("replicas = '2..10'\nautoscale.down_after = '1m'").unwrap().autoscale.unwrap().cpu, Some(70));
-        let by_requests = read("port = 'auto'\nreplicas = '0..3'\nautoscale.request_rate = 2.5").unwrap();
+        assert_eq!(
+            (spec.replicas, spec.autoscale.as_deref()),
+            (None, Some(&Autoscale::new(2, 10)))
+        );
+        assert_eq!(
+            read("replicas = '2..10'\nautoscale.down_after = '1m'")
+                .unwrap()
+                .autoscale
+                .unwrap()
+                .cpu,
+            Some(70)
+        );
+        let by_requests =
+            read("port = 'auto'\nreplicas = '0..3'\nautoscale.request_rate = 2.5").unwrap();
         let policy = by_requests.autoscale.as_deref().unwrap();
-        assert_eq!((policy.cpu, policy.request_rate), (None, Some(Finite::new(2.5))));
-        assert!(!read("port = 'auto'").unwrap().must_restart_for(&by_requests));
+        assert_eq!(
+            (policy.cpu, policy.request_rate),
+            (None, Some(Finite::new(2.5)))
+        );
+        assert!(
+            !read("port = 'auto'")
+                .unwrap()
+                .must_restart_for(&by_requests)
+        );
     }
 
     #[test]
     fn overlay_can_fix_the_count() {
-        let spec = read("replicas = '2..10'\nautoscale.cpu = 50\n[env.staging]\nreplicas = 1").unwrap();
+        let spec =
+            read("replicas = '2..10'\nautoscale.cpu = 50\n[env.staging]\nreplicas = 1").unwrap();
         assert_eq!((spec.replicas, spec.autoscale), (Some(1), None));
     }
 
     #[test]
     fn schedule_raises_the_minimum_from_its_day_until_the_window_closes() {
-        let schedule = "{ window = '22:00-02:00', days = 'fri', timezone = 'Europe/Berlin', min = 4 }";
-        let policy = read(&format!("replicas = '1..10'\nautoscale.schedules = [{schedule}]")).unwrap().autoscale.unwrap();
-        let min_at = |time: &str| policy.min_at(Timestamp(time.parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64));
-        let times =
-            ["2026-01-01T22:00Z", "2026-01-02T20:59Z", "2026-01-02T21:00Z", "2026-01-03T00:59Z", "2026-01-03T01:00Z", "2026-01-03T22:00Z"];
+        let schedule =
+            "{ window = '22:00-02:00', days = 'fri', timezone = 'Europe/Berlin', min = 4 }";
+        let policy = read(&format!(
+            "replicas = '1..10'\nautoscale.schedules = [{schedule}]"
+        ))
+        .unwrap()
+        .autoscale
+        .unwrap();
+        let min_at = |time: &str| {
+            policy.min_at(Timestamp(
+                time.parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64,
+            ))
+        };
+        let times = [
+            "2026-01-01T22:00Z",
+            "2026-01-02T20:59Z",
+            "2026-01-02T21:00Z",
+            "2026-01-03T00:59Z",
+            "2026-01-03T01:00Z",
+            "2026-01-03T22:00Z",
+        ];
         assert_eq!(times.map(min_at), [1, 1, 4, 4, 1, 1]);
     }
 
@@ -240,10 +393,22 @@ mod tests {
             ("replicas = '5..2'", "less than the maximum"),
             ("replicas = '0..2'", "only a web service"),
             ("replicas = 2\nautoscale.cpu = 50", "needs a range"),
-            ("replicas = '1..2'\nautoscale.request_rate = 5", "needs a web service"),
-            ("replicas = '1..2'\nautoscale.concurrency = nan", "finite number"),
-            ("replicas = '1..2'\nautoscale.schedules = [{ window = '08:00-09:00', min = 3 }]", "above the maximum"),
-            ("replicas = '1..2'\nautoscale.schedules = [{ window = '08:00-09:00', min = 2, days = 'weekdays' }]", "invalid `days`"),
+            (
+                "replicas = '1..2'\nautoscale.request_rate = 5",
+                "needs a web service",
+            ),
+            (
+                "replicas = '1..2'\nautoscale.concurrency = nan",
+                "finite number",
+            ),
+            (
+                "replicas = '1..2'\nautoscale.schedules = [{ window = '08:00-09:00', min = 3 }]",
+                "above the maximum",
+            ),
+            (
+                "replicas = '1..2'\nautoscale.schedules = [{ window = '08:00-09:00', min = 2, days = 'weekdays' }]",
+                "invalid `days`",
+            ),
         ] {
             let error = read(lines).unwrap_err();
             assert!(error.contains(expected), "{lines}: {error}");

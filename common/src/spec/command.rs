@@ -4,8 +4,8 @@ use super::types::CommandLine;
 
 /// Shell builtins and keywords, which cannot be executed as programs.
 const SHELL_WORDS: [&str; 21] = [
-    "exec", "cd", "export", "source", ".", ":", "set", "unset", "eval", "ulimit", "umask", "trap", "wait", "if", "for", "while", "until",
-    "case", "exit", "alias", "!",
+    "exec", "cd", "export", "source", ".", ":", "set", "unset", "eval", "ulimit", "umask", "trap",
+    "wait", "if", "for", "while", "until", "case", "exit", "alias", "!",
 ];
 
 /// Parses a command line written by a user.
@@ -20,7 +20,11 @@ pub fn parse_line(line: &str) -> Result<CommandLine, &'static str> {
     }
     let shell = uses_shell(line)?;
     let words = shell_words::split(line);
-    let first_is_shell = |words: &[String]| words.first().is_some_and(|w| SHELL_WORDS.contains(&w.as_str()) || is_assignment(w));
+    let first_is_shell = |words: &[String]| {
+        words
+            .first()
+            .is_some_and(|w| SHELL_WORDS.contains(&w.as_str()) || is_assignment(w))
+    };
     match words {
         Ok(words) if !shell && !first_is_shell(&words) => match words.first().map(String::as_str) {
             None | Some("") => Err("the command is empty"),
@@ -38,7 +42,11 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
     while let Some(c) = chars.next() {
         let at_start = std::mem::replace(&mut word_start, c.is_whitespace());
         match c {
-            '\\' => _ = chars.next().ok_or("the command ends with a trailing `\\`")?,
+            '\\' => {
+                _ = chars
+                    .next()
+                    .ok_or("the command ends with a trailing `\\`")?
+            }
             '\'' => loop {
                 match chars.next() {
                     Some('\'') => break,
@@ -55,7 +63,9 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
                     None => return Err("the command has an unclosed `\"`"),
                 }
             },
-            '$' | '|' | ';' | '&' | '<' | '>' | '*' | '?' | '(' | ')' | '[' | '`' | '\n' => shell = true,
+            '$' | '|' | ';' | '&' | '<' | '>' | '*' | '?' | '(' | ')' | '[' | '`' | '\n' => {
+                shell = true
+            }
             '~' | '#' if at_start => {
                 shell = true;
                 if c == '#' {
@@ -69,7 +79,8 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
 }
 
 fn is_assignment(word: &str) -> bool {
-    word.split_once('=').is_some_and(|(name, _)| super::check::is_variable_name(name))
+    word.split_once('=')
+        .is_some_and(|(name, _)| super::check::is_variable_name(name))
 }
 
 #[cfg(test)]
@@ -82,13 +93,23 @@ mod tests {
         for (line, words) in [
             ("python3 app.py", vec!["python3", "app.py"]),
             ("  node  server.js ", vec!["node", "server.js"]),
-            ("python3 -c 'print(1); x = \"$HOME\"'", vec!["python3", "-c", "print(1); x = \"$HOME\""]),
+            (
+                "python3 -c 'print(1); x = \"$HOME\"'",
+                vec!["python3", "-c", "print(1); x = \"$HOME\""],
+            ),
             ("a \"b c\" d\\;e", vec!["a", "b c", "d;e"]),
-            ("gunicorn app:app --bind=0.0.0.0", vec!["gunicorn", "app:app", "--bind=0.0.0.0"]),
+            (
+                "gunicorn app:app --bind=0.0.0.0",
+                vec!["gunicorn", "app:app", "--bind=0.0.0.0"],
+            ),
             ("x ''", vec!["x", ""]),
             ("a b#c d~e", vec!["a", "b#c", "d~e"]),
         ] {
-            assert_eq!(parse_line(line).unwrap(), CommandLine::Argv(words.into_iter().map(String::from).collect()), "{line}");
+            assert_eq!(
+                parse_line(line).unwrap(),
+                CommandLine::Argv(words.into_iter().map(String::from).collect()),
+                "{line}"
+            );
         }
     }
 
@@ -112,7 +133,11 @@ mod tests {
             "(a)",
             "[ -f x ]",
         ] {
-            assert_eq!(parse_line(line).unwrap(), CommandLine::Shell(line.into()), "{line}");
+            assert_eq!(
+                parse_line(line).unwrap(),
+                CommandLine::Shell(line.into()),
+                "{line}"
+            );
         }
     }
 

@@ -65,10 +65,17 @@ pub struct TemplateNode {
 impl TemplateContext {
     pub fn add_service(&mut self, name: &Name, replicas: Vec<ServiceReplica>) {
         let with_identifiers = |replica: ServiceReplica| {
-            let ports = replica.ports.iter().map(|(name, port)| (to_identifier(name), *port)).collect();
+            let ports = replica
+                .ports
+                .iter()
+                .map(|(name, port)| (to_identifier(name), *port))
+                .collect();
             ServiceReplica { ports, ..replica }
         };
-        self.services.insert(to_identifier(name.as_str()), replicas.into_iter().map(with_identifiers).collect());
+        self.services.insert(
+            to_identifier(name.as_str()),
+            replicas.into_iter().map(with_identifiers).collect(),
+        );
     }
 }
 
@@ -105,8 +112,19 @@ pub struct TemplateReferences {
     pub services: BTreeSet<Name>,
 }
 
-const KNOWN_VARIABLES: [&str; 11] =
-    ["copy", "env", "environment", "node", "port", "ports", "project", "replica", "secret", "services", "workload"];
+const KNOWN_VARIABLES: [&str; 11] = [
+    "copy",
+    "env",
+    "environment",
+    "node",
+    "port",
+    "ports",
+    "project",
+    "replica",
+    "secret",
+    "services",
+    "workload",
+];
 const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 
 /// Parses a template and returns the secrets and services that it refers to.
@@ -115,7 +133,9 @@ const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 /// Returns a human-readable message with the line number.
 pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
     let env = environment();
-    let compiled = env.template_from_str(template).map_err(|error| describe_error(template, &error))?;
+    let compiled = env
+        .template_from_str(template)
+        .map_err(|error| describe_error(template, &error))?;
     let mut references = TemplateReferences::default();
     for path in compiled.undeclared_variables(true) {
         let mut parts = path.split('.');
@@ -124,7 +144,10 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
         match (root, member) {
             ("secret", Some(name)) => drop(references.secrets.insert(name.to_owned())),
             ("services", Some(name)) => {
-                let name = name.replace('_', "-").parse().map_err(|_| format!("`services.{name}` is not a valid workload name"))?;
+                let name = name
+                    .replace('_', "-")
+                    .parse()
+                    .map_err(|_| format!("`services.{name}` is not a valid workload name"))?;
                 references.services.insert(name);
             }
             ("secret" | "services", None) => {
@@ -133,7 +156,12 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
                 ));
             }
             (root, _) if KNOWN_VARIABLES.contains(&root) || FUNCTIONS.contains(&root) => {}
-            (other, _) => return Err(format!("unknown variable `{other}`; available variables: {}", KNOWN_VARIABLES.join(", "))),
+            (other, _) => {
+                return Err(format!(
+                    "unknown variable `{other}`; available variables: {}",
+                    KNOWN_VARIABLES.join(", ")
+                ));
+            }
         }
     }
     Ok(references)
@@ -151,16 +179,25 @@ struct Variables<'a> {
 ///
 /// # Errors
 /// Returns a human-readable message with the line number. Secrets are masked.
-pub fn render(template: &str, template_context: &TemplateContext) -> Result<Zeroizing<Vec<u8>>, String> {
+pub fn render(
+    template: &str,
+    template_context: &TemplateContext,
+) -> Result<Zeroizing<Vec<u8>>, String> {
     let env = environment();
     let failed = |error: Error| mask_secrets(describe_error(template, &error), template_context);
     let compiled = env.template_from_str(template).map_err(failed)?;
     let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
-    match compiled
-        .render_captured_to(Value::from(Serde(&Variables { context: template_context, replica: &template_context.replica })), &mut out)
-    {
+    match compiled.render_captured_to(
+        Value::from(Serde(&Variables {
+            context: template_context,
+            replica: &template_context.replica,
+        })),
+        &mut out,
+    ) {
         Ok(_) => Ok(out.0),
-        Err(_) if out.0.len() >= FILE_MAX => Err(format!("the rendered file would exceed {FILE_MAX} bytes")),
+        Err(_) if out.0.len() >= FILE_MAX => {
+            Err(format!("the rendered file would exceed {FILE_MAX} bytes"))
+        }
         Err(error) => Err(failed(error)),
     }
 }
@@ -170,7 +207,11 @@ fn environment() -> Environment<'static> {
     env.set_undefined_behavior(UndefinedBehavior::Strict);
     env.set_auto_escape_callback(|_| AutoEscape::None);
     env.set_fuel(Some(FUEL));
-    let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true).build();
+    let syntax = SyntaxConfig::builder()
+        .trim_blocks(true)
+        .lstrip_blocks(true)
+        .keep_trailing_newline(true)
+        .build();
     env.set_syntax(syntax.expect("the default delimiters are valid"));
     env
 }
@@ -183,13 +224,24 @@ fn environment() -> Environment<'static> {
 pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "not valid UTF-8".to_owned())?;
     let mut found = Vec::new();
-    for (n, line) in text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+    for (n, line) in text
+        .lines()
+        .map(str::trim)
+        .enumerate()
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+    {
         let syntax_error = || format!("line {}: expected NAME=value", n + 1);
-        let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(syntax_error)?;
+        let (name, value) = line
+            .strip_prefix("export ")
+            .unwrap_or(line)
+            .split_once('=')
+            .ok_or_else(syntax_error)?;
         if let Some(why) = super::variable_name_error(name) {
             return Err(format!("line {}: {why}", n + 1));
         }
-        let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
+        let unquoted = ['"', '\'']
+            .iter()
+            .find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
         let value = unquoted.unwrap_or(value);
         if value.contains('\0') {
             return Err(syntax_error());
@@ -207,10 +259,22 @@ fn describe_error(template: &str, error: &Error) -> String {
         let begin = template.get(..range.start)?.trim_end_matches(path).len();
         Some(template.get(begin..range.end)?.trim()).filter(|excerpt| !excerpt.is_empty())
     });
-    let excerpt = excerpt.map(|excerpt| excerpt.lines().next().unwrap_or_default().chars().take(EXCERPT_MAX).collect::<String>());
-    let line = error.line().map_or_else(String::new, |line| format!("line {line}: "));
+    let excerpt = excerpt.map(|excerpt| {
+        excerpt
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .chars()
+            .take(EXCERPT_MAX)
+            .collect::<String>()
+    });
+    let line = error
+        .line()
+        .map_or_else(String::new, |line| format!("line {line}: "));
     match (error.kind(), error.detail(), excerpt) {
-        (minijinja::ErrorKind::UndefinedError, _, Some(excerpt)) => format!("{line}`{excerpt}` is undefined"),
+        (minijinja::ErrorKind::UndefinedError, _, Some(excerpt)) => {
+            format!("{line}`{excerpt}` is undefined")
+        }
         (minijinja::ErrorKind::SyntaxError, Some(detail), _) => format!("{line}{detail}"),
         (kind, Some(detail), _) => format!("{line}{kind}: {detail}"),
         (kind, None, _) => format!("{line}{kind}"),
@@ -231,8 +295,13 @@ struct BoundedBuffer(Zeroizing<Vec<u8>>);
 impl io::Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let remaining = FILE_MAX - self.0.len();
-        self.0.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
-        if bytes.len() > remaining { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
+        self.0
+            .extend_from_slice(&bytes[..bytes.len().min(remaining)]);
+        if bytes.len() > remaining {
+            Err(io::ErrorKind::FileTooLarge.into())
+        } else {
+            Ok(bytes.len())
+        }
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -245,13 +314,24 @@ mod tests {
     use super::*;
 
     fn sample_context() -> TemplateContext {
-        let replica = |name: &str, port| ServiceReplica { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
+        let replica = |name: &str, port| ServiceReplica {
+            name: name.into(),
+            address: "10.0.0.7".into(),
+            port,
+            ports: BTreeMap::new(),
+        };
         TemplateContext {
             environment: "prod".into(),
             port: Some(20_001),
             env: BTreeMap::from([("LEVEL".into(), "info".into())]),
-            secret: BTreeMap::from([("KEY".into(), SecretValue::new("hunter2".to_owned()).unwrap())]),
-            services: BTreeMap::from([("my_db".into(), vec![replica("my-db-0", 5432), replica("my-db-1", 5433)])]),
+            secret: BTreeMap::from([(
+                "KEY".into(),
+                SecretValue::new("hunter2".to_owned()).unwrap(),
+            )]),
+            services: BTreeMap::from([(
+                "my_db".into(),
+                vec![replica("my-db-0", 5432), replica("my-db-1", 5433)],
+            )]),
             ..TemplateContext::default()
         }
     }
@@ -267,20 +347,40 @@ mod tests {
         let text = "listen 20001\nkey \"hunter2\"\nserver 10.0.0.7:5432;\nserver 10.0.0.7:5433;\nlevel INFO <prod>\n";
         assert_eq!(rendered(template).unwrap(), text);
         let references = find_references(template).unwrap();
-        assert_eq!((references.secrets, references.services), (["KEY".to_owned()].into(), ["my-db".parse().unwrap()].into()));
-        assert_eq!(rendered("{{ services.my_db[1].port }} {{ env.NONE | default('x') }}").unwrap(), "5433 x");
-        assert_eq!(find_references("{{ services.my_db[1].port }}{{ range(3) }}").unwrap().services.len(), 1);
+        assert_eq!(
+            (references.secrets, references.services),
+            (["KEY".to_owned()].into(), ["my-db".parse().unwrap()].into())
+        );
+        assert_eq!(
+            rendered("{{ services.my_db[1].port }} {{ env.NONE | default('x') }}").unwrap(),
+            "5433 x"
+        );
+        assert_eq!(
+            find_references("{{ services.my_db[1].port }}{{ range(3) }}")
+                .unwrap()
+                .services
+                .len(),
+            1
+        );
     }
 
     #[test]
     fn undefined_value_error_has_location_and_no_secrets() {
         for (template, error) in [
             ("a\n{{ env.NONE }}", "line 2: `env.NONE` is undefined"),
-            ("{{ services.my_db[7].port }}", "line 1: `services.my_db[7].port` is undefined"),
+            (
+                "{{ services.my_db[7].port }}",
+                "line 1: `services.my_db[7].port` is undefined",
+            ),
         ] {
             assert_eq!(rendered(template).unwrap_err(), error);
         }
-        for template in ["{{ secret.KEY | int }}", "{{ secret.KEY + 1 }}", "{{ secret.KEY() }}", "{{ secret.KEY | tojson | int }}"] {
+        for template in [
+            "{{ secret.KEY | int }}",
+            "{{ secret.KEY + 1 }}",
+            "{{ secret.KEY() }}",
+            "{{ secret.KEY | tojson | int }}",
+        ] {
             let error = rendered(template).unwrap_err();
             assert!(!error.contains("hunter2"), "{error}");
         }
@@ -289,18 +389,34 @@ mod tests {
     #[test]
     fn env_file_lines_are_parsed() {
         let found = parse_env_file(b"# x\n\nA=1\nexport B=\"x = 'y'\"\n C=\n").unwrap();
-        let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let found: Vec<(&str, &str)> = found
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
         assert_eq!(found, [("A", "1"), ("B", "x = 'y'"), ("C", "")]);
-        assert_eq!(parse_env_file(b"A=1\nhunter2").unwrap_err(), "line 2: expected NAME=value");
-        assert!(parse_env_file(b"PORT=1").unwrap_err().contains("set by Optimus"));
+        assert_eq!(
+            parse_env_file(b"A=1\nhunter2").unwrap_err(),
+            "line 2: expected NAME=value"
+        );
+        assert!(
+            parse_env_file(b"PORT=1")
+                .unwrap_err()
+                .contains("set by Optimus")
+        );
     }
 
     #[test]
     fn references_must_be_statically_known() {
         for (template, error) in [
             ("{{ secret[env.X] }}", "`secret` must be followed by a dot"),
-            ("{% for s in services %}{% endfor %}", "`services` must be followed by a dot"),
-            ("{{ secrets.KEY }}", "unknown variable `secrets`; available variables: copy, env"),
+            (
+                "{% for s in services %}{% endfor %}",
+                "`services` must be followed by a dot",
+            ),
+            (
+                "{{ secrets.KEY }}",
+                "unknown variable `secrets`; available variables: copy, env",
+            ),
             ("a\n{% if %}", "line 2: "),
             ("{% include 'other' %}", "line 1: "),
             ("{% extends 'other' %}", "line 1: "),
@@ -312,11 +428,24 @@ mod tests {
 
     #[test]
     fn runaway_template_is_stopped() {
-        let doubled = format!("{{% set a = 'xxxxxxxx' %}}{}{{{{ a }}}}", "{% set a = a ~ a %}".repeat(40));
-        for template in [doubled.as_str(), "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}"] {
+        let doubled = format!(
+            "{{% set a = 'xxxxxxxx' %}}{}{{{{ a }}}}",
+            "{% set a = a ~ a %}".repeat(40)
+        );
+        for template in [
+            doubled.as_str(),
+            "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}",
+        ] {
             assert!(rendered(template).is_err());
         }
-        let long = format!("{{% for a in range(3000) %}}{}{{% endfor %}}", "x".repeat(1000));
-        assert!(rendered(&long).unwrap_err().contains("the rendered file would exceed"));
+        let long = format!(
+            "{{% for a in range(3000) %}}{}{{% endfor %}}",
+            "x".repeat(1000)
+        );
+        assert!(
+            rendered(&long)
+                .unwrap_err()
+                .contains("the rendered file would exceed")
+        );
     }
 }

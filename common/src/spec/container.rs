@@ -18,8 +18,11 @@ use crate::time::Span;
 /// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.
 const IMAGE_MAX: usize = 512;
 const PULL_TIMEOUT: Span = Span::secs(300);
-const PULL_POLICIES: [(&str, PullPolicy); 3] =
-    [("missing", PullPolicy::Missing), ("always", PullPolicy::Always), ("never", PullPolicy::Never)];
+const PULL_POLICIES: [(&str, PullPolicy); 3] = [
+    ("missing", PullPolicy::Missing),
+    ("always", PullPolicy::Always),
+    ("never", PullPolicy::Never),
+];
 
 /// The settings for running a workload as a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -140,7 +143,9 @@ impl SpecReader<'_> {
         let get = |key: &str| table.as_ref().and_then(|f| f.get(key));
         self.within("container", |r| {
             container.pull = get("pull").and_then(|n| r.pull(n)).unwrap_or_default();
-            container.pull_timeout = get("pull_timeout").and_then(|n| r.span("pull_timeout", n)).unwrap_or(PULL_TIMEOUT);
+            container.pull_timeout = get("pull_timeout")
+                .and_then(|n| r.span("pull_timeout", n))
+                .unwrap_or(PULL_TIMEOUT);
             container.auth = get("auth").and_then(|n| r.text("auth", n));
             container.entrypoint = get("entrypoint").map(|n| r.list("entrypoint", n));
             container.network = match get("network").and_then(|n| r.text("network", n)).as_deref() {
@@ -153,7 +158,9 @@ impl SpecReader<'_> {
                 r.inner_ports(node, &mut container);
             }
             container.bind = get("bind").and_then(|n| r.text("bind", n));
-            container.capabilities = get("capabilities").map(|n| r.capabilities(n)).unwrap_or_default();
+            container.capabilities = get("capabilities")
+                .map(|n| r.capabilities(n))
+                .unwrap_or_default();
             container.ulimits = get("ulimits").map(|n| r.ulimits(n)).unwrap_or_default();
             container.auth_secret = get("auth_secret").and_then(|n| r.text("auth_secret", n));
             container.mounts = get("mounts").map(|n| r.mounts(n)).unwrap_or_default();
@@ -165,16 +172,28 @@ impl SpecReader<'_> {
     /// Reports a `container` table in a workload that has no image.
     fn no_image(&mut self, f: &Fields<'_>) -> Option<Container> {
         let node = f.get("container")?;
-        self.error(&node.span, Some("container"), "`container` requires `image`").hint = Some("add `image = \"registry/app:1.2\"`".into());
+        self.error(
+            &node.span,
+            Some("container"),
+            "`container` requires `image`",
+        )
+        .hint = Some("add `image = \"registry/app:1.2\"`".into());
         None
     }
 
     fn pull(&mut self, node: &Node) -> Option<PullPolicy> {
         let text = self.text("pull", node)?;
-        let found = PULL_POLICIES.iter().find(|(word, _)| *word == text).map(|(_, pull)| *pull);
+        let found = PULL_POLICIES
+            .iter()
+            .find(|(word, _)| *word == text)
+            .map(|(_, pull)| *pull);
         if found.is_none() {
-            let suggestion = nearest(&text, &PULL_POLICIES.map(|(word, _)| word)).map(|word| format!("did you mean \"{word}\"?"));
-            let message = format!("`container.pull` must be missing, always or never, not `{}`", printable(&text));
+            let suggestion = nearest(&text, &PULL_POLICIES.map(|(word, _)| word))
+                .map(|word| format!("did you mean \"{word}\"?"));
+            let message = format!(
+                "`container.pull` must be missing, always or never, not `{}`",
+                printable(&text)
+            );
             self.error(&node.span, Some("pull"), message).hint = suggestion;
         }
         found
@@ -184,28 +203,56 @@ impl SpecReader<'_> {
 impl Validator {
     /// Validates the container settings, including against the workload's command and ports.
     pub(super) fn container(&mut self, container: &Container, run: &CommandLine, ports: &[Port]) {
-        let Container { image, pull: _, pull_timeout, auth, entrypoint, network, ports: inner, mounts, .. } = container;
+        let Container {
+            image,
+            pull: _,
+            pull_timeout,
+            auth,
+            entrypoint,
+            network,
+            ports: inner,
+            mounts,
+            ..
+        } = container;
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
         self.text("image", image);
         self.require(!image.is_empty(), "image", || "`image` is empty".into());
-        self.require(image.is_empty() || (image.len() <= IMAGE_MAX && image.chars().all(plain)), "image", || {
-            format!("`image` is not a valid image reference: `{}`", printable(image))
-        });
+        self.require(
+            image.is_empty() || (image.len() <= IMAGE_MAX && image.chars().all(plain)),
+            "image",
+            || {
+                format!(
+                    "`image` is not a valid image reference: `{}`",
+                    printable(image)
+                )
+            },
+        );
         let hour = Span::secs(3600);
-        self.require((Span::secs(1)..=hour).contains(pull_timeout), "container.pull_timeout", || {
-            "`container.pull_timeout` must be from 1s to 1h".into()
-        });
+        self.require(
+            (Span::secs(1)..=hour).contains(pull_timeout),
+            "container.pull_timeout",
+            || "`container.pull_timeout` must be from 1s to 1h".into(),
+        );
         if let Some(auth) = auth {
             self.require(is_file_name(auth), "container.auth", || {
-                format!("`container.auth` must be the name of a registry login on the node, not `{}`", printable(auth))
+                format!(
+                    "`container.auth` must be the name of a registry login on the node, not `{}`",
+                    printable(auth)
+                )
             });
         }
         if let Some(entrypoint) = entrypoint {
-            self.require(entrypoint.first().is_some_and(|p| !p.is_empty()), "container.entrypoint", || {
-                "`container.entrypoint` must specify a program".into()
+            self.require(
+                entrypoint.first().is_some_and(|p| !p.is_empty()),
+                "container.entrypoint",
+                || "`container.entrypoint` must specify a program".into(),
+            );
+            self.require(entrypoint.len() <= 1000, "container.entrypoint", || {
+                "`container.entrypoint` has more than 1000 arguments".into()
             });
-            self.require(entrypoint.len() <= 1000, "container.entrypoint", || "`container.entrypoint` has more than 1000 arguments".into());
-            entrypoint.iter().for_each(|word| self.text("container.entrypoint", word));
+            entrypoint
+                .iter()
+                .for_each(|word| self.text("container.entrypoint", word));
             self.require(matches!(run, CommandLine::Argv(_)), "container.entrypoint", || {
                 "`run` uses shell syntax, so it replaces the entrypoint; write it as a list of strings, or remove \
                  `container.entrypoint`"
@@ -226,18 +273,32 @@ impl Validator {
         }
         for (name, port) in inner {
             let known: Vec<&str> = ports.iter().map(|p| p.name.as_str()).collect();
-            self.require(*port != 0, "container.ports", || "a port must be from 1 to 65535".into());
+            self.require(*port != 0, "container.ports", || {
+                "a port must be from 1 to 65535".into()
+            });
             self.require(known.contains(&name.as_str()), "container.ports", || {
-                let known =
-                    if known.is_empty() { "the workload has no ports".to_owned() } else { format!("defined ports: {}", known.join(", ")) };
-                format!("`container.ports`: unknown port `{}`; {known}", printable(name))
+                let known = if known.is_empty() {
+                    "the workload has no ports".to_owned()
+                } else {
+                    format!("defined ports: {}", known.join(", "))
+                };
+                format!(
+                    "`container.ports`: unknown port `{}`; {known}",
+                    printable(name)
+                )
             });
         }
         let mut seen = std::collections::BTreeSet::new();
         let is_udp = |name: &String| container.protocols.get(name) == Some(&PortProtocol::Udp);
-        let duplicate = inner.iter().find(|(name, port)| !seen.insert((**port, is_udp(name)))).map(|(_, port)| port);
+        let duplicate = inner
+            .iter()
+            .find(|(name, port)| !seen.insert((**port, is_udp(name))))
+            .map(|(_, port)| port);
         self.require(duplicate.is_none(), "container.ports", || {
-            format!("`container.ports` maps container port {} twice", duplicate.copied().unwrap_or(0))
+            format!(
+                "`container.ports` maps container port {} twice",
+                duplicate.copied().unwrap_or(0)
+            )
         });
         self.mounts(mounts);
         self.container_options(container);
@@ -246,12 +307,19 @@ impl Validator {
 
 /// Returns whether a `stop` table sets the signal to TERM.
 fn names_sigterm(stop: &Node) -> bool {
-    let Value::Table(entries) = &stop.value else { return false };
-    entries.iter().any(|e| e.key == "signal" && matches!(&e.node.value, Value::Text(text) if text == "TERM" || text == "SIGTERM"))
+    let Value::Table(entries) = &stop.value else {
+        return false;
+    };
+    entries.iter().any(|e| {
+        e.key == "signal"
+            && matches!(&e.node.value, Value::Text(text) if text == "TERM" || text == "SIGTERM")
+    })
 }
 
 /// Returns whether `name` is safe to use as a path component.
 pub(super) fn is_file_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    (1..=63).contains(&name.len()) && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain)
+    (1..=63).contains(&name.len())
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(plain)
 }

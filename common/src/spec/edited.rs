@@ -23,20 +23,37 @@ pub fn parse_edited<'r>(
     let read = |text: &str| {
         let default_project = Some(project.clone());
         let environment = Some(environment.clone());
-        parse_toml("optimus.toml", text, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
+        parse_toml(
+            "optimus.toml",
+            text,
+            &ParseContext {
+                default_project,
+                base_dir: PLACEHOLDER_BASE_DIR.into(),
+                environment,
+            },
+        )
     };
     let mut parsed = read(text)?;
     let project = &parsed.spec.project;
     let environment = &parsed.spec.environment;
     for (workload, spec) in &mut parsed.spec.workloads {
-        let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
+        let key = WorkloadKey {
+            project: project.clone(),
+            environment: environment.clone(),
+            workload: workload.clone(),
+        };
         if let Some((release, source)) = current_release(&key) {
             // The `dir` from the project file that the release was deployed from.
-            let old = source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
+            let old =
+                source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
             (spec.dir, spec.artifact) = merge_directory(release, old.as_deref(), spec.dir.take());
             spec.build = release.build.clone();
             spec.keep_uploads_of(release);
-        } else if spec.dir.as_deref().is_some_and(|dir| dir.starts_with(PLACEHOLDER_BASE_DIR)) {
+        } else if spec
+            .dir
+            .as_deref()
+            .is_some_and(|dir| dir.starts_with(PLACEHOLDER_BASE_DIR))
+        {
             spec.dir = None;
             parsed.warnings.push(format!(
                 "{workload} is new and has no source files, so its program must already be on the nodes; to upload the files, run \
@@ -66,25 +83,51 @@ mod tests {
 
     #[test]
     fn existing_workload_keeps_its_deployed_files() {
-        let mut release = read(SOURCE, None).spec.workloads.remove(&name("web")).unwrap();
+        let mut release = read(SOURCE, None)
+            .spec
+            .workloads
+            .remove(&name("web"))
+            .unwrap();
         release.artifact = Some(Digest([7; 32]));
         release.dir = Some("api".into());
-        let parsed = read(&SOURCE.replace("./app", "./app --fast"), Some((&release, Some(SOURCE))));
+        let parsed = read(
+            &SOURCE.replace("./app", "./app --fast"),
+            Some((&release, Some(SOURCE))),
+        );
         let spec = &parsed.spec.workloads[&name("web")];
-        assert_eq!((spec.artifact, spec.dir.as_deref(), parsed.warnings.len()), (release.artifact, Some("api"), 0));
+        assert_eq!(
+            (spec.artifact, spec.dir.as_deref(), parsed.warnings.len()),
+            (release.artifact, Some("api"), 0)
+        );
         assert_ne!(spec.run, release.run);
         // A different directory in the same artifact.
-        let moved = read(&SOURCE.replace("api", "web"), Some((&release, Some(SOURCE))));
-        assert_eq!(moved.spec.workloads[&name("web")].dir.as_deref(), Some("web"));
+        let moved = read(
+            &SOURCE.replace("api", "web"),
+            Some((&release, Some(SOURCE))),
+        );
+        assert_eq!(
+            moved.spec.workloads[&name("web")].dir.as_deref(),
+            Some("web")
+        );
     }
 
     #[test]
     fn new_workload_has_no_files_and_warns() {
         let parsed = read(SOURCE, None);
         assert_eq!(parsed.spec.workloads[&name("web")].dir, None);
-        assert!(parsed.warnings[0].starts_with("web is new"), "{:?}", parsed.warnings);
+        assert!(
+            parsed.warnings[0].starts_with("web is new"),
+            "{:?}",
+            parsed.warnings
+        );
         // An absolute directory on the node is kept.
         let fixed = read(&SOURCE.replace("\"api\"", "\"/srv/app\""), None);
-        assert_eq!((fixed.spec.workloads[&name("web")].dir.as_deref(), fixed.warnings.len()), (Some("/srv/app"), 0));
+        assert_eq!(
+            (
+                fixed.spec.workloads[&name("web")].dir.as_deref(),
+                fixed.warnings.len()
+            ),
+            (Some("/srv/app"), 0)
+        );
     }
 }

@@ -32,9 +32,15 @@ impl<'t> Reference<'t> {
     fn parse(expression: &'t str) -> Option<Self> {
         let expression = expression.trim();
         if let Some(rest) = expression.strip_prefix("secret.") {
-            let (name, filter) = rest.split_once('|').map_or((rest, None), |(name, filter)| (name.trim_end(), Some(filter.trim())));
-            let valid = secret_name_error(name).is_none() && filter.is_none_or(|filter| filter == "urlencode");
-            return valid.then_some(Reference::Secret { name, urlencode: filter.is_some() });
+            let (name, filter) = rest.split_once('|').map_or((rest, None), |(name, filter)| {
+                (name.trim_end(), Some(filter.trim()))
+            });
+            let valid = secret_name_error(name).is_none()
+                && filter.is_none_or(|filter| filter == "urlencode");
+            return valid.then_some(Reference::Secret {
+                name,
+                urlencode: filter.is_some(),
+            });
         }
         let rest = expression.strip_prefix("services.")?;
         let (name, part) = match rest.split_once('.') {
@@ -44,7 +50,10 @@ impl<'t> Reference<'t> {
             Some(_) => return None,
         };
         // Config file templates write `-` as `_`, so both forms are accepted.
-        Some(Reference::Service { name: name.replace('_', "-").parse().ok()?, part })
+        Some(Reference::Service {
+            name: name.replace('_', "-").parse().ok()?,
+            part,
+        })
     }
 }
 
@@ -57,8 +66,14 @@ fn split(value: &str) -> impl Iterator<Item = (&str, Option<Reference<'_>>)> {
         }
         let (piece, after) = rest.split_at(rest.find("}}").map_or(rest.len(), |at| at + 2));
         rest = after;
-        let braced = piece.strip_suffix("}}").and_then(|piece| piece.rsplit_once("{{"));
-        Some(braced.and_then(|(text, expression)| Some((text, Some(Reference::parse(expression)?)))).unwrap_or((piece, None)))
+        let braced = piece
+            .strip_suffix("}}")
+            .and_then(|piece| piece.rsplit_once("{{"));
+        Some(
+            braced
+                .and_then(|(text, expression)| Some((text, Some(Reference::parse(expression)?))))
+                .unwrap_or((piece, None)),
+        )
     })
 }
 
@@ -73,12 +88,20 @@ fn secrets_of(value: &str) -> Option<Vec<String>> {
         Reference::Secret { name, .. } => Some(name),
         Reference::Service { .. } => None,
     });
-    Some(names.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect())
+    Some(
+        names
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
+    )
 }
 
 /// Returns the variables that have references, each with the secrets that it refers to.
 pub(super) fn find(env: &BTreeMap<String, String>) -> BTreeMap<String, Vec<String>> {
-    env.iter().filter_map(|(variable, value)| Some((variable.clone(), secrets_of(value)?))).collect()
+    env.iter()
+        .filter_map(|(variable, value)| Some((variable.clone(), secrets_of(value)?)))
+        .collect()
 }
 
 /// Percent-encodes every byte except the unreserved characters of RFC 3986.
@@ -100,11 +123,17 @@ impl WorkloadSpec {
 
     /// Returns the sorted names of the services that `env` values refer to.
     pub fn env_services(&self) -> Vec<Name> {
-        let values = self.runtime.env_references.keys().filter_map(|variable| self.env.get(variable));
-        let names = values.flat_map(|value| references(value)).filter_map(|reference| match reference {
-            Reference::Service { name, .. } => Some(name),
-            Reference::Secret { .. } => None,
-        });
+        let values = self
+            .runtime
+            .env_references
+            .keys()
+            .filter_map(|variable| self.env.get(variable));
+        let names = values
+            .flat_map(|value| references(value))
+            .filter_map(|reference| match reference {
+                Reference::Service { name, .. } => Some(name),
+                Reference::Secret { .. } => None,
+            });
         names.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -114,22 +143,37 @@ impl WorkloadSpec {
     ///
     /// # Errors
     /// Returns a message without any secret if a secret or a service is unavailable, or if a value gets too long.
-    pub fn resolve_env(&self, service: &dyn Fn(&Name) -> Option<(String, u16)>) -> Result<BTreeMap<String, String>, String> {
+    pub fn resolve_env(
+        &self,
+        service: &dyn Fn(&Name) -> Option<(String, u16)>,
+    ) -> Result<BTreeMap<String, String>, String> {
         let mut env = self.env.clone();
-        for (variable, value) in env.iter_mut().filter(|(variable, _)| self.runtime.env_references.contains_key(*variable)) {
-            *value = self.resolve_value(value, service).map_err(|why| format!("variable `{variable}` {why}"))?;
+        for (variable, value) in env
+            .iter_mut()
+            .filter(|(variable, _)| self.runtime.env_references.contains_key(*variable))
+        {
+            *value = self
+                .resolve_value(value, service)
+                .map_err(|why| format!("variable `{variable}` {why}"))?;
         }
         Ok(env)
     }
 
-    fn resolve_value(&self, value: &str, service: &dyn Fn(&Name) -> Option<(String, u16)>) -> Result<String, String> {
+    fn resolve_value(
+        &self,
+        value: &str,
+        service: &dyn Fn(&Name) -> Option<(String, u16)>,
+    ) -> Result<String, String> {
         let mut out = String::new();
         for (text, reference) in split(value) {
             out.push_str(text);
             match reference {
                 None => {}
                 Some(Reference::Secret { name, urlencode }) => {
-                    let secret = self.secret_values.get(name).ok_or_else(|| format!("refers to secret `{name}`, which is not set"))?;
+                    let secret = self
+                        .secret_values
+                        .get(name)
+                        .ok_or_else(|| format!("refers to secret `{name}`, which is not set"))?;
                     if urlencode {
                         push_urlencoded(&mut out, secret.reveal());
                     } else {
@@ -137,7 +181,11 @@ impl WorkloadSpec {
                     }
                 }
                 Some(Reference::Service { name, part }) => {
-                    let missing = || format!("refers to service `{name}`, which does not exist in this environment or has no port");
+                    let missing = || {
+                        format!(
+                            "refers to service `{name}`, which does not exist in this environment or has no port"
+                        )
+                    };
                     let (host, port) = service(&name).ok_or_else(missing)?;
                     out.push_str(&match part {
                         AddressPart::HostAndPort => format!("{host}:{port}"),
@@ -147,7 +195,9 @@ impl WorkloadSpec {
                 }
             }
             if out.len() > RESOLVED_MAX {
-                return Err(format!("is longer than {RESOLVED_MAX} bytes after its references are replaced"));
+                return Err(format!(
+                    "is longer than {RESOLVED_MAX} bytes after its references are replaced"
+                ));
             }
         }
         Ok(out)
@@ -164,9 +214,17 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
                 printable(variable)
             )
         });
-        rules.require_entry(references(value).count() <= REFERENCES_MAX, "env", variable, || {
-            format!("`{}` has more than {REFERENCES_MAX} references", printable(variable))
-        });
+        rules.require_entry(
+            references(value).count() <= REFERENCES_MAX,
+            "env",
+            variable,
+            || {
+                format!(
+                    "`{}` has more than {REFERENCES_MAX} references",
+                    printable(variable)
+                )
+            },
+        );
     }
 }
 
@@ -174,9 +232,16 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
 pub(super) fn warnings(workload: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let looks_like_reference = |text: &str| {
         let prefixes = ["secret.", "secrets.", "service.", "services."];
-        text.split("{{").skip(1).any(|after| prefixes.iter().any(|prefix| after.trim_start().starts_with(prefix)))
+        text.split("{{").skip(1).any(|after| {
+            prefixes
+                .iter()
+                .any(|prefix| after.trim_start().starts_with(prefix))
+        })
     };
-    let mistyped = spec.env.iter().filter(|(_, value)| split(value).any(|(text, _)| looks_like_reference(text)));
+    let mistyped = spec
+        .env
+        .iter()
+        .filter(|(_, value)| split(value).any(|(text, _)| looks_like_reference(text)));
     let warning = |(variable, _): (&String, &String)| {
         format!(
             "{workload}: `env.{}` has braces that are not a valid reference, so they stay text; see `optimus explain env`",

@@ -25,7 +25,12 @@ pub struct SpecError {
 
 impl SpecError {
     pub fn new(span: Option<Range<usize>>, message: impl Into<String>) -> Self {
-        SpecError { message: message.into(), hint: None, span, path: Vec::new() }
+        SpecError {
+            message: message.into(),
+            hint: None,
+            span,
+            path: Vec::new(),
+        }
     }
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -33,7 +38,10 @@ impl SpecError {
     }
     /// Returns the path as a JSON pointer (RFC 6901).
     pub fn pointer(&self) -> String {
-        self.path.iter().map(|key| format!("/{}", key.replace('~', "~0").replace('/', "~1"))).collect()
+        self.path
+            .iter()
+            .map(|key| format!("/{}", key.replace('~', "~0").replace('/', "~1")))
+            .collect()
     }
 }
 
@@ -53,10 +61,21 @@ impl SpecErrors {
         errors.sort_by_key(|e| e.span.as_ref().map_or(0, |s| s.start)); // stable sort: ties stay in discovery order
         // Remove duplicates, since the same line is parsed once per environment.
         let mut seen = BTreeSet::new();
-        errors.retain(|e| seen.insert((e.span.as_ref().map(|s| (s.start, s.end)), e.pointer(), e.message.clone())));
+        errors.retain(|e| {
+            seen.insert((
+                e.span.as_ref().map(|s| (s.start, s.end)),
+                e.pointer(),
+                e.message.clone(),
+            ))
+        });
         let omitted_count = errors.len().saturating_sub(ERRORS_MAX);
         errors.truncate(ERRORS_MAX);
-        SpecErrors { file: printable(file), source: source.to_owned(), errors, omitted: omitted_count }
+        SpecErrors {
+            file: printable(file),
+            source: source.to_owned(),
+            errors,
+            omitted: omitted_count,
+        }
     }
 }
 
@@ -80,8 +99,19 @@ impl fmt::Display for SpecErrors {
 impl SpecErrors {
     /// Converts the errors to the form used in an API `Problem`.
     pub fn field_errors(&self) -> Vec<FieldError> {
-        let message = |e: &SpecError| e.hint.as_ref().map_or_else(|| e.message.clone(), |hint| format!("{}; {hint}", e.message));
-        self.errors.iter().map(|e| FieldError { pointer: e.pointer(), message: message(e) }).collect()
+        let message = |e: &SpecError| {
+            e.hint.as_ref().map_or_else(
+                || e.message.clone(),
+                |hint| format!("{}; {hint}", e.message),
+            )
+        };
+        self.errors
+            .iter()
+            .map(|e| FieldError {
+                pointer: e.pointer(),
+                message: message(e),
+            })
+            .collect()
     }
 
     fn write_error(&self, f: &mut fmt::Formatter<'_>, error: &SpecError) -> fmt::Result {
@@ -92,18 +122,28 @@ impl SpecErrors {
             if !pointer.is_empty() {
                 writeln!(f, "  at {}", printable_up_to(&pointer, 200))?; // the keys are user input
             }
-            return if hint.is_empty() { Ok(()) } else { writeln!(f, "  {hint}") };
+            return if hint.is_empty() {
+                Ok(())
+            } else {
+                writeln!(f, "  {hint}")
+            };
         };
         // Show an error at the end of the file after the last non-empty line.
-        let start =
-            if span.start >= self.source.len() { self.source.trim_end().len() } else { floor_char_boundary(&self.source, span.start) };
+        let start = if span.start >= self.source.len() {
+            self.source.trim_end().len()
+        } else {
+            floor_char_boundary(&self.source, span.start)
+        };
         let line_start = self.source[..start].rfind('\n').map_or(0, |at| at + 1);
-        let line_end = self.source[start..].find('\n').map_or(self.source.len(), |at| start + at);
+        let line_end = self.source[start..]
+            .find('\n')
+            .map_or(self.source.len(), |at| start + at);
         let line = self.source[line_start..line_end].trim_end_matches('\r');
         let number = self.source[..line_start].matches('\n').count() + 1;
         let before = &self.source[line_start..start];
         let column = before.chars().count() + 1;
-        let end = floor_char_boundary(&self.source, span.end).clamp(start, line_start + line.len().max(start - line_start));
+        let end = floor_char_boundary(&self.source, span.end)
+            .clamp(start, line_start + line.len().max(start - line_start));
         let width = self.source[start..end].chars().count().max(1);
         let gutter = number.to_string().len();
         // Replace tabs and crop long lines so that the caret lines up with the text.
@@ -112,7 +152,14 @@ impl SpecErrors {
         writeln!(f, "{:gutter$} |", " ")?;
         writeln!(f, "{}", format!("{number} | {excerpt}").trim_end())?;
         let carets = "^".repeat(width.min(EXCERPT_MAX));
-        writeln!(f, "{:gutter$} | {}{}{}{hint}", " ", " ".repeat(pad), carets, if hint.is_empty() { "" } else { " " })
+        writeln!(
+            f,
+            "{:gutter$} | {}{}{}{hint}",
+            " ",
+            " ".repeat(pad),
+            carets,
+            if hint.is_empty() { "" } else { " " }
+        )
     }
 }
 
@@ -121,16 +168,24 @@ const EXCERPT_MAX: usize = 100;
 
 /// Returns the printable part of `line` around the error, and the error's zero-based column in it.
 fn line_excerpt(line: &str, column: usize, width: usize) -> (String, usize) {
-    let clean: Vec<char> = line.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect();
+    let clean: Vec<char> = line
+        .chars()
+        .map(|c| if is_printable(c) { c } else { ' ' })
+        .collect();
     let at = column - 1;
-    let first = if at + width.min(EXCERPT_MAX / 2) > EXCERPT_MAX { at.saturating_sub(EXCERPT_MAX / 2) } else { 0 };
+    let first = if at + width.min(EXCERPT_MAX / 2) > EXCERPT_MAX {
+        at.saturating_sub(EXCERPT_MAX / 2)
+    } else {
+        0
+    };
     let excerpt: String = clean.iter().skip(first).take(EXCERPT_MAX).collect();
     (excerpt.trim_end().to_owned(), at - first)
 }
 
 /// Rejects control and bidirectional characters, which would let a file manipulate the terminal.
 fn is_printable(c: char) -> bool {
-    !c.is_control() && !matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+    !c.is_control()
+        && !matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
 /// Escapes and truncates user text for use in a message.
@@ -139,9 +194,19 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 fn printable_up_to(text: &str, max_chars: usize) -> String {
-    let escaped = |c: char| if is_printable(c) { c.to_string() } else { c.escape_default().to_string() };
+    let escaped = |c: char| {
+        if is_printable(c) {
+            c.to_string()
+        } else {
+            c.escape_default().to_string()
+        }
+    };
     let clean: String = text.chars().take(max_chars).map(escaped).collect();
-    if text.chars().count() > max_chars { format!("{clean}...") } else { clean }
+    if text.chars().count() > max_chars {
+        format!("{clean}...")
+    } else {
+        clean
+    }
 }
 
 /// Parses a quantity or a name. Their errors quote the input, so it is escaped and truncated.
@@ -149,7 +214,11 @@ pub(super) fn parse<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, Stri
     text.parse::<T>().map_err(|error| {
         let message = error.to_string();
         let clean = printable(text);
-        if clean == text { message } else { message.replace(text, &clean) }
+        if clean == text {
+            message
+        } else {
+            message.replace(text, &clean)
+        }
     })
 }
 
@@ -161,8 +230,11 @@ pub(super) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let word = word.to_lowercase();
     let max_distance = 1 + word.chars().count() / 4;
     let distance = |k: &&'k str| strsim::osa_distance(&word, &k.to_lowercase());
-    let candidates =
-        known.iter().copied().map(|k| (distance(&k), k)).filter(|(d, k)| *d <= max_distance && d + 1 < k.len().max(word.len()));
+    let candidates = known
+        .iter()
+        .copied()
+        .map(|k| (distance(&k), k))
+        .filter(|(d, k)| *d <= max_distance && d + 1 < k.len().max(word.len()));
     candidates.min_by_key(|(d, _)| *d).map(|(_, k)| k)
 }
 

@@ -465,7 +465,9 @@ impl Field {
         match self.name.split('.').next().unwrap_or("") {
             "schedule" | "timeout" | "runs" => &[Kind::Job],
             "replicas" => &[Kind::Service, Kind::Job],
-            "domain" | "expose" | "allow_from" | "publish" | "ingress" => &[Kind::Service, Kind::Daemon],
+            "domain" | "expose" | "allow_from" | "publish" | "ingress" => {
+                &[Kind::Service, Kind::Daemon]
+            }
             "autoscale" => &[Kind::Service],
             "project" | "pipeline" => &[],
             _ => ALL_KINDS,
@@ -475,7 +477,9 @@ impl Field {
 
 /// Looks up a field by its path. `liveness.*` resolves to `health.*`, and a released name to the standard one.
 pub fn field(name: &str) -> Option<&'static Field> {
-    let health = name.strip_prefix("liveness.").map(|rest| format!("health.{rest}"));
+    let health = name
+        .strip_prefix("liveness.")
+        .map(|rest| format!("health.{rest}"));
     let path = standard_path(health.as_deref().unwrap_or(name));
     FIELDS.iter().find(|f| f.name == path)
 }
@@ -500,7 +504,10 @@ pub(super) fn child_keys(prefix: &str) -> Vec<&'static str> {
 pub fn explain_field(name: &str) -> Option<String> {
     let field = field(name)?;
     let name = standard_path(name);
-    let mut text = format!("{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n", field.takes, field.about, field.takes, field.default);
+    let mut text = format!(
+        "{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n",
+        field.takes, field.about, field.takes, field.default
+    );
     if let Some(released) = field.alias() {
         let _ = writeln!(text, "alias    {released}");
     }
@@ -515,9 +522,21 @@ pub fn explain_field(name: &str) -> Option<String> {
     for line in field.example.lines() {
         let _ = writeln!(text, "  {line}");
     }
-    let children = child_keys(if name == "liveness" { "health" } else { field.name });
+    let children = child_keys(if name == "liveness" {
+        "health"
+    } else {
+        field.name
+    });
     if !children.is_empty() {
-        let _ = writeln!(text, "\nfields   {}", children.iter().map(|m| format!("{name}.{m}")).collect::<Vec<_>>().join(", "));
+        let _ = writeln!(
+            text,
+            "\nfields   {}",
+            children
+                .iter()
+                .map(|m| format!("{name}.{m}"))
+                .collect::<Vec<_>>()
+                .join(", ")
+        );
     }
     Some(text)
 }

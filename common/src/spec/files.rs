@@ -108,12 +108,19 @@ impl ConfigFile {
 impl WorkloadSpec {
     /// Returns all secrets that the workload receives: as variables, in `env` values, in files or as a registry login.
     pub fn all_secrets(&self) -> BTreeSet<&String> {
-        let login = self.container().and_then(|container| container.auth_secret.as_ref());
-        self.secrets_in_variables().chain(self.runtime.files.values().flat_map(|file| &file.secrets)).chain(login).collect()
+        let login = self
+            .container()
+            .and_then(|container| container.auth_secret.as_ref());
+        self.secrets_in_variables()
+            .chain(self.runtime.files.values().flat_map(|file| &file.secrets))
+            .chain(login)
+            .collect()
     }
 
     fn secrets_in_variables(&self) -> impl Iterator<Item = &String> {
-        self.secrets.iter().chain(self.runtime.env_references.values().flatten())
+        self.secrets
+            .iter()
+            .chain(self.runtime.env_references.values().flatten())
     }
 
     /// Returns whether a new version of the secret requires a restart. It does not if the secret is used only in files
@@ -121,30 +128,53 @@ impl WorkloadSpec {
     pub fn restarts_for_secret(&self, name: &str) -> bool {
         let uses_secret = |file: &ConfigFile| file.secrets.iter().any(|secret| secret == name);
         self.secrets_in_variables().any(|secret| secret == name)
-            || self.runtime.files.values().any(|file| file.on_change == OnChange::Restart && uses_secret(file))
+            || self
+                .runtime
+                .files
+                .values()
+                .any(|file| file.on_change == OnChange::Restart && uses_secret(file))
     }
 
     /// Returns the workloads whose endpoints the templates refer to.
     pub fn referenced_services(&self) -> BTreeSet<&Name> {
-        self.runtime.files.values().flat_map(|file| &file.services).collect()
+        self.runtime
+            .files
+            .values()
+            .flat_map(|file| &file.services)
+            .collect()
     }
 }
 
 /// Returns the parts of the config files that need a restart to change.
 pub(super) fn restart_fields(files: &BTreeMap<String, ConfigFile>) -> BTreeMap<String, ConfigFile> {
     let restart_part = |file: &ConfigFile| match file.on_change {
-        OnChange::Restart => ConfigFile { source: None, ..file.clone() },
+        OnChange::Restart => ConfigFile {
+            source: None,
+            ..file.clone()
+        },
         // Switching between the in-place actions needs no restart either.
-        _ => ConfigFile { at: file.at.clone(), variables: file.variables, on_change: OnChange::Nothing, ..ConfigFile::default() },
+        _ => ConfigFile {
+            at: file.at.clone(),
+            variables: file.variables,
+            on_change: OnChange::Nothing,
+            ..ConfigFile::default()
+        },
     };
-    files.iter().map(|(name, file)| (name.clone(), restart_part(file))).collect()
+    files
+        .iter()
+        .map(|(name, file)| (name.clone(), restart_part(file)))
+        .collect()
 }
 
 impl SpecReader<'_> {
     pub(super) fn files(&mut self, node: &Node) -> BTreeMap<String, ConfigFile> {
-        let Some(entries) = self.table("files", node) else { return BTreeMap::new() };
+        let Some(entries) = self.table("files", node) else {
+            return BTreeMap::new();
+        };
         let read = |r: &mut Self| {
-            let one = |entry: &super::node::Entry| Some((entry.key.clone(), r.file(&entry.key, &entry.node)?));
+            let one = |entry: &super::node::Entry| {
+                Some((entry.key.clone(), r.file(&entry.key, &entry.node)?))
+            };
             entries.iter().filter_map(one).collect()
         };
         self.within("files", read)
@@ -155,19 +185,35 @@ impl SpecReader<'_> {
             Value::Text(text) => return self.inline_template(name, node, text.clone()),
             Value::Table(entries) => entries,
             other => {
-                let message = format!("the file `{}` must be a string or a table, not {}", printable(name), other.kind());
-                self.error(&node.span, Some(name), message).hint = Some("for example { template = \"app.conf\" }".into());
+                let message = format!(
+                    "the file `{}` must be a string or a table, not {}",
+                    printable(name),
+                    other.kind()
+                );
+                self.error(&node.span, Some(name), message).hint =
+                    Some("for example { template = \"app.conf\" }".into());
                 return None;
             }
         };
         self.within(name, |r| {
             r.reject_unknown_keys(entries, &super::fields::child_keys("files"), "files");
             let f = Fields { entries };
-            let sources = ["text", "template", "secret"].into_iter().filter(|key| f.get(key).is_some()).count();
+            let sources = ["text", "template", "secret"]
+                .into_iter()
+                .filter(|key| f.get(key).is_some())
+                .count();
             if sources != 1 {
-                let problem = if sources == 0 { "has no content" } else { "has more than one content source" };
-                r.error(&node.span, None, format!("the file `{}` {problem}", printable(name))).hint =
-                    Some("set exactly one of text, template, secret".into());
+                let problem = if sources == 0 {
+                    "has no content"
+                } else {
+                    "has more than one content source"
+                };
+                r.error(
+                    &node.span,
+                    None,
+                    format!("the file `{}` {problem}", printable(name)),
+                )
+                .hint = Some("set exactly one of text, template, secret".into());
                 return None;
             }
             let file = if let Some(node) = f.get("text") {
@@ -183,18 +229,36 @@ impl SpecReader<'_> {
             } else {
                 let node = f.get("template")?;
                 let path = r.text("template", node)?;
-                let is_inside = !path.is_empty() && !path.starts_with('/') && !path.split('/').any(|part| part == "..");
+                let is_inside = !path.is_empty()
+                    && !path.starts_with('/')
+                    && !path.split('/').any(|part| part == "..");
                 if !is_inside {
-                    let message = format!("`template` must be a relative path inside the project directory, not `{}`", printable(&path));
+                    let message = format!(
+                        "`template` must be a relative path inside the project directory, not `{}`",
+                        printable(&path)
+                    );
                     r.error(&node.span, Some("template"), message);
                     return None;
                 }
-                ConfigFile { source: Some(path), ..ConfigFile::default() }
+                ConfigFile {
+                    source: Some(path),
+                    ..ConfigFile::default()
+                }
             };
             let at = f.get("at").and_then(|node| r.text("at", node));
-            let on_change = f.get("on_change").and_then(|node| r.on_change(node)).unwrap_or_default();
-            let variables = f.get("variables").is_some_and(|node| r.flag("variables", node).unwrap_or_default());
-            Some(ConfigFile { at, variables, on_change, ..file })
+            let on_change = f
+                .get("on_change")
+                .and_then(|node| r.on_change(node))
+                .unwrap_or_default();
+            let variables = f
+                .get("variables")
+                .is_some_and(|node| r.flag("variables", node).unwrap_or_default());
+            Some(ConfigFile {
+                at,
+                variables,
+                on_change,
+                ..file
+            })
         })
     }
 
@@ -211,10 +275,17 @@ impl SpecReader<'_> {
     fn on_change(&mut self, node: &Node) -> Option<OnChange> {
         let word = self.text("on_change", node)?;
         let word = word.strip_prefix("SIG").unwrap_or(&word);
-        let found = ON_CHANGE.iter().find(|(known, _)| *known == word).map(|(_, on_change)| *on_change);
+        let found = ON_CHANGE
+            .iter()
+            .find(|(known, _)| *known == word)
+            .map(|(_, on_change)| *on_change);
         if found.is_none() {
             let known = ON_CHANGE.map(|(known, _)| known);
-            let message = format!("`on_change` must be one of {}, not `{}`", known.join(", "), printable(word));
+            let message = format!(
+                "`on_change` must be one of {}, not `{}`",
+                known.join(", "),
+                printable(word)
+            );
             self.error(&node.span, Some("on_change"), message).hint =
                 nearest(word, &known).map(|known| format!("did you mean \"{known}\"?"));
         }
@@ -224,39 +295,66 @@ impl SpecReader<'_> {
 
 pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let files = &spec.runtime.files;
-    rules.require(files.len() <= FILES_MAX, "files", || format!("at most {FILES_MAX} files are allowed"));
-    let size: usize = files.values().map(|file| file.template.len()).sum();
-    rules.require(size <= TEMPLATES_MAX, "files", || format!("the templates total {size} bytes; at most {TEMPLATES_MAX} are allowed"));
-    rules.require(spec.referenced_services().len() <= SERVICES_MAX, "files", || {
-        format!("the templates refer to more than {SERVICES_MAX} workloads")
+    rules.require(files.len() <= FILES_MAX, "files", || {
+        format!("at most {FILES_MAX} files are allowed")
     });
+    let size: usize = files.values().map(|file| file.template.len()).sum();
+    rules.require(size <= TEMPLATES_MAX, "files", || {
+        format!("the templates total {size} bytes; at most {TEMPLATES_MAX} are allowed")
+    });
+    rules.require(
+        spec.referenced_services().len() <= SERVICES_MAX,
+        "files",
+        || format!("the templates refer to more than {SERVICES_MAX} workloads"),
+    );
     let mut seen = BTreeSet::new();
     for (name, file) in files.iter().take(FILES_MAX) {
-        let ConfigFile { template, source: _, at, variables, on_change, secrets, services } = file;
+        let ConfigFile {
+            template,
+            source: _,
+            at,
+            variables,
+            on_change,
+            secrets,
+            services,
+        } = file;
         rules.require_entry(!variables || *on_change == OnChange::Restart, "files", name, || {
             "`variables` requires `on_change = \"restart\"`, because variables are only set when a process starts".into()
         });
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        let valid = (1..=128).contains(&name.len()) && !name.starts_with('.') && name.chars().all(plain);
+        let valid =
+            (1..=128).contains(&name.len()) && !name.starts_with('.') && name.chars().all(plain);
         rules.require_key(valid, "files", name, || {
             format!(
                 "`{}` is not a valid file name: use letters, digits and . _ -, and do not start with a dot; use `at` to set its path",
                 printable(name)
             )
         });
-        rules.require_entry(template.len() <= TEMPLATE_MAX, "files", name, || format!("a template must be at most {TEMPLATE_MAX} bytes"));
+        rules.require_entry(template.len() <= TEMPLATE_MAX, "files", name, || {
+            format!("a template must be at most {TEMPLATE_MAX} bytes")
+        });
         if let Some(at) = at {
-            let is_absolute =
-                at.starts_with('/') && at.len() <= 4096 && !at.contains('\0') && at[1..].split('/').all(|p| !matches!(p, "" | "." | ".."));
-            rules.require_entry(is_absolute, "files", name, || format!("`at` must be an absolute file path, not `{}`", printable(at)));
-            rules.require_entry(seen.insert(at), "files", name, || format!("two files are mounted at `{}`", printable(at)));
+            let is_absolute = at.starts_with('/')
+                && at.len() <= 4096
+                && !at.contains('\0')
+                && at[1..].split('/').all(|p| !matches!(p, "" | "." | ".."));
+            rules.require_entry(is_absolute, "files", name, || {
+                format!(
+                    "`at` must be an absolute file path, not `{}`",
+                    printable(at)
+                )
+            });
+            rules.require_entry(seen.insert(at), "files", name, || {
+                format!("two files are mounted at `{}`", printable(at))
+            });
         }
         if file.is_unread() || template.len() > TEMPLATE_MAX {
             continue;
         }
         match config_template::find_references(template) {
             Ok(references) => {
-                let matches_template = references.secrets.iter().eq(secrets) && references.services.iter().eq(services);
+                let matches_template = references.secrets.iter().eq(secrets)
+                    && references.services.iter().eq(services);
                 rules.require_entry(matches_template, "files", name, || {
                     let services: Vec<&str> = references.services.iter().map(Name::as_str).collect();
                     let secrets: Vec<&str> = references.secrets.iter().map(String::as_str).collect();
@@ -267,7 +365,9 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
                     )
                 });
             }
-            Err(why) => rules.require_entry(false, "files", name, || format!("invalid template: {why}")),
+            Err(why) => {
+                rules.require_entry(false, "files", name, || format!("invalid template: {why}"))
+            }
         }
         for secret in secrets {
             let bad = super::secret_name_error(secret);
@@ -283,9 +383,14 @@ mod tests {
     use super::*;
 
     fn read(files: &str) -> Result<WorkloadSpec, String> {
-        let context = ParseContext { default_project: "shop".parse().ok(), base_dir: "/srv".into(), environment: None };
+        let context = ParseContext {
+            default_project: "shop".parse().ok(),
+            base_dir: "/srv".into(),
+            environment: None,
+        };
         let text = format!("name = \"web\"\nrun = \"x\"\nsecrets = [\"TOKEN\"]\n{files}");
-        let parsed = parse_toml("optimus.toml", &text, &context).map_err(|errors| errors.to_string())?;
+        let parsed =
+            parse_toml("optimus.toml", &text, &context).map_err(|errors| errors.to_string())?;
         Ok(parsed.spec.workloads.into_values().next().unwrap())
     }
 
@@ -297,10 +402,22 @@ mod tests {
         )
         .unwrap();
         let files = &spec.runtime.files;
-        assert_eq!((files["key"].template.as_str(), files["key"].on_change), ("{{ secret.KEY }}", OnChange::Hup));
+        assert_eq!(
+            (files["key"].template.as_str(), files["key"].on_change),
+            ("{{ secret.KEY }}", OnChange::Hup)
+        );
         assert!(files["b"].is_unread() && files["b"].at.as_deref() == Some("/etc/b"));
-        assert_eq!(spec.all_secrets().into_iter().collect::<Vec<_>>(), ["KEY", "TOKEN"]);
-        assert_eq!(spec.referenced_services().into_iter().map(Name::as_str).collect::<Vec<_>>(), ["my-db"]);
+        assert_eq!(
+            spec.all_secrets().into_iter().collect::<Vec<_>>(),
+            ["KEY", "TOKEN"]
+        );
+        assert_eq!(
+            spec.referenced_services()
+                .into_iter()
+                .map(Name::as_str)
+                .collect::<Vec<_>>(),
+            ["my-db"]
+        );
         assert!(spec.restarts_for_secret("TOKEN") && !spec.restarts_for_secret("KEY"));
     }
 
@@ -309,13 +426,31 @@ mod tests {
         for (files, message) in [
             ("files.a = 1", "must be a string or a table"),
             ("files.a = {}", "has no content"),
-            ("files.a = { text = \"x\", secret = \"A\" }", "more than one content"),
-            ("files.a = { template = \"../b\" }", "a relative path inside the project directory"),
-            ("files.a = { text = \"x\", at = \"etc/a\" }", "an absolute file path"),
-            ("files.a = { text = \"A=1\", variables = true, on_change = \"HUP\" }", "only set when a process starts"),
-            ("files.a = { text = \"x\", on_change = \"reload\" }", "must be one of restart, nothing, HUP"),
+            (
+                "files.a = { text = \"x\", secret = \"A\" }",
+                "more than one content",
+            ),
+            (
+                "files.a = { template = \"../b\" }",
+                "a relative path inside the project directory",
+            ),
+            (
+                "files.a = { text = \"x\", at = \"etc/a\" }",
+                "an absolute file path",
+            ),
+            (
+                "files.a = { text = \"A=1\", variables = true, on_change = \"HUP\" }",
+                "only set when a process starts",
+            ),
+            (
+                "files.a = { text = \"x\", on_change = \"reload\" }",
+                "must be one of restart, nothing, HUP",
+            ),
             ("files.\"a/b\" = \"x\"", "is not a valid file name"),
-            ("files.a = \"{{ secrets.A }}\"", "unknown variable `secrets`"),
+            (
+                "files.a = \"{{ secrets.A }}\"",
+                "unknown variable `secrets`",
+            ),
             ("files.a = \"{{ secret.PORT }}\"", "set by Optimus"),
         ] {
             let error_text = read(files).unwrap_err();
@@ -325,7 +460,12 @@ mod tests {
 
     #[test]
     fn only_reloadable_files_avoid_a_restart() {
-        let spec = |on_change: &str, text: &str| read(&format!("files.a = {{ text = \"{text}\", on_change = \"{on_change}\" }}")).unwrap();
+        let spec = |on_change: &str, text: &str| {
+            read(&format!(
+                "files.a = {{ text = \"{text}\", on_change = \"{on_change}\" }}"
+            ))
+            .unwrap()
+        };
         assert!(!spec("HUP", "1").must_restart_for(&spec("HUP", "2")));
         assert!(!spec("HUP", "1").must_restart_for(&spec("nothing", "2")));
         assert!(spec("restart", "1").must_restart_for(&spec("restart", "2")));

@@ -102,8 +102,20 @@ impl<'de> Deserialize<'de> for Schedule {
                 Ok(Schedule::from_cron(cron))
             }
             fn visit_map<M: de::MapAccess<'de>>(self, map: M) -> Result<Schedule, M::Error> {
-                let Table { cron, timezone, overlap, missed, jitter } = Table::deserialize(de::value::MapAccessDeserializer::new(map))?;
-                Ok(Schedule { cron, timezone: timezone.unwrap_or_else(|| "UTC".into()), overlap, missed, jitter })
+                let Table {
+                    cron,
+                    timezone,
+                    overlap,
+                    missed,
+                    jitter,
+                } = Table::deserialize(de::value::MapAccessDeserializer::new(map))?;
+                Ok(Schedule {
+                    cron,
+                    timezone: timezone.unwrap_or_else(|| "UTC".into()),
+                    overlap,
+                    missed,
+                    jitter,
+                })
             }
         }
         d.deserialize_any(ScheduleVisitor)
@@ -163,7 +175,11 @@ impl RunPolicy {
             waiting: 100,
             retries: 0,
             keep: 20,
-            on: if schedule.is_some() { RunOn::Request } else { RunOn::Deploy },
+            on: if schedule.is_some() {
+                RunOn::Request
+            } else {
+                RunOn::Deploy
+            },
             params: vec![],
             payload: PayloadRule::Optional,
             start_within: Span::secs(3600),
@@ -204,7 +220,13 @@ mod tests {
         let json = serde_json::to_string(&schedule).unwrap();
         assert_eq!(serde_json::from_str::<Schedule>(&json).unwrap(), schedule);
         let bytes = crate::codec::to_msgpack(&schedule);
-        assert_eq!(crate::codec::from_msgpack::<Schedule>(&bytes).unwrap(), schedule);
-        assert_eq!(serde_json::from_str::<Schedule>("\"0 3 * * *\"").unwrap(), Schedule::from_cron("0 3 * * *"));
+        assert_eq!(
+            crate::codec::from_msgpack::<Schedule>(&bytes).unwrap(),
+            schedule
+        );
+        assert_eq!(
+            serde_json::from_str::<Schedule>("\"0 3 * * *\"").unwrap(),
+            Schedule::from_cron("0 3 * * *")
+        );
     }
 }

@@ -58,11 +58,16 @@ pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
 pub use inherited::InheritedFields;
-pub use job::{KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
+pub use job::{
+    KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule,
+};
 pub use monitoring::{MetricsEndpoint, Monitoring};
 pub use mounts::{Mount, MountSource, Upload};
 pub use pipeline::PipelineSpec;
-pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
+pub use placement::{
+    Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread,
+    VolumeMount,
+};
 pub use promote::{PromotedSpec, promote_spec};
 pub use read_build::BuildSource;
 pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
@@ -108,25 +113,40 @@ pub struct ParsedProject {
 }
 
 /// Parses an `optimus.toml`. Never panics on any input.
-pub fn parse_toml(file_name: &str, text: &str, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
+pub fn parse_toml(
+    file_name: &str,
+    text: &str,
+    context: &ParseContext,
+) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
     read::project(&toml_tree(text).map_err(failed)?, context).map_err(failed)
 }
 
 /// Parses only the `[pipeline]` table of an `optimus.toml`. A file without one has the default pipeline.
 pub fn read_pipeline(text: &str) -> Result<PipelineSpec, SpecErrors> {
-    toml_tree(text).and_then(|root| read::pipeline(&root)).map_err(|errors| SpecErrors::new("optimus.toml", text, errors))
+    toml_tree(text)
+        .and_then(|root| read::pipeline(&root))
+        .map_err(|errors| SpecErrors::new("optimus.toml", text, errors))
 }
 
 fn toml_tree(text: &str) -> Result<node::Node, Vec<SpecError>> {
     if text.len() > FILE_MAX {
-        return Err(vec![SpecError::new(None, format!("the file is {} bytes long; the limit is {FILE_MAX}", text.len()))]);
+        return Err(vec![SpecError::new(
+            None,
+            format!(
+                "the file is {} bytes long; the limit is {FILE_MAX}",
+                text.len()
+            ),
+        )]);
     }
     node::from_toml(text)
 }
 
 /// Parses JSON of the same shape as `optimus.toml`. Errors have JSON pointers instead of line numbers.
-pub fn parse_json(value: &serde_json::Value, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
+pub fn parse_json(
+    value: &serde_json::Value,
+    context: &ParseContext,
+) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new("", "", errors);
     read::project(&node::from_json(value).map_err(failed)?, context).map_err(failed)
 }

@@ -71,7 +71,10 @@ impl Container {
 impl WorkloadSpec {
     /// Returns the bundles of the project files that the workload mounts.
     pub fn uploads(&self) -> impl Iterator<Item = Digest> + '_ {
-        self.container().into_iter().flat_map(Container::uploads).filter_map(|upload| upload.digest)
+        self.container()
+            .into_iter()
+            .flat_map(Container::uploads)
+            .filter_map(|upload| upload.digest)
     }
 
     /// Returns every artifact that a node needs to run the workload.
@@ -81,11 +84,16 @@ impl WorkloadSpec {
 
     /// Returns the mounted project files that have no bundle yet.
     pub fn pending_uploads(&mut self) -> Vec<&mut Upload> {
-        let Driver::Container(container) = &mut self.driver else { return Vec::new() };
-        let uploads = container.mounts.iter_mut().filter_map(|mount| match &mut mount.source {
-            MountSource::Upload(upload) if upload.digest.is_none() => Some(upload),
-            _ => None,
-        });
+        let Driver::Container(container) = &mut self.driver else {
+            return Vec::new();
+        };
+        let uploads = container
+            .mounts
+            .iter_mut()
+            .filter_map(|mount| match &mut mount.source {
+                MountSource::Upload(upload) if upload.digest.is_none() => Some(upload),
+                _ => None,
+            });
         uploads.collect()
     }
 
@@ -93,7 +101,9 @@ impl WorkloadSpec {
     pub(super) fn keep_uploads_of(&mut self, release: &WorkloadSpec) {
         for upload in self.pending_uploads() {
             let mut uploaded = release.container().into_iter().flat_map(Container::uploads);
-            upload.digest = uploaded.find(|other| other.path == upload.path).and_then(|other| other.digest);
+            upload.digest = uploaded
+                .find(|other| other.path == upload.path)
+                .and_then(|other| other.digest);
         }
     }
 }
@@ -123,14 +133,25 @@ impl SpecReader<'_> {
                 Some((source, target, read_only)) => {
                     let source = match source.chars().next() {
                         Some('/' | '~') => MountSource::Path(source.to_owned()),
-                        Some('.') => MountSource::Upload(Upload { path: source.trim_end_matches('/').to_owned(), digest: None }),
+                        Some('.') => MountSource::Upload(Upload {
+                            path: source.trim_end_matches('/').to_owned(),
+                            digest: None,
+                        }),
                         _ => MountSource::Volume(source.to_owned()),
                     };
-                    mounts.push(Mount { source, target: target.to_owned(), read_only });
+                    mounts.push(Mount {
+                        source,
+                        target: target.to_owned(),
+                        read_only,
+                    });
                 }
                 None => self.within("mounts", |r| {
-                    let message = format!("a mount must have the form SOURCE:TARGET or SOURCE:TARGET:ro, not `{}`", printable(text));
-                    r.error(&item.span, Some(&n.to_string()), message).hint = Some("for example \"/srv/data:/data:ro\"".into());
+                    let message = format!(
+                        "a mount must have the form SOURCE:TARGET or SOURCE:TARGET:ro, not `{}`",
+                        printable(text)
+                    );
+                    r.error(&item.span, Some(&n.to_string()), message).hint =
+                        Some("for example \"/srv/data:/data:ro\"".into());
                 }),
             }
         }
@@ -140,14 +161,20 @@ impl SpecReader<'_> {
 
 impl Validator {
     pub(super) fn mounts(&mut self, mounts: &[Mount]) {
-        self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts are allowed"));
+        self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || {
+            format!("at most {MOUNTS_MAX} mounts are allowed")
+        });
         for (n, mount) in mounts.iter().enumerate().take(MOUNTS_MAX) {
             self.mount(mount, &mounts[..n]);
         }
     }
 
     fn mount(&mut self, mount: &Mount, earlier: &[Mount]) {
-        let Mount { source, target, read_only: _ } = mount;
+        let Mount {
+            source,
+            target,
+            read_only: _,
+        } = mount;
         let at = "container.mounts";
         match source {
             MountSource::Path(path) => {
@@ -167,18 +194,26 @@ impl Validator {
                 });
             }
             MountSource::Volume(name) => self.require(is_file_name(name), at, || {
-                format!("`{}` is not a valid volume name: use 1 to 63 letters, digits or _ . -", printable(name))
+                format!(
+                    "`{}` is not a valid volume name: use 1 to 63 letters, digits or _ . -",
+                    printable(name)
+                )
             }),
         }
         self.text(at, target);
-        let inside = target.starts_with('/') && !target.split('/').any(|part| part == "..") && !target.trim_matches('/').is_empty();
+        let inside = target.starts_with('/')
+            && !target.split('/').any(|part| part == "..")
+            && !target.trim_matches('/').is_empty();
         self.require(inside, at, || {
             format!(
                 "the target of a mount must be an absolute path in the container, other than / and without `..`: `{}`",
                 printable(target)
             )
         });
-        let same = |other: &Mount| other.target.trim_end_matches('/') == target.trim_end_matches('/');
-        self.require(!earlier.iter().any(same), at, || format!("two mounts have the target `{}`", printable(target)));
+        let same =
+            |other: &Mount| other.target.trim_end_matches('/') == target.trim_end_matches('/');
+        self.require(!earlier.iter().any(same), at, || {
+            format!("two mounts have the target `{}`", printable(target))
+        });
     }
 }

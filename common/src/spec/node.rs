@@ -67,15 +67,23 @@ impl Value {
 /// into the wrong table.
 pub fn from_toml(text: &str) -> Result<Node, Vec<SpecError>> {
     if let Some(at) = find_excess_nesting(text) {
-        return Err(vec![SpecError::new(Some(at..at + 1), format!("values are nested more than {DEPTH_MAX} levels deep"))]);
+        return Err(vec![SpecError::new(
+            Some(at..at + 1),
+            format!("values are nested more than {DEPTH_MAX} levels deep"),
+        )]);
     }
     let (table, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         return Err(syntax_errors(text, &errors));
     }
     let mut builder = Builder { values: 0 };
-    let value = builder.toml_table(table.get_ref(), 0, &(0..0)).map_err(|e| vec![e])?;
-    Ok(Node { value, span: Some(table.span()) })
+    let value = builder
+        .toml_table(table.get_ref(), 0, &(0..0))
+        .map_err(|e| vec![e])?;
+    Ok(Node {
+        value,
+        span: Some(table.span()),
+    })
 }
 
 /// Converts a parsed JSON value.
@@ -90,45 +98,82 @@ struct Builder {
 
 impl Builder {
     /// Checks the limits before entering a table or list of `len` values.
-    fn enter(&mut self, len: usize, depth: usize, is_table: bool, span: Option<&Range<usize>>) -> Result<(), SpecError> {
+    fn enter(
+        &mut self,
+        len: usize,
+        depth: usize,
+        is_table: bool,
+        span: Option<&Range<usize>>,
+    ) -> Result<(), SpecError> {
         self.values = self.values.saturating_add(len);
         let limit_error = |message: String| Err(SpecError::new(span.cloned(), message));
         match () {
-            () if depth > DEPTH_MAX => limit_error(format!("values are nested more than {DEPTH_MAX} levels deep")),
-            () if is_table && len > KEYS_MAX => limit_error(format!("the table has {len} keys; at most {KEYS_MAX} are allowed")),
-            () if self.values > VALUES_MAX => limit_error(format!("the document has more than {VALUES_MAX} values")),
+            () if depth > DEPTH_MAX => limit_error(format!(
+                "values are nested more than {DEPTH_MAX} levels deep"
+            )),
+            () if is_table && len > KEYS_MAX => limit_error(format!(
+                "the table has {len} keys; at most {KEYS_MAX} are allowed"
+            )),
+            () if self.values > VALUES_MAX => {
+                limit_error(format!("the document has more than {VALUES_MAX} values"))
+            }
             () => Ok(()),
         }
     }
 
-    fn toml_table(&mut self, table: &DeTable<'_>, depth: usize, span: &Range<usize>) -> Result<Value, SpecError> {
+    fn toml_table(
+        &mut self,
+        table: &DeTable<'_>,
+        depth: usize,
+        span: &Range<usize>,
+    ) -> Result<Value, SpecError> {
         self.enter(table.len(), depth, true, Some(span))?;
         let mut entries = Vec::with_capacity(table.len());
         for (key, value) in table {
-            let node = Node { value: self.toml_value(value, depth + 1, &key.span())?, span: Some(value.span()) };
-            entries.push(Entry { key: key.get_ref().to_string(), key_span: Some(key.span()), node, overlay: None });
+            let node = Node {
+                value: self.toml_value(value, depth + 1, &key.span())?,
+                span: Some(value.span()),
+            };
+            entries.push(Entry {
+                key: key.get_ref().to_string(),
+                key_span: Some(key.span()),
+                node,
+                overlay: None,
+            });
         }
         // The TOML parser sorts by key. Restore the order of the file.
         entries.sort_by_key(|e: &Entry| e.key_span.as_ref().map_or(0, |s| s.start));
         Ok(Value::Table(entries))
     }
 
-    fn toml_value(&mut self, value: &Spanned<DeValue<'_>>, depth: usize, key: &Range<usize>) -> Result<Value, SpecError> {
+    fn toml_value(
+        &mut self,
+        value: &Spanned<DeValue<'_>>,
+        depth: usize,
+        key: &Range<usize>,
+    ) -> Result<Value, SpecError> {
         Ok(match value.get_ref() {
             DeValue::String(text) => Value::Text(text.to_string()),
-            DeValue::Integer(n) => {
-                i64::from_str_radix(n.as_str(), n.radix()).map_or(Value::Other("a number that exceeds 64 bits"), Value::Integer)
-            }
-            DeValue::Float(n) => {
-                n.as_str().parse().map_or(Value::Other("an out-of-range number"), |f| Value::Float(f, n.as_str().to_owned()))
-            }
+            DeValue::Integer(n) => i64::from_str_radix(n.as_str(), n.radix()).map_or(
+                Value::Other("a number that exceeds 64 bits"),
+                Value::Integer,
+            ),
+            DeValue::Float(n) => n
+                .as_str()
+                .parse()
+                .map_or(Value::Other("an out-of-range number"), |f| {
+                    Value::Float(f, n.as_str().to_owned())
+                }),
             DeValue::Boolean(b) => Value::Bool(*b),
             DeValue::Datetime(_) => Value::Other("a date"),
             DeValue::Array(list) => {
                 self.enter(list.len(), depth, false, Some(&value.span()))?;
                 let mut nodes = Vec::with_capacity(list.len());
                 for item in list.iter() {
-                    nodes.push(Node { value: self.toml_value(item, depth + 1, &item.span())?, span: Some(item.span()) });
+                    nodes.push(Node {
+                        value: self.toml_value(item, depth + 1, &item.span())?,
+                        span: Some(item.span()),
+                    });
                 }
                 Value::List(nodes)
             }
@@ -151,13 +196,22 @@ impl Builder {
             Json::String(text) => Value::Text(text.clone()),
             Json::Array(list) => {
                 self.enter(list.len(), depth, false, None)?;
-                Value::List(list.iter().map(|item| self.json(item, depth + 1)).collect::<Result<_, _>>()?)
+                Value::List(
+                    list.iter()
+                        .map(|item| self.json(item, depth + 1))
+                        .collect::<Result<_, _>>()?,
+                )
             }
             Json::Object(map) => {
                 self.enter(map.len(), depth, true, None)?;
                 let mut entries = Vec::with_capacity(map.len());
                 for (key, value) in map {
-                    entries.push(Entry { key: key.clone(), key_span: None, node: self.json(value, depth + 1)?, overlay: None });
+                    entries.push(Entry {
+                        key: key.clone(),
+                        key_span: None,
+                        node: self.json(value, depth + 1)?,
+                        overlay: None,
+                    });
                 }
                 Value::Table(entries)
             }
@@ -175,7 +229,10 @@ fn syntax_errors(text: &str, errors: &[toml::de::Error]) -> Vec<SpecError> {
             break; // also bounds the cost of counting lines
         }
         let span = error.span().unwrap_or(0..0);
-        let line = text.as_bytes()[..span.start.min(text.len())].iter().filter(|b| **b == b'\n').count();
+        let line = text.as_bytes()[..span.start.min(text.len())]
+            .iter()
+            .filter(|b| **b == b'\n')
+            .count();
         if lines.insert(line) {
             found.push(syntax_error(text, span, error.message()));
         }
@@ -194,9 +251,10 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
             word if word.starts_with(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) => {
                 error("typographic quotes are not allowed").hint("use straight quotes: \"...\"")
             }
-            word if word.len() < 80 => {
-                error("text must be in quotes").hint(format!("write \"{}\"", super::error::printable(word).replace('"', "")))
-            }
+            word if word.len() < 80 => error("text must be in quotes").hint(format!(
+                "write \"{}\"",
+                super::error::printable(word).replace('"', "")
+            )),
             _ => error("text must be in quotes"),
         };
     }
@@ -207,29 +265,51 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
         m if m.starts_with("invalid basic string, expected non") => {
             error("a string must not contain control characters").hint("escape them as \\uXXXX")
         }
-        "duplicate key" => error(&format!("duplicate key `{}`", super::error::printable(snippet.trim_matches(['"', '\''])))),
-        m if m.starts_with("key with no value") => error("a key must be followed by `=` and a value"),
+        "duplicate key" => error(&format!(
+            "duplicate key `{}`",
+            super::error::printable(snippet.trim_matches(['"', '\'']))
+        )),
+        m if m.starts_with("key with no value") => {
+            error("a key must be followed by `=` and a value")
+        }
         m if m.starts_with("unclosed array") => error("the list is not closed").hint("add `]`"),
-        m if m.starts_with("unclosed table") => error("the table header is not closed").hint("add `]`"),
+        m if m.starts_with("unclosed table") => {
+            error("the table header is not closed").hint("add `]`")
+        }
         m if m.starts_with("missing comma between key-value pairs") => {
             error("the inline table { ... } is not closed, or a comma is missing")
         }
-        m if m.starts_with("missing escaped value") => {
-            error("invalid escape sequence after `\\`").hint("double the backslash, or use single quotes: '...'")
-        }
+        m if m.starts_with("missing escaped value") => error("invalid escape sequence after `\\`")
+            .hint("double the backslash, or use single quotes: '...'"),
         m if m.starts_with("unexpected leading zero") => error("a number must not start with 0"),
         m if m.starts_with("extra `=`") => error("unexpected extra `=`"),
         m if m.contains("cannot extend") => {
             let key = super::error::printable(snippet);
-            let hint = format!("an inline table {{ ... }} cannot be extended; write its values as `{key}.NAME = ...`");
+            let hint = format!(
+                "an inline table {{ ... }} cannot be extended; write its values as `{key}.NAME = ...`"
+            );
             let found = error(&format!("`{key}` is already defined"));
-            if m.contains("inline table") { found.hint(hint) } else { found }
+            if m.contains("inline table") {
+                found.hint(hint)
+            } else {
+                found
+            }
         }
-        "recursion limit" => error(&format!("values are nested more than {DEPTH_MAX} levels deep")),
+        "recursion limit" => error(&format!(
+            "values are nested more than {DEPTH_MAX} levels deep"
+        )),
         // The parser's message may span several lines.
         m => {
-            let message = m.lines().map(str::trim).filter(|l| !l.is_empty()).collect::<Vec<_>>().join("; ");
-            error(&format!("not valid TOML: {}", message.trim_end_matches(", expected nothing")))
+            let message = m
+                .lines()
+                .map(str::trim)
+                .filter(|l| !l.is_empty())
+                .collect::<Vec<_>>()
+                .join("; ");
+            error(&format!(
+                "not valid TOML: {}",
+                message.trim_end_matches(", expected nothing")
+            ))
         }
     }
 }
@@ -246,7 +326,10 @@ fn find_excess_nesting(text: &str) -> Option<usize> {
     while at < bytes.len() {
         match bytes[at] {
             b'#' => {
-                at += bytes[at..].iter().position(|b| *b == b'\n').unwrap_or(bytes.len() - at);
+                at += bytes[at..]
+                    .iter()
+                    .position(|b| *b == b'\n')
+                    .unwrap_or(bytes.len() - at);
                 continue;
             }
             quote @ (b'"' | b'\'') => {
@@ -284,7 +367,11 @@ fn string_end(bytes: &[u8], at: usize, quote: u8) -> usize {
             b if b == quote && !is_multiline => return at + 1,
             b if b == quote && bytes[at..].starts_with(&[quote; 3]) => {
                 at += 3;
-                let extra = bytes[at..].iter().take(2).take_while(|b| **b == quote).count();
+                let extra = bytes[at..]
+                    .iter()
+                    .take(2)
+                    .take_while(|b| **b == quote)
+                    .count();
                 return at + extra; // in `""""`, the first quote is part of the string
             }
             _ => at += 1,

@@ -115,7 +115,11 @@ pub struct PipelineSpec {
 
 impl PipelineSpec {
     pub fn matches_branch(&self, branch: &str, default_branch: &str) -> bool {
-        self.branches.as_ref().map_or(branch == default_branch, |patterns| matches_any(patterns, branch))
+        self.branches
+            .as_ref()
+            .map_or(branch == default_branch, |patterns| {
+                matches_any(patterns, branch)
+            })
     }
 
     pub fn matches_tag(&self, tag: &str) -> bool {
@@ -124,14 +128,20 @@ impl PipelineSpec {
 
     /// Returns whether a change to these files starts a run. A pattern that matches a directory covers its files.
     pub fn matches_paths(&self, changed: &[String]) -> bool {
-        let patterns: Vec<String> =
-            self.paths.iter().map(|path| path.trim_matches('/')).flat_map(|path| [path.to_owned(), format!("{path}/**")]).collect();
+        let patterns: Vec<String> = self
+            .paths
+            .iter()
+            .map(|path| path.trim_matches('/'))
+            .flat_map(|path| [path.to_owned(), format!("{path}/**")])
+            .collect();
         patterns.is_empty() || changed.iter().any(|path| matches_any(&patterns, path))
     }
 }
 
 fn matches_any(patterns: &[String], text: &str) -> bool {
-    patterns.iter().any(|pattern| glob_matches(pattern.as_bytes(), text.as_bytes()))
+    patterns
+        .iter()
+        .any(|pattern| glob_matches(pattern.as_bytes(), text.as_bytes()))
 }
 
 /// Matches a glob in which `*` stays within a path segment, `**` crosses segments, and `**/` may match nothing. Both
@@ -186,14 +196,24 @@ mod tests {
             ("**/lib.rs", "a/b/lib.rs", true),
             ("**/lib.rs", "a/zlib.rs", false),
         ] {
-            assert_eq!(glob_matches(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} and {text}");
+            assert_eq!(
+                glob_matches(pattern.as_bytes(), text.as_bytes()),
+                expected,
+                "{pattern} and {text}"
+            );
         }
-        assert!(!glob_matches("*a".repeat(100).as_bytes(), format!("{}b", "a".repeat(250)).as_bytes()));
+        assert!(!glob_matches(
+            "*a".repeat(100).as_bytes(),
+            format!("{}b", "a".repeat(250)).as_bytes()
+        ));
     }
 
     #[test]
     fn path_pattern_covers_a_directory() {
-        let spec = PipelineSpec { paths: vec!["api/".into()], ..PipelineSpec::default() };
+        let spec = PipelineSpec {
+            paths: vec!["api/".into()],
+            ..PipelineSpec::default()
+        };
         assert!(spec.matches_paths(&["README.md".into(), "api/src/main.rs".into()]));
         assert!(!spec.matches_paths(&["api-docs/index.md".into()]));
         assert!(PipelineSpec::default().matches_paths(&[]));

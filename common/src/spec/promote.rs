@@ -11,7 +11,10 @@ use std::path::Path;
 
 use super::build::PLACEHOLDER_IMAGE;
 use super::network::NetworkSpec;
-use super::{Driver, InheritedFields, ParseContext, ParsedProject, RuntimeSpec, SpecError, SpecErrors, WorkloadSpec, parse_toml};
+use super::{
+    Driver, InheritedFields, ParseContext, ParsedProject, RuntimeSpec, SpecError, SpecErrors,
+    WorkloadSpec, parse_toml,
+};
 use crate::artifact::Digest;
 use crate::ids::{Name, WorkloadKey};
 
@@ -34,7 +37,10 @@ impl PromotedSpec {
     /// environment, unless a project file defined them.
     pub fn keep_network_of(&mut self, current: &WorkloadSpec) {
         if !self.from_file {
-            self.spec.network = NetworkSpec { expose: std::mem::take(&mut self.spec.network.expose), ..current.network.clone() };
+            self.spec.network = NetworkSpec {
+                expose: std::mem::take(&mut self.spec.network.expose),
+                ..current.network.clone()
+            };
         }
     }
 }
@@ -44,7 +50,12 @@ impl PromotedSpec {
 ///
 /// # Errors
 /// Fails if this build cannot parse the file, or if the target needs a template that the release does not contain.
-pub fn promote_spec(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>, to: &Name) -> Result<PromotedSpec, SpecErrors> {
+pub fn promote_spec(
+    release: &WorkloadSpec,
+    key: &WorkloadKey,
+    source: Option<&str>,
+    to: &Name,
+) -> Result<PromotedSpec, SpecErrors> {
     let mut promoted = apply_overlay(release, key, source, to)?;
     if *to != key.environment {
         remove_source_network(&mut promoted, &release.network, &key.environment, to);
@@ -53,12 +64,25 @@ pub fn promote_spec(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&s
 }
 
 /// Removes the network settings that belong to the source environment. A route or published port has only one owner.
-fn remove_source_network(promoted: &mut PromotedSpec, source: &NetworkSpec, from: &Name, to: &Name) {
-    let NetworkSpec { domains, publish, allow_from, .. } = &mut promoted.spec.network;
+fn remove_source_network(
+    promoted: &mut PromotedSpec,
+    source: &NetworkSpec,
+    from: &Name,
+    to: &Name,
+) {
+    let NetworkSpec {
+        domains,
+        publish,
+        allow_from,
+        ..
+    } = &mut promoted.spec.network;
     let mut warn = |what: String| {
         promoted.warnings.push(format!("{what} belongs to environment {from} and was not promoted; set it for {to} under [env.{to}]"));
     };
-    for route in domains.iter().filter(|route| source.domains.contains(route)) {
+    for route in domains
+        .iter()
+        .filter(|route| source.domains.contains(route))
+    {
         warn(format!("domain {route}"));
     }
     domains.retain(|route| !source.domains.contains(route));
@@ -73,27 +97,61 @@ fn remove_source_network(promoted: &mut PromotedSpec, source: &NetworkSpec, from
     }
 }
 
-fn apply_overlay(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>, to: &Name) -> Result<PromotedSpec, SpecErrors> {
-    let unchanged = || PromotedSpec { spec: release.clone(), inherited: InheritedFields::default(), warnings: vec![], from_file: false };
-    let Some(source) = source else { return Ok(unchanged()) };
+fn apply_overlay(
+    release: &WorkloadSpec,
+    key: &WorkloadKey,
+    source: Option<&str>,
+    to: &Name,
+) -> Result<PromotedSpec, SpecErrors> {
+    let unchanged = || PromotedSpec {
+        spec: release.clone(),
+        inherited: InheritedFields::default(),
+        warnings: vec![],
+        from_file: false,
+    };
+    let Some(source) = source else {
+        return Ok(unchanged());
+    };
     let read = |environment: &Name| {
         let default_project = Some(key.project.clone());
         let environment = Some(environment.clone());
-        parse_toml("optimus.toml", source, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
+        parse_toml(
+            "optimus.toml",
+            source,
+            &ParseContext {
+                default_project,
+                base_dir: PLACEHOLDER_BASE_DIR.into(),
+                environment,
+            },
+        )
     };
     let mut source_project = read(&key.environment)?;
     let mut target_project = read(to)?;
     let take_workload = |parsed: &mut ParsedProject| parsed.spec.workloads.remove(&key.workload);
     // The workload was deployed under a name that is not in the file, so no overlay applies.
-    let (Some(old), Some(new)) = (take_workload(&mut source_project), take_workload(&mut target_project)) else { return Ok(unchanged()) };
-    let inherited_fields = target_project.inherited.get(&key.workload).copied().unwrap_or_default();
+    let (Some(old), Some(new)) = (
+        take_workload(&mut source_project),
+        take_workload(&mut target_project),
+    ) else {
+        return Ok(unchanged());
+    };
+    let inherited_fields = target_project
+        .inherited
+        .get(&key.workload)
+        .copied()
+        .unwrap_or_default();
     let mut spec = merge_spec(release, old, new);
     spec.keep_uploads_of(release);
     let missing = fill_templates(&mut spec, release);
     if !missing.is_empty() {
         return Err(SpecErrors::new("optimus.toml", source, missing));
     }
-    Ok(PromotedSpec { spec, inherited: inherited_fields, warnings: target_project.warnings, from_file: true })
+    Ok(PromotedSpec {
+        spec,
+        inherited: inherited_fields,
+        warnings: target_project.warnings,
+        from_file: true,
+    })
 }
 
 /// Returns the release's value, unless the two environments' values differ.
@@ -147,8 +205,15 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         autoscale,
     } = new;
     // The references describe `env`, so both must come from the same spec.
-    let env_references = if old.env == env { release.runtime.env_references.clone() } else { inside.env_references.clone() };
-    let with_references = |runtime: &RuntimeSpec| RuntimeSpec { env_references: env_references.clone(), ..runtime.clone() };
+    let env_references = if old.env == env {
+        release.runtime.env_references.clone()
+    } else {
+        inside.env_references.clone()
+    };
+    let with_references = |runtime: &RuntimeSpec| RuntimeSpec {
+        env_references: env_references.clone(),
+        ..runtime.clone()
+    };
     WorkloadSpec {
         kind,
         driver: merge_driver(&release.driver, &old.driver, new_driver),
@@ -159,7 +224,14 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         user: merge_field(&release.user, &old.user, user),
         replicas,
         ports: merge_field(&release.ports, &old.ports, ports),
-        network: NetworkSpec { expose: merge_field(&release.network.expose, &old.network.expose, network.expose.clone()), ..network },
+        network: NetworkSpec {
+            expose: merge_field(
+                &release.network.expose,
+                &old.network.expose,
+                network.expose.clone(),
+            ),
+            ..network
+        },
         resources,
         health: merge_field(&release.health, &old.health, health),
         restart: merge_field(&release.restart, &old.restart, restart),
@@ -174,7 +246,11 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         timeout: merge_field(&release.timeout, &old.timeout, timeout),
         disconnect: merge_field(&release.disconnect, &old.disconnect, disconnect),
         runs: merge_field(&release.runs, &old.runs, runs),
-        runtime: merge_field(&with_references(&release.runtime), &with_references(&old.runtime), with_references(&inside)),
+        runtime: merge_field(
+            &with_references(&release.runtime),
+            &with_references(&old.runtime),
+            with_references(&inside),
+        ),
         backup: merge_field(&release.backup, &old.backup, backup),
         monitoring: merge_field(&release.monitoring, &old.monitoring, monitoring),
         autoscale,
@@ -187,8 +263,17 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
 /// that only the target environment uses.
 fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecError> {
     let mut missing = Vec::new();
-    for (name, file) in spec.runtime.files.iter_mut().filter(|(_, file)| file.is_unread()) {
-        let loaded = release.runtime.files.values().find(|loaded| loaded.source == file.source && !loaded.is_unread());
+    for (name, file) in spec
+        .runtime
+        .files
+        .iter_mut()
+        .filter(|(_, file)| file.is_unread())
+    {
+        let loaded = release
+            .runtime
+            .files
+            .values()
+            .find(|loaded| loaded.source == file.source && !loaded.is_unread());
         if loaded.is_none_or(|loaded| file.set_template(loaded.template.clone()).is_err()) {
             let path = file.source.clone().unwrap_or_default();
             missing.push(SpecError::new(
@@ -202,20 +287,49 @@ fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecEr
 
 /// Returns the working directory and artifact. The artifact is unchanged unless the overlay names an absolute directory
 /// on the node.
-pub(super) fn merge_directory(release: &WorkloadSpec, old: Option<&str>, new: Option<String>) -> (Option<String>, Option<Digest>) {
+pub(super) fn merge_directory(
+    release: &WorkloadSpec,
+    old: Option<&str>,
+    new: Option<String>,
+) -> (Option<String>, Option<Digest>) {
     let unchanged = || (release.dir.clone(), release.artifact);
     if old == new.as_deref() {
         return unchanged();
     }
-    let relative_path = |dir: &str| Path::new(dir).strip_prefix(PLACEHOLDER_BASE_DIR).ok().map(Path::to_owned);
-    let Some(path) = new.as_deref().and_then(relative_path) else { return (new, None) };
+    let relative_path = |dir: &str| {
+        Path::new(dir)
+            .strip_prefix(PLACEHOLDER_BASE_DIR)
+            .ok()
+            .map(Path::to_owned)
+    };
+    let Some(path) = new.as_deref().and_then(relative_path) else {
+        return (new, None);
+    };
     if release.artifact.is_some() {
-        return (Some(path.display().to_string()).filter(|path| !path.is_empty()), release.artifact);
+        return (
+            Some(path.display().to_string()).filter(|path| !path.is_empty()),
+            release.artifact,
+        );
     }
     // Recover the project file's directory by removing the file's relative `dir` from the release's directory.
-    let depth = old.and_then(relative_path).map_or(0, |old| old.components().count());
-    match release.dir.as_deref().and_then(|dir| Path::new(dir).ancestors().nth(depth)) {
-        Some(base) => (Some(base.join(path).components().collect::<std::path::PathBuf>().display().to_string()), None),
+    let depth = old
+        .and_then(relative_path)
+        .map_or(0, |old| old.components().count());
+    match release
+        .dir
+        .as_deref()
+        .and_then(|dir| Path::new(dir).ancestors().nth(depth))
+    {
+        Some(base) => (
+            Some(
+                base.join(path)
+                    .components()
+                    .collect::<std::path::PathBuf>()
+                    .display()
+                    .to_string(),
+            ),
+            None,
+        ),
         None => unchanged(),
     }
 }
@@ -237,13 +351,25 @@ mod tests {
     }
 
     fn key() -> WorkloadKey {
-        WorkloadKey { project: name("shop"), environment: name("staging"), workload: name("web") }
+        WorkloadKey {
+            project: name("shop"),
+            environment: name("staging"),
+            workload: name("web"),
+        }
     }
 
     fn deployed(source: &str) -> WorkloadSpec {
-        let context =
-            ParseContext { default_project: Some(name("shop")), base_dir: "/home/ana/shop".into(), environment: Some(name("staging")) };
-        parse_toml("optimus.toml", source, &context).unwrap().spec.workloads.remove(&name("web")).unwrap()
+        let context = ParseContext {
+            default_project: Some(name("shop")),
+            base_dir: "/home/ana/shop".into(),
+            environment: Some(name("staging")),
+        };
+        parse_toml("optimus.toml", source, &context)
+            .unwrap()
+            .spec
+            .workloads
+            .remove(&name("web"))
+            .unwrap()
     }
 
     #[test]
@@ -253,39 +379,95 @@ mod tests {
         release.labels = BTreeMap::from([("commit".into(), "ab12".into())]);
         release.replicas = Some(2);
         release.resources.cpu = Millicores(4000);
-        let PromotedSpec { spec, inherited: inherited_fields, warnings, .. } =
-            promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
-        assert_eq!((spec.replicas, spec.resources.memory_limit, spec.env["LEVEL"].as_str()), (Some(5), Bytes::mib(1024), "warn"));
-        assert_eq!((spec.dir.as_deref(), spec.labels["commit"].as_str()), (Some("/home/ana/shop/api"), "ab12"));
-        assert_eq!((spec.resources.cpu, inherited_fields), (Millicores(250), InheritedFields { cpu: true, ..InheritedFields::default() }));
-        assert!(warnings.is_empty() && spec.secrets == ["URL"], "{warnings:?}");
+        let PromotedSpec {
+            spec,
+            inherited: inherited_fields,
+            warnings,
+            ..
+        } = promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
+        assert_eq!(
+            (
+                spec.replicas,
+                spec.resources.memory_limit,
+                spec.env["LEVEL"].as_str()
+            ),
+            (Some(5), Bytes::mib(1024), "warn")
+        );
+        assert_eq!(
+            (spec.dir.as_deref(), spec.labels["commit"].as_str()),
+            (Some("/home/ana/shop/api"), "ab12")
+        );
+        assert_eq!(
+            (spec.resources.cpu, inherited_fields),
+            (
+                Millicores(250),
+                InheritedFields {
+                    cpu: true,
+                    ..InheritedFields::default()
+                }
+            )
+        );
+        assert!(
+            warnings.is_empty() && spec.secrets == ["URL"],
+            "{warnings:?}"
+        );
     }
 
     #[test]
     fn all_secrets_is_inherited_unless_target_lists_its_own() {
         let source = SOURCE.replace("[\"URL\"]", "\"all\"");
         // The server has expanded "all" into a list.
-        let release = WorkloadSpec { secrets: vec!["URL".into()], ..deployed(&source) };
-        let promoted = |source: &str| promote_spec(&release, &key(), Some(source), &name("prod")).unwrap();
-        let PromotedSpec { spec, inherited: inherited_fields, .. } = promoted(&source);
-        assert_eq!((spec.secrets, inherited_fields.secrets), (vec!["URL".to_owned()], true));
+        let release = WorkloadSpec {
+            secrets: vec!["URL".into()],
+            ..deployed(&source)
+        };
+        let promoted =
+            |source: &str| promote_spec(&release, &key(), Some(source), &name("prod")).unwrap();
+        let PromotedSpec {
+            spec,
+            inherited: inherited_fields,
+            ..
+        } = promoted(&source);
+        assert_eq!(
+            (spec.secrets, inherited_fields.secrets),
+            (vec!["URL".to_owned()], true)
+        );
         let named = promoted(&source.replace("copies = 5", "copies = 5\nsecrets = [\"KEY\"]"));
-        assert_eq!((named.spec.secrets, named.inherited.secrets), (vec!["KEY".to_owned()], false));
+        assert_eq!(
+            (named.spec.secrets, named.inherited.secrets),
+            (vec!["KEY".to_owned()], false)
+        );
     }
 
     #[test]
     fn overlay_can_change_the_working_directory() {
-        for (overlay, expected) in
-            [("dir = \"web\"", "/home/ana/shop/web"), ("dir = \".\"", "/home/ana/shop"), ("copies = 1", "/home/ana/shop/api")]
-        {
+        for (overlay, expected) in [
+            ("dir = \"web\"", "/home/ana/shop/web"),
+            ("dir = \".\"", "/home/ana/shop"),
+            ("copies = 1", "/home/ana/shop/api"),
+        ] {
             let source = SOURCE.replace("copies = 5", overlay);
-            let promoted = promote_spec(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
+            let promoted =
+                promote_spec(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
             assert_eq!(promoted.spec.dir.as_deref(), Some(expected), "{overlay}");
             // With an artifact, only the directory inside it changes.
-            let release = WorkloadSpec { artifact: Some(Digest([7; 32])), dir: Some("api".into()), ..deployed(&source) };
-            let promoted = promote_spec(&release, &key(), Some(&source), &name("prod")).unwrap().spec;
-            let inside = expected.strip_prefix("/home/ana/shop").unwrap().trim_start_matches('/');
-            assert_eq!((promoted.dir.unwrap_or_default().as_str(), promoted.artifact), (inside, release.artifact), "{overlay}");
+            let release = WorkloadSpec {
+                artifact: Some(Digest([7; 32])),
+                dir: Some("api".into()),
+                ..deployed(&source)
+            };
+            let promoted = promote_spec(&release, &key(), Some(&source), &name("prod"))
+                .unwrap()
+                .spec;
+            let inside = expected
+                .strip_prefix("/home/ana/shop")
+                .unwrap()
+                .trim_start_matches('/');
+            assert_eq!(
+                (promoted.dir.unwrap_or_default().as_str(), promoted.artifact),
+                (inside, release.artifact),
+                "{overlay}"
+            );
         }
     }
 
@@ -294,15 +476,25 @@ mod tests {
         let source = "name = \"web\"\nbuild = { dockerfile = \"Dockerfile\" }\n[env.prod]\ncontainer = { entrypoint = [\"/prod\"] }\n";
         let mut release = deployed(source);
         release.driver = Driver::Container(Box::new(Container::from_image("sha256:ab")));
-        let promoted = promote_spec(&release, &key(), Some(source), &name("prod")).unwrap().spec;
-        let expected = Container { entrypoint: Some(vec!["/prod".into()]), ..Container::from_image("sha256:ab") };
+        let promoted = promote_spec(&release, &key(), Some(source), &name("prod"))
+            .unwrap()
+            .spec;
+        let expected = Container {
+            entrypoint: Some(vec!["/prod".into()]),
+            ..Container::from_image("sha256:ab")
+        };
         assert_eq!(promoted.driver, Driver::Container(Box::new(expected)));
     }
 
     #[test]
     fn without_a_file_there_is_no_overlay() {
         let release = deployed(SOURCE);
-        assert_eq!(promote_spec(&release, &key(), None, &name("prod")).unwrap().spec, release);
+        assert_eq!(
+            promote_spec(&release, &key(), None, &name("prod"))
+                .unwrap()
+                .spec,
+            release
+        );
         assert!(promote_spec(&release, &key(), Some("name = "), &name("prod")).is_err());
     }
 }

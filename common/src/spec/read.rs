@@ -21,7 +21,11 @@ use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
 const DEFAULT_ENVIRONMENT: &str = "dev";
-const KINDS: [(&str, Kind); 3] = [("service", Kind::Service), ("job", Kind::Job), ("daemon", Kind::Daemon)];
+const KINDS: [(&str, Kind); 3] = [
+    ("service", Kind::Service),
+    ("job", Kind::Job),
+    ("daemon", Kind::Daemon),
+];
 /// The documented top-level fields that are not part of a workload's spec.
 const FILE_KEYS: [&str; 3] = ["project", "name", "pipeline"];
 /// How long a replica without a readiness check must stay up to count as ready.
@@ -35,13 +39,22 @@ const COLLECTED_ERRORS_MAX: usize = 1000;
 
 /// Parses a whole project file.
 pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec<SpecError>> {
-    let mut reader = SpecReader { context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
+    let mut reader = SpecReader {
+        context,
+        errors: Vec::new(),
+        path: Vec::new(),
+        base: 0,
+        source: None,
+    };
     let parsed = reader.project(root);
     match parsed {
         Some(parsed) if reader.errors.is_empty() => Ok(parsed),
         _ => {
             if reader.errors.is_empty() {
-                reader.errors.push(SpecError::new(root.span.clone(), "the file defines no workload"));
+                reader.errors.push(SpecError::new(
+                    root.span.clone(),
+                    "the file defines no workload",
+                ));
             }
             Err(reader.errors)
         }
@@ -50,11 +63,31 @@ pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec
 
 /// Parses only the pipeline of a project file.
 pub fn pipeline(root: &Node) -> Result<PipelineSpec, Vec<SpecError>> {
-    let context = ParseContext { default_project: None, base_dir: Default::default(), environment: None };
-    let mut reader = SpecReader { context: &context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
-    let table = if let Value::Table(entries) = &root.value { Fields { entries }.get("pipeline") } else { None };
-    let spec = table.map(|node| reader.pipeline(node, None)).unwrap_or_default();
-    if reader.errors.is_empty() { Ok(spec) } else { Err(reader.errors) }
+    let context = ParseContext {
+        default_project: None,
+        base_dir: Default::default(),
+        environment: None,
+    };
+    let mut reader = SpecReader {
+        context: &context,
+        errors: Vec::new(),
+        path: Vec::new(),
+        base: 0,
+        source: None,
+    };
+    let table = if let Value::Table(entries) = &root.value {
+        Fields { entries }.get("pipeline")
+    } else {
+        None
+    };
+    let spec = table
+        .map(|node| reader.pipeline(node, None))
+        .unwrap_or_default();
+    if reader.errors.is_empty() {
+        Ok(spec)
+    } else {
+        Err(reader.errors)
+    }
 }
 
 /// Parser state: the errors so far, and the path of the value being read.
@@ -80,14 +113,26 @@ impl<'n> Fields<'n> {
 
     /// Looks up a key of `table` by its standard or its released name.
     pub fn aliased(&self, table: &str, standard: &str) -> Option<&'n Entry> {
-        self.entries.iter().find(|e| standard_key(table, &e.key) == standard)
+        self.entries
+            .iter()
+            .find(|e| standard_key(table, &e.key) == standard)
     }
 }
 
 impl SpecReader<'_> {
-    pub fn error(&mut self, span: &Option<Range<usize>>, key: Option<&str>, message: impl Into<String>) -> &mut SpecError {
+    pub fn error(
+        &mut self,
+        span: &Option<Range<usize>>,
+        key: Option<&str>,
+        message: impl Into<String>,
+    ) -> &mut SpecError {
         let mut error = SpecError::new(span.clone(), message);
-        error.path = self.path.iter().cloned().chain(key.map(str::to_owned)).collect();
+        error.path = self
+            .path
+            .iter()
+            .cloned()
+            .chain(key.map(str::to_owned))
+            .collect();
         let at = self.errors.len();
         if at >= COLLECTED_ERRORS_MAX {
             self.errors.truncate(at - 1); // stay within the limit; this many are never reported
@@ -99,7 +144,12 @@ impl SpecReader<'_> {
 
     /// Returns the dotted name of `key` for messages, such as `health.interval`.
     pub fn label(&self, key: &str) -> String {
-        let keys = self.path.iter().skip(self.base).map(String::as_str).chain([key]);
+        let keys = self
+            .path
+            .iter()
+            .skip(self.base)
+            .map(String::as_str)
+            .chain([key]);
         standard_path(&keys.map(printable).collect::<Vec<_>>().join("."))
     }
 
@@ -117,7 +167,12 @@ impl SpecReader<'_> {
             other => {
                 let label = self.label(key);
                 let hint = example(&label);
-                self.error(&node.span, Some(key), format!("`{label}` must be a table, not {}", other.kind())).hint = hint;
+                self.error(
+                    &node.span,
+                    Some(key),
+                    format!("`{label}` must be a table, not {}", other.kind()),
+                )
+                .hint = hint;
                 None
             }
         }
@@ -125,7 +180,11 @@ impl SpecReader<'_> {
 
     fn project(&mut self, root: &Node) -> Option<ParsedProject> {
         let Value::Table(entries) = &root.value else {
-            self.error(&root.span, None, format!("a project file must be a table, not {}", root.value.kind()));
+            self.error(
+                &root.span,
+                None,
+                format!("a project file must be a table, not {}", root.value.kind()),
+            );
             return None;
         };
         let top = Fields { entries };
@@ -137,8 +196,12 @@ impl SpecReader<'_> {
         let project = match top.get("project") {
             Some(node) => self.name("project", node),
             None => self.context.default_project.clone().or_else(|| {
-                self.error(&Some(0..0), Some("project"), "the project has no name, and the directory name is not a valid project name")
-                    .hint = Some("add `project = \"NAME\"`".into());
+                self.error(
+                    &Some(0..0),
+                    Some("project"),
+                    "the project has no name, and the directory name is not a valid project name",
+                )
+                .hint = Some("add `project = \"NAME\"`".into());
                 None
             }),
         };
@@ -147,16 +210,30 @@ impl SpecReader<'_> {
         let mut workloads = BTreeMap::new();
         let mut inherited_fields = BTreeMap::new();
         let mut notes = self.unknown_environment_warnings(&environment, &environments);
-        let chosen = overlays.iter().find(|(name, _)| *name == environment).map(|(_, entries)| *entries);
+        let chosen = overlays
+            .iter()
+            .find(|(name, _)| *name == environment)
+            .map(|(_, entries)| *entries);
         let read = |r: &mut Self, env: Option<(&Name, &[Entry])>| {
             let mut specs = Vec::new();
-            for found in if sectioned { r.sections(entries, env) } else { r.flat(entries, env, root) } {
+            for found in if sectioned {
+                r.sections(entries, env)
+            } else {
+                r.flat(entries, env, root)
+            } {
                 let outer = std::mem::replace(&mut r.path, found.path);
                 let base = std::mem::replace(&mut r.base, r.path.len());
                 if let Some(spec) = r.workload(found.kind, &found.entries, &found.span) {
                     let has_key = |key: &str| found.entries.iter().any(|e| e.key == key);
-                    let secrets = found.entries.iter().any(|e| e.key == "secrets" && is_all_secrets(&e.node));
-                    let inherited_fields = InheritedFields { cpu: !has_key("cpu"), memory: !has_key("memory"), secrets };
+                    let secrets = found
+                        .entries
+                        .iter()
+                        .any(|e| e.key == "secrets" && is_all_secrets(&e.node));
+                    let inherited_fields = InheritedFields {
+                        cpu: !has_key("cpu"),
+                        memory: !has_key("memory"),
+                        secrets,
+                    };
                     specs.push((found.name, spec, r.source.take(), inherited_fields));
                 }
                 r.path = outer;
@@ -165,7 +242,9 @@ impl SpecReader<'_> {
             specs
         };
         let mut sources = BTreeMap::new();
-        for (name, spec, source, omitted) in read(self, chosen.map(|overlay| (&environment, overlay))) {
+        for (name, spec, source, omitted) in
+            read(self, chosen.map(|overlay| (&environment, overlay)))
+        {
             notes.extend(warnings(&name, &spec));
             sources.extend(source.map(|source| (name.clone(), source)));
             if !omitted.is_empty() {
@@ -174,13 +253,22 @@ impl SpecReader<'_> {
             workloads.insert(name, spec);
         }
         // Report a dependency cycle only once, for its first workload.
-        if let Some(message) = workloads.keys().find_map(|name| dependency_cycle_error(&workloads, name)) {
+        if let Some(message) = workloads
+            .keys()
+            .find_map(|name| dependency_cycle_error(&workloads, name))
+        {
             self.error(&root.span, Some("after"), message);
         }
         if sectioned && workloads.is_empty() && self.errors.is_empty() {
-            let section = entries.iter().find(|e| KINDS.iter().any(|(kind, _)| e.key == *kind));
-            self.error(&section.and_then(|e| e.key_span.clone()), None, "the file defines no workload").hint =
-                Some("add one: [service.NAME] with `run = \"COMMAND\"`".into());
+            let section = entries
+                .iter()
+                .find(|e| KINDS.iter().any(|(kind, _)| e.key == *kind));
+            self.error(
+                &section.and_then(|e| e.key_span.clone()),
+                None,
+                "the file defines no workload",
+            )
+            .hint = Some("add one: [service.NAME] with `run = \"COMMAND\"`".into());
         }
         // A deploy ignores the pipeline, but reports its mistakes before they are pushed.
         if let Some(node) = top.get("pipeline") {
@@ -193,7 +281,11 @@ impl SpecReader<'_> {
             read(self, Some((name, overlay)));
         }
         Some(ParsedProject {
-            spec: ProjectSpec { project: project?, environment, workloads },
+            spec: ProjectSpec {
+                project: project?,
+                environment,
+                workloads,
+            },
             warnings: notes,
             environments,
             sources,
@@ -204,19 +296,34 @@ impl SpecReader<'_> {
     /// Warns if the file has overlays but none for the requested environment, which may be a typo.
     fn unknown_environment_warnings(&self, requested: &Name, known: &[Name]) -> Vec<String> {
         let names: Vec<&str> = known.iter().map(Name::as_str).collect();
-        if names.is_empty() || requested.as_str() == DEFAULT_ENVIRONMENT || known.contains(requested) {
+        if names.is_empty()
+            || requested.as_str() == DEFAULT_ENVIRONMENT
+            || known.contains(requested)
+        {
             return Vec::new();
         }
-        let suggestion = nearest(requested.as_str(), &names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
-        vec![format!("the file has no overlay for environment `{requested}`, so the base settings apply{suggestion}")]
+        let suggestion = nearest(requested.as_str(), &names)
+            .map(|n| format!("; did you mean `{n}`?"))
+            .unwrap_or_default();
+        vec![format!(
+            "the file has no overlay for environment `{requested}`, so the base settings apply{suggestion}"
+        )]
     }
 
     /// Returns the overlay tables under `env`, by environment.
     fn overlays<'n>(&mut self, top: &Fields<'n>) -> Vec<(Name, &'n [Entry])> {
-        let Some(Node { value: Value::Table(entries), .. }) = top.get("env") else { return Vec::new() };
+        let Some(Node {
+            value: Value::Table(entries),
+            ..
+        }) = top.get("env")
+        else {
+            return Vec::new();
+        };
         let mut found = Vec::new();
         for entry in entries {
-            let Value::Table(children) = &entry.node.value else { continue };
+            let Value::Table(children) = &entry.node.value else {
+                continue;
+            };
             match parse::<Name>(&entry.key) {
                 Ok(_) if found.len() >= ENVIRONMENTS_MAX => {
                     self.error(
@@ -237,17 +344,28 @@ impl SpecReader<'_> {
     }
 
     /// Finds the workload of a flat file, whose fields are at the top level.
-    fn flat(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>, root: &Node) -> Vec<RawWorkload> {
+    fn flat(
+        &mut self,
+        entries: &[Entry],
+        overlay: Option<(&Name, &[Entry])>,
+        root: &Node,
+    ) -> Vec<RawWorkload> {
         let Some(name) = entries.iter().find(|e| e.key == "name") else {
             let top = Some(0..0);
             if entries.is_empty() {
-                self.error(&root.span.clone().and(top), None, "the file is empty").hint =
-                    Some("run `optimus init` to create a starter file".into());
+                self.error(&root.span.clone().and(top), None, "the file is empty")
+                    .hint = Some("run `optimus init` to create a starter file".into());
                 return Vec::new();
             }
-            if entries.iter().all(|e| matches!(e.key.as_str(), "project" | "env" | "pipeline")) {
-                self.error(&entries[0].key_span, None, "the file defines no workload").hint =
-                    Some("add `name = \"NAME\"` and `run = \"COMMAND\"`, or [service.NAME] sections".into());
+            if entries
+                .iter()
+                .all(|e| matches!(e.key.as_str(), "project" | "env" | "pipeline"))
+            {
+                self.error(&entries[0].key_span, None, "the file defines no workload")
+                    .hint = Some(
+                    "add `name = \"NAME\"` and `run = \"COMMAND\"`, or [service.NAME] sections"
+                        .into(),
+                );
                 return Vec::new();
             }
             let mut known = fields::child_keys("");
@@ -255,18 +373,25 @@ impl SpecReader<'_> {
             let error_count = self.errors.len();
             self.reject_unknown_keys(entries, &known, "");
             // A misspelt section name is a more useful error than the missing `name`.
-            let is_unknown_section = |e: &Entry| matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str());
+            let is_unknown_section = |e: &Entry| {
+                matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str())
+            };
             if self.errors.len() == error_count || !entries.iter().any(is_unknown_section) {
                 let top = entries[0].key_span.clone();
-                self.error(&top, Some("name"), "the workload has no name").hint =
-                    Some("add `name = \"NAME\"`, or use [service.NAME] sections".into());
+                self.error(&top, Some("name"), "the workload has no name")
+                    .hint = Some("add `name = \"NAME\"`, or use [service.NAME] sections".into());
             }
             return Vec::new();
         };
         let span = name.key_span.clone();
         let name = self.name("name", &name.node);
         let overlay_entries = overlay.map_or(&[][..], |(_, entries)| entries);
-        if let Some((env, entry)) = overlay.and_then(|(env, o)| Some((env, o.iter().find(|e| KINDS.iter().any(|(k, _)| e.key == *k))?))) {
+        if let Some((env, entry)) = overlay.and_then(|(env, o)| {
+            Some((
+                env,
+                o.iter().find(|e| KINDS.iter().any(|(k, _)| e.key == *k))?,
+            ))
+        }) {
             self.path = vec!["env".into(), env.to_string()];
             self.error(
                 &entry.key_span,
@@ -276,41 +401,83 @@ impl SpecReader<'_> {
             .hint = Some(format!("put the fields directly under [env.{env}]"));
             self.path.clear();
         }
-        let overlay_entries: Vec<Entry> = overlay_entries.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
-        let entries: Vec<Entry> = entries.iter().filter(|e| !FILE_KEYS.contains(&e.key.as_str())).map(without_overlays).collect();
+        let overlay_entries: Vec<Entry> = overlay_entries
+            .iter()
+            .filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k))
+            .cloned()
+            .collect();
+        let entries: Vec<Entry> = entries
+            .iter()
+            .filter(|e| !FILE_KEYS.contains(&e.key.as_str()))
+            .map(without_overlays)
+            .collect();
         let entries = merge(&entries, &overlay_entries, overlay.map(|(env, _)| env));
-        name.map(|name| RawWorkload { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
+        name.map(|name| RawWorkload {
+            kind: Kind::Service,
+            name,
+            entries,
+            span,
+            path: Vec::new(),
+        })
+        .into_iter()
+        .collect()
     }
 
     /// Finds the workloads in `[service.NAME]`, `[job.NAME]` and `[daemon.NAME]` sections.
-    fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<RawWorkload> {
+    fn sections(
+        &mut self,
+        entries: &[Entry],
+        overlay: Option<(&Name, &[Entry])>,
+    ) -> Vec<RawWorkload> {
         let known = ["service", "job", "daemon", "project", "env", "pipeline"];
         let fields = fields::child_keys("");
-        let (stray, rest): (Vec<Entry>, Vec<Entry>) =
-            entries.iter().cloned().partition(|e| fields.contains(&standard_key("", &e.key)) && !known.contains(&e.key.as_str()));
+        let (stray, rest): (Vec<Entry>, Vec<Entry>) = entries.iter().cloned().partition(|e| {
+            fields.contains(&standard_key("", &e.key)) && !known.contains(&e.key.as_str())
+        });
         self.reject_unknown_keys(&rest, &known, "");
         for entry in stray {
             let hint = match entry.key.as_str() {
                 "name" => "the section header sets the name: [service.NAME]".to_owned(),
                 key => format!("move `{key}` into its [service.NAME] section"),
             };
-            self.error(&entry.key_span, Some(&entry.key), format!("`{}` must be inside a workload section", entry.key)).hint = Some(hint);
+            self.error(
+                &entry.key_span,
+                Some(&entry.key),
+                format!("`{}` must be inside a workload section", entry.key),
+            )
+            .hint = Some(hint);
         }
         if let Some(entry) = entries.iter().find(|e| e.key == "env") {
             self.within("env", |r| {
                 if let Some(children) = r.table("env", &entry.node) {
-                    for entry in children.iter().filter(|e| !matches!(e.node.value, Value::Table(_))) {
-                        r.error(&entry.key_span, Some(&entry.key), "environment variables must belong to a workload").hint =
-                            Some("put them under [service.NAME.env]".into());
+                    for entry in children
+                        .iter()
+                        .filter(|e| !matches!(e.node.value, Value::Table(_)))
+                    {
+                        r.error(
+                            &entry.key_span,
+                            Some(&entry.key),
+                            "environment variables must belong to a workload",
+                        )
+                        .hint = Some("put them under [service.NAME.env]".into());
                     }
                 }
             });
         }
         if let Some((env, overlay)) = overlay {
-            self.within("env", |r| r.within(env.as_str(), |r| r.reject_unknown_keys(overlay, &known[..3], &format!("env.{env}"))));
+            self.within("env", |r| {
+                r.within(env.as_str(), |r| {
+                    r.reject_unknown_keys(overlay, &known[..3], &format!("env.{env}"))
+                })
+            });
         }
-        let in_overlay =
-            |key: &str| overlay.iter().flat_map(|(env, _)| ["env".to_owned(), env.to_string()]).chain([key.to_owned()]).collect();
+        let in_overlay = |key: &str| {
+            overlay
+                .iter()
+                .flat_map(|(env, _)| ["env".to_owned(), env.to_string()])
+                .chain([key.to_owned()])
+                .collect()
+        };
         let mut found: Vec<RawWorkload> = Vec::new();
         for (word, kind) in KINDS {
             let section = entries.iter().find(|e| e.key == word);
@@ -319,7 +486,11 @@ impl SpecReader<'_> {
             let overlay_entries: &[Entry] = match overlay_entries.map(|e| (&e.node.value, e)) {
                 Some((Value::Table(entries), _)) => entries,
                 Some((other, e)) => {
-                    self.error(&e.node.span, None, format!("`{word}` must be a table, not {}", other.kind()));
+                    self.error(
+                        &e.node.span,
+                        None,
+                        format!("`{word}` must be a table, not {}", other.kind()),
+                    );
                     &[]
                 }
                 None => &[],
@@ -331,48 +502,80 @@ impl SpecReader<'_> {
             for entry in overlay_entries {
                 if !named.contains(&entry.key.as_str()) {
                     let hint = nearest(&entry.key, &named).map(|n| format!("did you mean `{n}`?"));
-                    let message = format!("the overlay refers to [{word}.{}], which is not defined", printable(&entry.key));
+                    let message = format!(
+                        "the overlay refers to [{word}.{}], which is not defined",
+                        printable(&entry.key)
+                    );
                     self.error(&entry.key_span, Some(&entry.key), message).hint = hint;
                 } else if !matches!(entry.node.value, Value::Table(_)) {
-                    let message = format!("`{}` must be a table, not {}", printable(&entry.key), entry.node.value.kind());
+                    let message = format!(
+                        "`{}` must be a table, not {}",
+                        printable(&entry.key),
+                        entry.node.value.kind()
+                    );
                     self.error(&entry.node.span, Some(&entry.key), message);
                 }
             }
             self.path = outer;
             let Some(section) = section else { continue };
             if let Value::Table(children) = &section.node.value
-                && let Some(entry) = children.iter().find(|e| !matches!(e.node.value, Value::Table(_)))
+                && let Some(entry) = children
+                    .iter()
+                    .find(|e| !matches!(e.node.value, Value::Table(_)))
             {
                 self.path.push(word.to_owned());
-                let message = format!("`{}` must be a table, not {}", printable(&entry.key), entry.node.value.kind());
-                self.error(&entry.key_span, Some(&entry.key), message).hint = Some(format!("name the {word} in the header: [{word}.NAME]"));
+                let message = format!(
+                    "`{}` must be a table, not {}",
+                    printable(&entry.key),
+                    entry.node.value.kind()
+                );
+                self.error(&entry.key_span, Some(&entry.key), message).hint =
+                    Some(format!("name the {word} in the header: [{word}.NAME]"));
                 self.path.pop();
                 continue;
             }
-            let Some(workloads) = self.table(word, &section.node) else { continue };
+            let Some(workloads) = self.table(word, &section.node) else {
+                continue;
+            };
             for workload in workloads {
                 let name = self.within(word, |r| match parse::<Name>(&workload.key) {
                     Ok(name) => Some(name),
                     Err(error) => {
-                        r.error(&workload.key_span, Some(&workload.key), error).hint = name_hint(&workload.key);
+                        r.error(&workload.key_span, Some(&workload.key), error).hint =
+                            name_hint(&workload.key);
                         None
                     }
                 });
                 let Some(name) = name else { continue };
-                let Some(fields) = self.within(word, |r| r.table(&workload.key, &workload.node)) else { continue };
+                let Some(fields) = self.within(word, |r| r.table(&workload.key, &workload.node))
+                else {
+                    continue;
+                };
                 if found.iter().any(|other| other.name == name) {
                     self.within(word, |r| {
-                        let message = format!("another workload in this file is already named `{name}`");
+                        let message =
+                            format!("another workload in this file is already named `{name}`");
                         r.error(&workload.key_span, Some(&workload.key), message);
                     });
                     continue;
                 }
                 if found.len() >= WORKLOADS_MAX {
-                    self.error(&workload.key_span, Some(word), format!("more than {WORKLOADS_MAX} workloads in one file"));
+                    self.error(
+                        &workload.key_span,
+                        Some(word),
+                        format!("more than {WORKLOADS_MAX} workloads in one file"),
+                    );
                     return found;
                 }
-                let overlay_entries = overlay_entries.iter().find(|o| o.key == workload.key).map(|o| &o.node.value);
-                let overlay_entries = if let Some(Value::Table(entries)) = overlay_entries { entries.as_slice() } else { &[] };
+                let overlay_entries = overlay_entries
+                    .iter()
+                    .find(|o| o.key == workload.key)
+                    .map(|o| &o.node.value);
+                let overlay_entries = if let Some(Value::Table(entries)) = overlay_entries {
+                    entries.as_slice()
+                } else {
+                    &[]
+                };
                 found.push(RawWorkload {
                     kind,
                     name,
@@ -391,20 +594,40 @@ impl SpecReader<'_> {
             let standard = standard_key(table_path, &entry.key);
             if known.contains(&standard) {
                 if entries.iter().any(|e| e.key == standard) {
-                    let message = format!("`{}` is set twice: `{}` is its older name", self.label(standard), entry.key);
-                    self.error(&entry.key_span, Some(&entry.key), message).hint = Some(format!("remove `{}`", entry.key));
+                    let message = format!(
+                        "`{}` is set twice: `{}` is its older name",
+                        self.label(standard),
+                        entry.key
+                    );
+                    self.error(&entry.key_span, Some(&entry.key), message).hint =
+                        Some(format!("remove `{}`", entry.key));
                 }
                 continue;
             }
             let suggestion = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
             let hint = suggestion.or_else(|| misplaced_key_hint(&entry.key, table_path));
-            let location = if table_path.is_empty() { String::new() } else { format!(" in `{table_path}`") };
-            let error = self.error(&entry.key_span, Some(&entry.key), format!("unknown key `{}`{location}", printable(&entry.key)));
-            error.hint = hint.or_else(|| (known.len() <= 8).then(|| format!("valid keys: {}", known.join(", "))));
+            let location = if table_path.is_empty() {
+                String::new()
+            } else {
+                format!(" in `{table_path}`")
+            };
+            let error = self.error(
+                &entry.key_span,
+                Some(&entry.key),
+                format!("unknown key `{}`{location}", printable(&entry.key)),
+            );
+            error.hint = hint.or_else(|| {
+                (known.len() <= 8).then(|| format!("valid keys: {}", known.join(", ")))
+            });
         }
     }
 
-    fn workload(&mut self, kind: Kind, entries: &[Entry], span: &Option<Range<usize>>) -> Option<WorkloadSpec> {
+    fn workload(
+        &mut self,
+        kind: Kind,
+        entries: &[Entry],
+        span: &Option<Range<usize>>,
+    ) -> Option<WorkloadSpec> {
         let mut known = fields::child_keys("");
         known.retain(|k| !FILE_KEYS.contains(k));
         let first_error = self.errors.len();
@@ -412,13 +635,16 @@ impl SpecReader<'_> {
         let f = Fields { entries };
         let (build, source) = self.build(&f).unzip();
         let makes_image = build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
-        let driver = self.container(&f, makes_image).map(|container| Driver::Container(Box::new(container)));
+        let driver = self
+            .container(&f, makes_image)
+            .map(|container| Driver::Container(Box::new(container)));
         let in_container = f.get("image").is_some() || makes_image;
         let run = match f.get("run") {
             Some(node) => self.run(node),
             None if in_container => Some(CommandLine::Argv(vec![])),
             None => {
-                self.error(span, Some("run"), "the workload has no command to run").hint = Some("add `run = \"COMMAND\"`".into());
+                self.error(span, Some("run"), "the workload has no command to run")
+                    .hint = Some("add `run = \"COMMAND\"`".into());
                 None
             }
         };
@@ -427,26 +653,47 @@ impl SpecReader<'_> {
         let has_ports = !ports.is_empty() || !network.expose.is_empty();
         let readiness = match f.get("health") {
             Some(node) => self.probe("health", node),
-            None if kind == Kind::Service && has_ports => default_readiness(driver.as_ref(), &ports, &network),
+            None if kind == Kind::Service && has_ports => {
+                default_readiness(driver.as_ref(), &ports, &network)
+            }
             None => None,
         };
-        let liveness = f.get("liveness").and_then(|node| self.probe("liveness", node));
-        let (memory_request, memory_limit) = f.get("memory").and_then(|n| self.memory(n)).unwrap_or((Bytes::mib(128), Bytes::mib(128)));
+        let liveness = f
+            .get("liveness")
+            .and_then(|node| self.probe("liveness", node));
+        let (memory_request, memory_limit) = f
+            .get("memory")
+            .and_then(|n| self.memory(n))
+            .unwrap_or((Bytes::mib(128), Bytes::mib(128)));
         // Without a readiness check, a replica shows that it is healthy by staying up.
-        let min_ready = if readiness.is_some() { Span(0) } else { MIN_READY_UNCHECKED };
+        let min_ready = if readiness.is_some() {
+            Span(0)
+        } else {
+            MIN_READY_UNCHECKED
+        };
         let mut update = self.update(f.get("update"), min_ready);
         update.after = self.after(f.get("after"));
-        update.release = f.get("release_command").and_then(|n| self.release_command(n));
+        update.release = f
+            .get("release_command")
+            .and_then(|n| self.release_command(n));
         let schedule = f.get("schedule").and_then(|n| self.schedule(n));
         let runs = self.runs(kind, f.get("runs"), schedule.as_ref());
-        let env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
+        let env = f
+            .get("env")
+            .map(|n| self.string_table("env", n))
+            .unwrap_or_default();
         let runtime = self.runtime(&f, &env);
         let (replicas, autoscale) = self.replicas(&f);
         let spec = WorkloadSpec {
             kind,
             // An invalid image was already reported above.
-            driver: driver
-                .unwrap_or_else(|| if in_container { Driver::Container(Box::new(Container::from_image("?"))) } else { Driver::Process }),
+            driver: driver.unwrap_or_else(|| {
+                if in_container {
+                    Driver::Container(Box::new(Container::from_image("?")))
+                } else {
+                    Driver::Process
+                }
+            }),
             run: run.unwrap_or(CommandLine::Argv(vec!["?".into()])),
             artifact: None,
             dir: match f.get("dir") {
@@ -461,21 +708,37 @@ impl SpecReader<'_> {
             ports,
             network,
             resources: Resources {
-                cpu: f.get("cpu").and_then(|n| self.cpu(n)).unwrap_or(Millicores(250)),
+                cpu: f
+                    .get("cpu")
+                    .and_then(|n| self.cpu(n))
+                    .unwrap_or(Millicores(250)),
                 memory_request,
                 memory_limit,
-                pids: f.get("pids").and_then(|n| self.integer("pids", n, 1, 4_194_304)).unwrap_or(512) as u32,
+                pids: f
+                    .get("pids")
+                    .and_then(|n| self.integer("pids", n, 1, 4_194_304))
+                    .unwrap_or(512) as u32,
                 io: self.io(f.get("io")),
             },
-            health: Health { readiness, liveness },
+            health: Health {
+                readiness,
+                liveness,
+            },
             restart: self.restart(f.get("restart")),
             stop: self.stop(f.get("stop")),
             update,
             logs: self.logs(f.get("logs")),
             secret_values: BTreeMap::new(),
-            secrets: f.get("secrets").filter(|n| !is_all_secrets(n)).map(|n| self.list("secrets", n)).unwrap_or_default(),
+            secrets: f
+                .get("secrets")
+                .filter(|n| !is_all_secrets(n))
+                .map(|n| self.list("secrets", n))
+                .unwrap_or_default(),
             runtime,
-            labels: f.get("labels").map(|n| self.string_table("labels", n)).unwrap_or_default(),
+            labels: f
+                .get("labels")
+                .map(|n| self.string_table("labels", n))
+                .unwrap_or_default(),
             schedule,
             placement: self.placement(&f),
             timeout: f.get("timeout").and_then(|n| self.span("timeout", n)),
@@ -489,16 +752,26 @@ impl SpecReader<'_> {
         // Run the cross-field rules. Skip fields that already have an error, since they hold defaults that the user did
         // not write.
         let depth = self.path.len();
-        let invalid_keys: Vec<String> = self.errors[first_error..].iter().filter_map(|e| e.path.get(depth).cloned()).collect();
+        let invalid_keys: Vec<String> = self.errors[first_error..]
+            .iter()
+            .filter_map(|e| e.path.get(depth).cloned())
+            .collect();
         let has_error = |key: &str| invalid_keys.iter().any(|r| r == key);
         for violation in check_workload(&spec) {
             let field = written_path(entries, &violation.field);
             let top = field[0].as_str();
-            let needs_ports = matches!(top, "health" | "liveness" | "domain" | "allow_from" | "publish" | "ingress" | "metrics");
-            let depends_on_invalid_ports = needs_ports && ["port", "ports", "expose"].into_iter().any(has_error);
+            let needs_ports = matches!(
+                top,
+                "health" | "liveness" | "domain" | "allow_from" | "publish" | "ingress" | "metrics"
+            );
+            let depends_on_invalid_ports =
+                needs_ports && ["port", "ports", "expose"].into_iter().any(has_error);
             if !has_error(top) && !depends_on_invalid_ports {
-                let location = locate_field(entries, &field, violation.is_key_error).or(span.clone());
-                self.error(&location, None, violation.message).path.extend(field);
+                let location =
+                    locate_field(entries, &field, violation.is_key_error).or(span.clone());
+                self.error(&location, None, violation.message)
+                    .path
+                    .extend(field);
             }
         }
         for error in &mut self.errors[first_error..] {
@@ -534,23 +807,42 @@ const SINGULAR_PLURAL_KEYS: [[&str; 2]; 2] = [["port", "ports"], ["volume", "vol
 /// Returns the location of the deepest part of a field's path that exists in the file.
 fn locate_field(entries: &[Entry], field: &[String], is_key_error: bool) -> Option<Range<usize>> {
     let (key, rest) = field.split_first()?;
-    let singular = SINGULAR_PLURAL_KEYS.iter().find(|[_, plural]| key.as_str() == *plural).map(|[singular, _]| *singular);
-    let entry = entries.iter().find(|e| e.key == *key).or_else(|| entries.iter().find(|e| Some(e.key.as_str()) == singular))?;
+    let singular = SINGULAR_PLURAL_KEYS
+        .iter()
+        .find(|[_, plural]| key.as_str() == *plural)
+        .map(|[singular, _]| *singular);
+    let entry = entries
+        .iter()
+        .find(|e| e.key == *key)
+        .or_else(|| entries.iter().find(|e| Some(e.key.as_str()) == singular))?;
     let deeper = match (&entry.node.value, rest) {
-        (Value::Table(children), [name]) if is_key_error => children.iter().find(|e| e.key == *name).and_then(|e| e.key_span.clone()),
+        (Value::Table(children), [name]) if is_key_error => children
+            .iter()
+            .find(|e| e.key == *name)
+            .and_then(|e| e.key_span.clone()),
         (Value::Table(children), [_, ..]) => locate_field(children, rest, is_key_error),
-        (Value::List(items), [at]) => at.parse::<usize>().ok().and_then(|at| items.get(at)?.span.clone()),
+        (Value::List(items), [at]) => at
+            .parse::<usize>()
+            .ok()
+            .and_then(|at| items.get(at)?.span.clone()),
         _ => None,
     };
     // A table's span may start at its header, so point at its key.
-    let own = if matches!(entry.node.value, Value::Table(_)) { entry.key_span.clone() } else { entry.node.span.clone() };
+    let own = if matches!(entry.node.value, Value::Table(_)) {
+        entry.key_span.clone()
+    } else {
+        entry.node.span.clone()
+    };
     deeper.or(own)
 }
 
 /// Returns the environment whose overlay supplied an entry or its child key `below`.
 fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> {
     let inner = match &entry.node.value {
-        Value::Table(entries) => entries.iter().find(|e| Some(&e.key) == below).and_then(|e| e.overlay.clone()),
+        Value::Table(entries) => entries
+            .iter()
+            .find(|e| Some(&e.key) == below)
+            .and_then(|e| e.overlay.clone()),
         _ => None,
     };
     inner.or_else(|| entry.overlay.clone())
@@ -570,22 +862,38 @@ fn merge(base: &[Entry], overlay_entries: &[Entry], env: Option<&Name>) -> Vec<E
         }
     }
     // The same goes for the two names of a key.
-    out.retain(|e| !overlay_entries.iter().any(|o| o.key != e.key && released_key("", &o.key) == released_key("", &e.key)));
+    out.retain(|e| {
+        !overlay_entries
+            .iter()
+            .any(|o| o.key != e.key && released_key("", &o.key) == released_key("", &e.key))
+    });
     for entry in overlay_entries {
-        let entry = &Entry { overlay: env.clone(), ..entry.clone() };
+        let entry = &Entry {
+            overlay: env.clone(),
+            ..entry.clone()
+        };
         let at = out.iter().position(|e| e.key == entry.key);
         match at {
             Some(at) if MERGED.contains(&entry.key.as_str()) => {
                 let merged = match (&out[at].node.value, &entry.node.value) {
                     (Value::Table(base_entries), Value::Table(overrides)) => {
-                        let mut all: Vec<Entry> =
-                            base_entries.iter().filter(|b| !overrides.iter().any(|a| a.key == b.key)).cloned().collect();
-                        all.extend(overrides.iter().map(|a| Entry { overlay: env.clone(), ..a.clone() }));
+                        let mut all: Vec<Entry> = base_entries
+                            .iter()
+                            .filter(|b| !overrides.iter().any(|a| a.key == b.key))
+                            .cloned()
+                            .collect();
+                        all.extend(overrides.iter().map(|a| Entry {
+                            overlay: env.clone(),
+                            ..a.clone()
+                        }));
                         Value::Table(all)
                     }
                     _ => entry.node.value.clone(),
                 };
-                out[at].node = Node { value: merged, span: entry.node.span.clone() };
+                out[at].node = Node {
+                    value: merged,
+                    span: entry.node.span.clone(),
+                };
             }
             Some(at) => out[at] = entry.clone(),
             None => out.push(entry.clone()),
@@ -611,13 +919,23 @@ fn without_overlays(entry: &Entry) -> Entry {
 }
 
 /// Returns the default readiness check of a service with ports: a connection to its first TCP port, if it has one.
-fn default_readiness(driver: Option<&Driver>, ports: &[Port], network: &NetworkSpec) -> Option<Probe> {
+fn default_readiness(
+    driver: Option<&Driver>,
+    ports: &[Port],
+    network: &NetworkSpec,
+) -> Option<Probe> {
     let probe = default_probe(Check::Tcp);
-    let is_udp =
-        |port: &Port| matches!(driver, Some(Driver::Container(c)) if c.protocols.get(port.name.as_str()) == Some(&PortProtocol::Udp));
+    let is_udp = |port: &Port| matches!(driver, Some(Driver::Container(c)) if c.protocols.get(port.name.as_str()) == Some(&PortProtocol::Udp));
     if !ports.first().is_some_and(is_udp) {
         return Some(probe);
     }
-    let mut tcp = ports.iter().filter(|port| !is_udp(port)).map(|port| &port.name).chain(network.expose.iter().map(|port| &port.name));
-    Some(Probe { port: Some(tcp.next()?.clone()), ..probe })
+    let mut tcp = ports
+        .iter()
+        .filter(|port| !is_udp(port))
+        .map(|port| &port.name)
+        .chain(network.expose.iter().map(|port| &port.name));
+    Some(Probe {
+        port: Some(tcp.next()?.clone()),
+        ..probe
+    })
 }

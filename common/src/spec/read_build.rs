@@ -32,12 +32,20 @@ impl SpecReader<'_> {
     pub(super) fn build(&mut self, f: &Fields<'_>) -> Option<(BuildPlan, BuildSource)> {
         let node = f.get("build")?;
         if f.get("image").is_some() {
-            self.error(&node.span, Some("build"), "`build` and `image` cannot be used together").hint =
-                Some("to build an image, use `build = { dockerfile = \"Dockerfile\" }`".into());
+            self.error(
+                &node.span,
+                Some("build"),
+                "`build` and `image` cannot be used together",
+            )
+            .hint = Some("to build an image, use `build = { dockerfile = \"Dockerfile\" }`".into());
             return None;
         }
         let mut plan = BuildPlan::default();
-        let mut source = BuildSource { dir: PathBuf::from(self.dir(f.get("dir"))), explicit_fields: vec![], detect: true };
+        let mut source = BuildSource {
+            dir: PathBuf::from(self.dir(f.get("dir"))),
+            explicit_fields: vec![],
+            detect: true,
+        };
         match &node.value {
             Value::Text(word) if word == "auto" => {}
             Value::Bool(false) => return None, // an overlay disables the build
@@ -46,14 +54,21 @@ impl SpecReader<'_> {
                 source.explicit_fields.push("steps".into());
             }
             Value::Table(entries) => {
-                source.explicit_fields = entries.iter().map(|entry| standard_key("build", &entry.key).to_owned()).collect();
+                source.explicit_fields = entries
+                    .iter()
+                    .map(|entry| standard_key("build", &entry.key).to_owned())
+                    .collect();
                 let table = self.nested("build", Some(node))?;
                 self.within("build", |r| r.build_fields(&table, &mut plan));
                 source.detect = plan.dockerfile.is_none();
             }
             other => {
-                let message = format!("`build` must be \"auto\", false, a command line, a list of them or a table, not {}", other.kind());
-                self.error(&node.span, Some("build"), message).hint = Some("use \"auto\" to detect the build automatically".into());
+                let message = format!(
+                    "`build` must be \"auto\", false, a command line, a list of them or a table, not {}",
+                    other.kind()
+                );
+                self.error(&node.span, Some("build"), message).hint =
+                    Some("use \"auto\" to detect the build automatically".into());
             }
         }
         Some((plan, source))
@@ -61,36 +76,84 @@ impl SpecReader<'_> {
 
     fn build_fields(&mut self, f: &Fields<'_>, plan: &mut BuildPlan) {
         plan.language = f.get("language").and_then(|n| self.text("language", n));
-        plan.steps = f.get("steps").map(|n| self.commands("steps", n)).unwrap_or_default();
+        plan.steps = f
+            .get("steps")
+            .map(|n| self.commands("steps", n))
+            .unwrap_or_default();
         plan.dockerfile = f.get("dockerfile").and_then(|n| self.text("dockerfile", n));
         plan.target = f.get("target").and_then(|n| self.text("target", n));
         plan.tools = f.get("tools").map(|n| self.tools(n)).unwrap_or_default();
-        plan.env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
-        plan.env.extend(f.get("args").map(|n| self.string_table("args", n)).unwrap_or_default());
+        plan.env = f
+            .get("env")
+            .map(|n| self.string_table("env", n))
+            .unwrap_or_default();
+        plan.env.extend(
+            f.get("args")
+                .map(|n| self.string_table("args", n))
+                .unwrap_or_default(),
+        );
         // Only detection defines caches. The file can only disable them.
-        if let Some(node) = f.get("caches").filter(|node| !matches!(node.value, Value::Bool(false))) {
-            self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint =
-                Some("remove it to keep caching enabled".into());
+        if let Some(node) = f
+            .get("caches")
+            .filter(|node| !matches!(node.value, Value::Bool(false)))
+        {
+            self.error(
+                &node.span,
+                Some("caches"),
+                "`build.caches` can only be false",
+            )
+            .hint = Some("remove it to keep caching enabled".into());
         }
-        plan.exclude = f.aliased("build", "exclude").map(|e| self.list(&e.key, &e.node)).unwrap_or_default();
-        plan.network = f.get("network").and_then(|n| self.build_network(n)).unwrap_or_default();
-        plan.timeout = f.get("timeout").and_then(|n| self.span("timeout", n)).unwrap_or(plan.timeout);
+        plan.exclude = f
+            .aliased("build", "exclude")
+            .map(|e| self.list(&e.key, &e.node))
+            .unwrap_or_default();
+        plan.network = f
+            .get("network")
+            .and_then(|n| self.build_network(n))
+            .unwrap_or_default();
+        plan.timeout = f
+            .get("timeout")
+            .and_then(|n| self.span("timeout", n))
+            .unwrap_or(plan.timeout);
         plan.cpu = f.get("cpu").and_then(|n| self.cpu(n)).unwrap_or(plan.cpu);
-        plan.memory = f.get("memory").and_then(|n| self.size("memory", n)).unwrap_or(plan.memory);
+        plan.memory = f
+            .get("memory")
+            .and_then(|n| self.size("memory", n))
+            .unwrap_or(plan.memory);
     }
 
     /// Parses one command line or a list of them. Unlike in `run`, a list holds separate commands.
     fn commands(&mut self, key: &str, node: &Node) -> Vec<Step> {
         let runs: Vec<CommandLine> = match &node.value {
             Value::List(items) => {
-                let read = |r: &mut Self| items.iter().enumerate().filter_map(|(n, item)| r.command_line(&n.to_string(), item)).collect();
+                let read = |r: &mut Self| {
+                    items
+                        .iter()
+                        .enumerate()
+                        .filter_map(|(n, item)| r.command_line(&n.to_string(), item))
+                        .collect()
+                };
                 self.within(key, read)
             }
             _ => self.command_line(key, node).into_iter().collect(),
         };
         let several = runs.len() > 1;
-        let name = |n: usize| if several { format!("build {}", n + 1) } else { "build".to_owned() };
-        runs.into_iter().enumerate().map(|(n, run)| Step { name: name(n), run, fills: None }).collect()
+        let name = |n: usize| {
+            if several {
+                format!("build {}", n + 1)
+            } else {
+                "build".to_owned()
+            }
+        };
+        runs.into_iter()
+            .enumerate()
+            .map(|(n, run)| Step {
+                name: name(n),
+                run,
+                fills: None,
+            })
+            .collect()
     }
 
     /// Parses tool requirements such as `python >= 3.11, < 3.13`.
@@ -98,16 +161,28 @@ impl SpecReader<'_> {
         let mut tools = Vec::new();
         for (n, text) in self.list("tools", node).into_iter().enumerate() {
             let text = text.trim();
-            let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c))).unwrap_or(text.len());
+            let end = text
+                .find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c)))
+                .unwrap_or(text.len());
             let name = text[..end].to_owned();
             let range = text[end..].trim();
             let version = (!range.is_empty()).then(|| range.to_owned());
-            let tool = Tool { name, version, why: "build.tools".into(), at_run: AtRun::No };
+            let tool = Tool {
+                name,
+                version,
+                why: "build.tools".into(),
+                at_run: AtRun::No,
+            };
             if end == 0 || tool.constraint().is_none() {
-                let span = if let Value::List(items) = &node.value { items.get(n).and_then(|item| item.span.clone()) } else { None };
+                let span = if let Value::List(items) = &node.value {
+                    items.get(n).and_then(|item| item.span.clone())
+                } else {
+                    None
+                };
                 self.within("tools", |r| {
                     let message = format!("`{}` is not a valid tool requirement", printable(text));
-                    r.error(&span, Some(&n.to_string()), message).hint = Some("for example \"python >= 3.11, < 3.13\"".into());
+                    r.error(&span, Some(&n.to_string()), message).hint =
+                        Some("for example \"python >= 3.11, < 3.13\"".into());
                 });
                 continue;
             }
@@ -121,9 +196,17 @@ impl SpecReader<'_> {
             "internet" => Some(BuildNetwork::Internet),
             "none" => Some(BuildNetwork::None),
             other => {
-                let suggestion = nearest(other, &["internet", "none"]).map(|word| format!("did you mean \"{word}\"?"));
-                self.error(&node.span, Some("network"), format!("`build.network` must be internet or none, not `{}`", printable(other)))
-                    .hint = suggestion;
+                let suggestion = nearest(other, &["internet", "none"])
+                    .map(|word| format!("did you mean \"{word}\"?"));
+                self.error(
+                    &node.span,
+                    Some("network"),
+                    format!(
+                        "`build.network` must be internet or none, not `{}`",
+                        printable(other)
+                    ),
+                )
+                .hint = suggestion;
                 None
             }
         }

@@ -102,7 +102,14 @@ impl RuntimeSpec {
         let files = files::restart_fields(&self.files);
         let before_stop = None;
         let after_stop = None;
-        RuntimeSpec { actions: BTreeMap::new(), before_stop, after_stop, identity_tokens: BTreeMap::new(), files, ..self.clone() }
+        RuntimeSpec {
+            actions: BTreeMap::new(),
+            before_stop,
+            after_stop,
+            identity_tokens: BTreeMap::new(),
+            files,
+            ..self.clone()
+        }
     }
 }
 
@@ -111,25 +118,73 @@ impl WorkloadSpec {
     /// limits, environment, files and volumes.
     pub fn after_stop_spec(&self) -> Option<WorkloadSpec> {
         let run = self.runtime.after_stop.clone()?;
-        let RuntimeSpec { sandbox, files, identity, identity_tokens, env_references, .. } = self.runtime.clone();
-        let runtime = RuntimeSpec { sandbox, files, identity, identity_tokens, env_references, ..RuntimeSpec::default() };
-        let health = Health { readiness: None, liveness: None };
+        let RuntimeSpec {
+            sandbox,
+            files,
+            identity,
+            identity_tokens,
+            env_references,
+            ..
+        } = self.runtime.clone();
+        let runtime = RuntimeSpec {
+            sandbox,
+            files,
+            identity,
+            identity_tokens,
+            env_references,
+            ..RuntimeSpec::default()
+        };
+        let health = Health {
+            readiness: None,
+            liveness: None,
+        };
         let network = NetworkSpec::default();
-        Some(WorkloadSpec { kind: Kind::Job, run, timeout: Some(AFTER_STOP_MAX), health, runtime, network, ..self.clone() })
+        Some(WorkloadSpec {
+            kind: Kind::Job,
+            run,
+            timeout: Some(AFTER_STOP_MAX),
+            health,
+            runtime,
+            network,
+            ..self.clone()
+        })
     }
 }
 
 impl SpecReader<'_> {
-    pub(super) fn runtime(&mut self, f: &Fields<'_>, env: &BTreeMap<String, String>) -> RuntimeSpec {
+    pub(super) fn runtime(
+        &mut self,
+        f: &Fields<'_>,
+        env: &BTreeMap<String, String>,
+    ) -> RuntimeSpec {
         RuntimeSpec {
-            actions: f.get("actions").map(|node| self.actions(node)).unwrap_or_default(),
-            sidecars: f.get("sidecars").map(|node| self.sidecars(node)).unwrap_or_default(),
-            before: f.get("before").map(|node| self.before(node)).unwrap_or_default(),
-            before_stop: f.get("before_stop").and_then(|node| self.command_line("before_stop", node)),
-            after_stop: f.get("after_stop").and_then(|node| self.command_line("after_stop", node)),
+            actions: f
+                .get("actions")
+                .map(|node| self.actions(node))
+                .unwrap_or_default(),
+            sidecars: f
+                .get("sidecars")
+                .map(|node| self.sidecars(node))
+                .unwrap_or_default(),
+            before: f
+                .get("before")
+                .map(|node| self.before(node))
+                .unwrap_or_default(),
+            before_stop: f
+                .get("before_stop")
+                .and_then(|node| self.command_line("before_stop", node)),
+            after_stop: f
+                .get("after_stop")
+                .and_then(|node| self.command_line("after_stop", node)),
             sandbox: f.get("sandbox").and_then(|node| self.sandbox(node)),
-            files: f.get("files").map(|node| self.files(node)).unwrap_or_default(),
-            identity: f.get("identity").map(|node| self.identity(node)).unwrap_or_default(),
+            files: f
+                .get("files")
+                .map(|node| self.files(node))
+                .unwrap_or_default(),
+            identity: f
+                .get("identity")
+                .map(|node| self.identity(node))
+                .unwrap_or_default(),
             identity_tokens: BTreeMap::new(),
             env_references: super::env_references::find(env),
         }
@@ -144,7 +199,11 @@ impl SpecReader<'_> {
                     identity.insert(name, audience);
                 }
                 Err(error) => {
-                    self.error(&node.span, Some("identity"), format!("`{}` in `identity`: {error}", printable(&name)));
+                    self.error(
+                        &node.span,
+                        Some("identity"),
+                        format!("`{}` in `identity`: {error}", printable(&name)),
+                    );
                 }
             }
         }
@@ -153,40 +212,66 @@ impl SpecReader<'_> {
 
     /// Parses sidecars by name. Each is a command line or a table that contains one.
     fn sidecars(&mut self, node: &Node) -> Vec<Sidecar> {
-        let Some(entries) = self.table("sidecars", node) else { return vec![] };
-        self.within("sidecars", |r| entries.iter().filter_map(|entry| r.sidecar(entry)).collect())
+        let Some(entries) = self.table("sidecars", node) else {
+            return vec![];
+        };
+        self.within("sidecars", |r| {
+            entries
+                .iter()
+                .filter_map(|entry| r.sidecar(entry))
+                .collect()
+        })
     }
 
     fn sidecar(&mut self, entry: &Entry) -> Option<Sidecar> {
         let name = match parse::<Name>(&entry.key) {
             Ok(name) => name,
             Err(error) => {
-                self.error(&entry.key_span, Some(&entry.key), format!("invalid sidecar name: {error}"));
+                self.error(
+                    &entry.key_span,
+                    Some(&entry.key),
+                    format!("invalid sidecar name: {error}"),
+                );
                 return None;
             }
         };
         let Value::Table(fields) = &entry.node.value else {
-            return self.command_line(&entry.key, &entry.node).map(|run| Sidecar { name, run, ready: None });
+            return self
+                .command_line(&entry.key, &entry.node)
+                .map(|run| Sidecar {
+                    name,
+                    run,
+                    ready: None,
+                });
         };
         self.within(&entry.key, |r| {
             r.reject_unknown_keys(fields, &["run", "ready"], "sidecars");
             let find = |key: &str| fields.iter().find(|field| field.key == key);
             let ready = find("ready").and_then(|field| r.command_line("ready", &field.node));
             let Some(run) = find("run") else {
-                let error = r.error(&entry.key_span, None, format!("sidecar `{name}` has no `run`"));
+                let error = r.error(
+                    &entry.key_span,
+                    None,
+                    format!("sidecar `{name}` has no `run`"),
+                );
                 error.hint = Some("for example { run = \"./proxy\" }".into());
                 return None;
             };
-            r.command_line("run", &run.node).map(|run| Sidecar { name, run, ready })
+            r.command_line("run", &run.node)
+                .map(|run| Sidecar { name, run, ready })
         })
     }
 
     /// Parses one command line or a list of them.
     fn before(&mut self, node: &Node) -> Vec<CommandLine> {
         match &node.value {
-            Value::List(items) => {
-                self.within("before", |r| items.iter().enumerate().filter_map(|(n, item)| r.command_line(&n.to_string(), item)).collect())
-            }
+            Value::List(items) => self.within("before", |r| {
+                items
+                    .iter()
+                    .enumerate()
+                    .filter_map(|(n, item)| r.command_line(&n.to_string(), item))
+                    .collect()
+            }),
             _ => self.command_line("before", node).into_iter().collect(),
         }
     }
@@ -197,7 +282,10 @@ impl SpecReader<'_> {
             "strict" => Some(SandboxProfile::Strict),
             "none" => Some(SandboxProfile::None),
             other => {
-                let message = format!("`sandbox` must be default, strict or none, not `{}`", printable(other));
+                let message = format!(
+                    "`sandbox` must be default, strict or none, not `{}`",
+                    printable(other)
+                );
                 self.error(&node.span, Some("sandbox"), message);
                 None
             }
@@ -205,14 +293,23 @@ impl SpecReader<'_> {
     }
 
     fn actions(&mut self, node: &Node) -> BTreeMap<Name, CommandLine> {
-        let Some(entries) = self.table("actions", node) else { return BTreeMap::new() };
+        let Some(entries) = self.table("actions", node) else {
+            return BTreeMap::new();
+        };
         let mut actions = BTreeMap::new();
         self.within("actions", |r| {
             for entry in entries {
                 match parse::<Name>(&entry.key) {
-                    Ok(name) => actions.extend(r.command_line(&entry.key, &entry.node).map(|run| (name, run))),
+                    Ok(name) => actions.extend(
+                        r.command_line(&entry.key, &entry.node)
+                            .map(|run| (name, run)),
+                    ),
                     Err(error) => {
-                        r.error(&entry.key_span, Some(&entry.key), format!("invalid action name: {error}"));
+                        r.error(
+                            &entry.key_span,
+                            Some(&entry.key),
+                            format!("invalid action name: {error}"),
+                        );
                     }
                 }
             }
@@ -237,9 +334,13 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     rules.require(identity_tokens.is_empty(), "identity", || {
         "`identity_tokens` is set by Optimus; list audiences in `identity` instead".into()
     });
-    rules.require(identity.len() <= IDENTITIES_MAX, "identity", || format!("at most {IDENTITIES_MAX} audiences are allowed"));
+    rules.require(identity.len() <= IDENTITIES_MAX, "identity", || {
+        format!("at most {IDENTITIES_MAX} audiences are allowed")
+    });
     for (name, audience) in identity.iter().take(IDENTITIES_MAX) {
-        let valid = (1..=AUDIENCE_MAX).contains(&audience.len()) && !audience.contains(char::is_control) && audience != RESERVED_AUDIENCE;
+        let valid = (1..=AUDIENCE_MAX).contains(&audience.len())
+            && !audience.contains(char::is_control)
+            && audience != RESERVED_AUDIENCE;
         rules.require_entry(valid, "identity", name.as_str(), || {
             format!(
                 "`identity.{name}` must be the audience that the receiving service expects: 1 to {AUDIENCE_MAX} characters, and not \
@@ -247,16 +348,30 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
             )
         });
     }
-    rules.require(sidecars.len() <= SIDECARS_MAX, "sidecars", || format!("at most {SIDECARS_MAX} sidecars are allowed"));
+    rules.require(sidecars.len() <= SIDECARS_MAX, "sidecars", || {
+        format!("at most {SIDECARS_MAX} sidecars are allowed")
+    });
     for Sidecar { name, run, ready } in sidecars.iter().take(SIDECARS_MAX) {
-        [run].into_iter().chain(ready).for_each(|run| rules.command(&format!("sidecars.{name}"), run));
+        [run]
+            .into_iter()
+            .chain(ready)
+            .for_each(|run| rules.command(&format!("sidecars.{name}"), run));
     }
     files::check(rules, spec);
     super::env_references::check(rules, spec);
-    rules.require(before.len() <= BEFORE_MAX, "before", || format!("at most {BEFORE_MAX} commands are allowed"));
-    before.iter().take(BEFORE_MAX).for_each(|run| rules.command("before", run));
-    before_stop.iter().for_each(|run| rules.command("before_stop", run));
-    after_stop.iter().for_each(|run| rules.command("after_stop", run));
+    rules.require(before.len() <= BEFORE_MAX, "before", || {
+        format!("at most {BEFORE_MAX} commands are allowed")
+    });
+    before
+        .iter()
+        .take(BEFORE_MAX)
+        .for_each(|run| rules.command("before", run));
+    before_stop
+        .iter()
+        .for_each(|run| rules.command("before_stop", run));
+    after_stop
+        .iter()
+        .for_each(|run| rules.command("after_stop", run));
     // Nothing listens until these commands have finished, so only a readiness check can detect that the replica is
     // ready.
     let lacks_readiness_check = spec.kind != Kind::Job && spec.health.readiness.is_none();
@@ -266,7 +381,9 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
             format!("`{field}` requires a health check to determine when a replica is ready")
         });
     }
-    rules.require(actions.len() <= ACTIONS_MAX, "actions", || format!("at most {ACTIONS_MAX} actions are allowed"));
+    rules.require(actions.len() <= ACTIONS_MAX, "actions", || {
+        format!("at most {ACTIONS_MAX} actions are allowed")
+    });
     for (name, run) in actions.iter().take(ACTIONS_MAX) {
         rules.command(&format!("actions.{name}"), run);
     }

@@ -17,14 +17,25 @@ pub fn template() -> String {
      fields, with examples:\n",
     );
     let already_listed = ["name", "run", "replicas", "port", "health", "cpu", "memory"];
-    for field in FIELDS.iter().filter(|f| !f.name.contains('.') && !already_listed.contains(&f.name)) {
-        let note = if field.available { "" } else { " (not available yet)" };
+    for field in FIELDS
+        .iter()
+        .filter(|f| !f.name.contains('.') && !already_listed.contains(&f.name))
+    {
+        let note = if field.available {
+            ""
+        } else {
+            " (not available yet)"
+        };
         let _ = writeln!(text, "#\n# {}{note}", first_sentence(field.about));
         for line in field.example.lines() {
             let _ = writeln!(text, "# {line}");
         }
         let prefix = format!("{}.", field.name);
-        let children: Vec<&str> = FIELDS.iter().filter_map(|f| f.name.strip_prefix(&prefix)).filter(|f| *f != "NAME").collect();
+        let children: Vec<&str> = FIELDS
+            .iter()
+            .filter_map(|f| f.name.strip_prefix(&prefix))
+            .filter(|f| *f != "NAME")
+            .collect();
         if !children.is_empty() {
             let _ = writeln!(text, "#   fields: {}", children.join(", "));
         }

@@ -6,7 +6,11 @@ use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
 fn context() -> ParseContext {
-    ParseContext { default_project: Name::new("shop").ok(), base_dir: PathBuf::from("/srv/shop"), environment: None }
+    ParseContext {
+        default_project: Name::new("shop").ok(),
+        base_dir: PathBuf::from("/srv/shop"),
+        environment: None,
+    }
 }
 
 fn parse_ok(text: &str) -> ParsedProject {
@@ -14,7 +18,10 @@ fn parse_ok(text: &str) -> ParsedProject {
 }
 
 fn parse_error(text: &str) -> String {
-    parse_toml("optimus.toml", text, &context()).map(|p| format!("{p:?}")).unwrap_err().to_string()
+    parse_toml("optimus.toml", text, &context())
+        .map(|p| format!("{p:?}"))
+        .unwrap_err()
+        .to_string()
 }
 
 fn first_workload(parsed: &ParsedProject) -> &WorkloadSpec {
@@ -29,10 +36,24 @@ fn nine_lines_are_enough_for_a_web_service() {
     let spec = first_workload(&parsed);
     assert_eq!(parsed.spec.project.as_str(), "shop");
     assert_eq!(parsed.spec.environment.as_str(), "dev");
-    assert_eq!(spec.run, CommandLine::Argv(vec!["python3".into(), "app.py".into()]));
-    assert_eq!((spec.replicas, spec.resources.cpu), (Some(3), Millicores(500)));
-    assert_eq!((spec.resources.memory_request, spec.resources.memory_limit), (Bytes::mib(128), Bytes::mib(256)));
-    assert_eq!(spec.health.readiness.as_ref().unwrap().check, Check::Http { path: "/healthz".into() });
+    assert_eq!(
+        spec.run,
+        CommandLine::Argv(vec!["python3".into(), "app.py".into()])
+    );
+    assert_eq!(
+        (spec.replicas, spec.resources.cpu),
+        (Some(3), Millicores(500))
+    );
+    assert_eq!(
+        (spec.resources.memory_request, spec.resources.memory_limit),
+        (Bytes::mib(128), Bytes::mib(256))
+    );
+    assert_eq!(
+        spec.health.readiness.as_ref().unwrap().check,
+        Check::Http {
+            path: "/healthz".into()
+        }
+    );
     assert_eq!(spec.dir.as_deref(), Some("/srv/shop"));
     assert_eq!(spec.secrets, ["DATABASE_URL"]);
 }
@@ -49,26 +70,48 @@ fn unknown_key_error_has_location_and_suggestion() {
 fn an_overlay_replaces_fields_and_merges_tables() {
     let text = "[service.web]\nrun = \"x\"\ncopies = 1\nenv = { A = \"1\", B = 2 }\n[env.prod.service.web]\ncopies = 5\nenv = { B = \"3\", C = true }\n";
     let mut context = context();
-    assert_eq!(first_workload(&parse_toml("f", text, &context).unwrap()).replicas, Some(1));
+    assert_eq!(
+        first_workload(&parse_toml("f", text, &context).unwrap()).replicas,
+        Some(1)
+    );
     context.environment = Name::new("prod").ok();
     let prod = parse_toml("f", text, &context).unwrap();
     assert_eq!(first_workload(&prod).replicas, Some(5));
-    let env: Vec<_> = first_workload(&prod).env.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    let env: Vec<_> = first_workload(&prod)
+        .env
+        .iter()
+        .map(|(k, v)| format!("{k}={v}"))
+        .collect();
     assert_eq!(env, ["A=1", "B=3", "C=true"]);
     assert_eq!(prod.environments, [Name::new("prod").unwrap()]);
     // In a flat file, variables and overlays are both under `env`.
     let flat = "name = \"web\"\nrun = \"x\"\n[env]\nA = \"1\"\n[env.prod]\ncopies = 4\n[env.prod.env]\nA = \"2\"\n";
     let prod = parse_toml("f", flat, &context).unwrap();
-    assert_eq!((first_workload(&prod).replicas, first_workload(&prod).env["A"].as_str()), (Some(4), "2"));
+    assert_eq!(
+        (
+            first_workload(&prod).replicas,
+            first_workload(&prod).env["A"].as_str()
+        ),
+        (Some(4), "2")
+    );
 }
 
 #[test]
 fn shell_syntax_is_detected_in_run() {
-    for (run, shell) in
-        [("python3 app.py", false), ("echo $PORT", true), ("A=1 ./x", true), ("sh -c 'a b'", false), ("a | b", true), ("a && b", true)]
-    {
+    for (run, shell) in [
+        ("python3 app.py", false),
+        ("echo $PORT", true),
+        ("A=1 ./x", true),
+        ("sh -c 'a b'", false),
+        ("a | b", true),
+        ("a && b", true),
+    ] {
         let parsed = parse_ok(&format!("name = \"w\"\nrun = {run:?}\n"));
-        assert_eq!(matches!(first_workload(&parsed).run, CommandLine::Shell(_)), shell, "{run}");
+        assert_eq!(
+            matches!(first_workload(&parsed).run, CommandLine::Shell(_)),
+            shell,
+            "{run}"
+        );
     }
 }
 
@@ -79,7 +122,11 @@ fn equivalent_toml_and_json_give_the_same_spec() {
         "name": "web", "run": ["a", "b c"], "ports": {"admin": 9000, "http": "auto"}, "memory": 134217728, "cpu": 2.0, "health": {"tcp": true, "port": "http"}
     });
     assert_eq!(parse_ok(text), parse_json(&json, &context()).unwrap());
-    let wrong = parse_json(&serde_json::json!({"name": "web", "run": "x", "health": {"interval": 5}}), &context()).unwrap_err();
+    let wrong = parse_json(
+        &serde_json::json!({"name": "web", "run": "x", "health": {"interval": 5}}),
+        &context(),
+    )
+    .unwrap_err();
     let pointers: Vec<String> = wrong.errors.iter().map(SpecError::pointer).collect();
     assert_eq!(pointers, ["/health"]);
 }
@@ -88,9 +135,15 @@ fn equivalent_toml_and_json_give_the_same_spec() {
 fn a_spec_survives_json_and_msgpack() {
     let parsed = parse_ok("name = \"web\"\nrun = \"x\"\nport = 80\nlabels = { a = \"b\" }\n");
     let json = serde_json::to_string(&parsed.spec).unwrap();
-    assert_eq!(serde_json::from_str::<ProjectSpec>(&json).unwrap(), parsed.spec);
+    assert_eq!(
+        serde_json::from_str::<ProjectSpec>(&json).unwrap(),
+        parsed.spec
+    );
     let bytes = crate::codec::to_msgpack(&parsed.spec);
-    assert_eq!(crate::codec::from_msgpack::<ProjectSpec>(&bytes).unwrap(), parsed.spec);
+    assert_eq!(
+        crate::codec::from_msgpack::<ProjectSpec>(&bytes).unwrap(),
+        parsed.spec
+    );
 }
 
 #[test]
@@ -105,28 +158,61 @@ fn after_stop_runs_as_a_job_and_changes_without_restart() {
     let with = spec_with("after_stop = \"./clean-up all\"\nvolumes = [\"data\"]");
     assert_eq!(without.after_stop_spec(), None);
     let clean_up = with.after_stop_spec().unwrap();
-    assert_eq!(clean_up.run, CommandLine::Argv(vec!["./clean-up".into(), "all".into()]));
-    assert_eq!((clean_up.kind, clean_up.timeout, &clean_up.placement), (Kind::Job, Some(Span::secs(600)), &with.placement));
-    assert!(clean_up.health.readiness.is_none() && clean_up.after_stop_spec().is_none() && clean_up.runtime.before_stop.is_none());
+    assert_eq!(
+        clean_up.run,
+        CommandLine::Argv(vec!["./clean-up".into(), "all".into()])
+    );
+    assert_eq!(
+        (clean_up.kind, clean_up.timeout, &clean_up.placement),
+        (Kind::Job, Some(Span::secs(600)), &with.placement)
+    );
+    assert!(
+        clean_up.health.readiness.is_none()
+            && clean_up.after_stop_spec().is_none()
+            && clean_up.runtime.before_stop.is_none()
+    );
     assert!(!without.must_restart_for(&spec_with("after_stop = \"./clean-up\"")));
 }
 
 #[test]
 fn backup_schedule_priority_and_disk_change_without_restart() {
-    let spec_with = |more: &str| first_workload(&parse_ok(&format!("name = \"db\"\nrun = \"x\"\nvolumes = [\"data\"]\n{more}"))).clone();
-    for more in ["priority = 80", "disk = \"10G\"", "backup = { schedule = \"0 3 * * *\", keep = { last = 3 } }"] {
-        assert!(!spec_with("").must_restart_for(&spec_with(more)) && !spec_with(more).must_restart_for(&spec_with("")), "{more}");
+    let spec_with = |more: &str| {
+        first_workload(&parse_ok(&format!(
+            "name = \"db\"\nrun = \"x\"\nvolumes = [\"data\"]\n{more}"
+        )))
+        .clone()
+    };
+    for more in [
+        "priority = 80",
+        "disk = \"10G\"",
+        "backup = { schedule = \"0 3 * * *\", keep = { last = 3 } }",
+    ] {
+        assert!(
+            !spec_with("").must_restart_for(&spec_with(more))
+                && !spec_with(more).must_restart_for(&spec_with("")),
+            "{more}"
+        );
     }
     // WAL archiving is set up when a replica starts, so enabling it needs a restart.
-    let with_wal_archiving = |more: &str| spec_with(&format!("backup = {{ continuous = \"sqlite\"{more} }}"));
+    let with_wal_archiving =
+        |more: &str| spec_with(&format!("backup = {{ continuous = \"sqlite\"{more} }}"));
     assert!(spec_with("").must_restart_for(&with_wal_archiving("")));
-    assert!(!with_wal_archiving("").must_restart_for(&with_wal_archiving(", schedule = \"0 3 * * *\"")));
+    assert!(
+        !with_wal_archiving("").must_restart_for(&with_wal_archiving(", schedule = \"0 3 * * *\""))
+    );
 }
 
 #[test]
 fn containers_and_processes_can_be_exclusive() {
     for what in ["image = \"db:1\"", "run = \"./db\""] {
-        assert!(first_workload(&parse_ok(&format!("name = \"db\"\n{what}\nexclusive = true\n"))).placement.exclusive, "{what}");
+        assert!(
+            first_workload(&parse_ok(&format!(
+                "name = \"db\"\n{what}\nexclusive = true\n"
+            )))
+            .placement
+            .exclusive,
+            "{what}"
+        );
     }
 }
 
@@ -135,7 +221,10 @@ fn the_template_is_valid_and_names_every_field() {
     let text = template();
     parse_ok(&text);
     for name in field_names().iter().filter(|n| !n.contains('.')) {
-        assert!(text.contains(&format!("{name} = ")) || text.contains(&format!("# {name}.")), "{name} is not in the template");
+        assert!(
+            text.contains(&format!("{name} = ")) || text.contains(&format!("# {name}.")),
+            "{name} is not in the template"
+        );
     }
 }
 
@@ -143,13 +232,17 @@ fn the_template_is_valid_and_names_every_field() {
 fn every_field_is_documented_and_its_example_parses() {
     for name in field_names() {
         let text = explain_field(name).unwrap();
-        assert!(text.contains("default") && text.contains("example"), "{text}");
+        assert!(
+            text.contains("default") && text.contains("example"),
+            "{text}"
+        );
     }
     for field in fields::FIELDS {
         if field.kinds() == [Kind::Job] {
             parse_ok(&format!("[job.w]\nrun = \"x\"\n{}\n", field.example));
             assert!(
-                parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("only valid for a job"),
+                parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example))
+                    .contains("only valid for a job"),
                 "{}",
                 field.name
             );
@@ -157,12 +250,21 @@ fn every_field_is_documented_and_its_example_parses() {
         }
         if field.kinds() == [Kind::Daemon] {
             parse_ok(&format!("[daemon.w]\nrun = \"x\"\n{}\n", field.example));
-            assert!(parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("for a daemon"), "{}", field.name);
+            assert!(
+                parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example))
+                    .contains("for a daemon"),
+                "{}",
+                field.name
+            );
             continue;
         }
         let mut text = String::new();
         let on_admin = field.example.contains("port = \"admin\"");
-        for (key, line) in [("name", "name = \"w\"\n"), ("run", "run = \"x\"\n"), ("port", "port = \"auto\"\n")] {
+        for (key, line) in [
+            ("name", "name = \"w\"\n"),
+            ("run", "run = \"x\"\n"),
+            ("port", "port = \"auto\"\n"),
+        ] {
             let clash = key == "port" && (field.name == "ports" || on_admin);
             if field.name != key && !clash {
                 text.push_str(line);
@@ -174,7 +276,12 @@ fn every_field_is_documented_and_its_example_parses() {
         if field.name.starts_with("container") {
             text.push_str("image = \"app:1\"\n"); // `container` requires an image
         }
-        parse_ok(&format!("{text}{}\n", field.example.replace("workload = \"web\"", "workload = \"w\"")));
+        parse_ok(&format!(
+            "{text}{}\n",
+            field
+                .example
+                .replace("workload = \"web\"", "workload = \"w\"")
+        ));
     }
     assert_eq!(explain_field("no-such"), None);
     assert!(explain_field("liveness.interval").is_some());
@@ -182,25 +289,57 @@ fn every_field_is_documented_and_its_example_parses() {
 
 #[test]
 fn backup_schedule_and_limits_are_parsed_and_validated() {
-    let with = |policy: &str| format!("name = \"w\"\nrun = \"x\"\nvolumes = [\"data\"]\nbackup = {{ {policy} }}\n");
+    let with = |policy: &str| {
+        format!("name = \"w\"\nrun = \"x\"\nvolumes = [\"data\"]\nbackup = {{ {policy} }}\n")
+    };
     let parsed = parse_ok(&with(
         "schedule = \"0 * * * *\", missed = \"skip\", window = \"22:00-06:00\", cpu = 0.5, io = { read = \"50M\" }, rate = \"5M\"",
     ));
     let policy = first_workload(&parsed).backup.as_deref().unwrap();
-    assert_eq!(policy.schedule.as_ref().unwrap().missed, MissedRunPolicy::Skip);
-    assert_eq!((policy.window.unwrap().to_string(), policy.cpu), ("22:00-06:00".to_owned(), Some(Millicores(500))));
-    assert_eq!(policy.io, Io { read: Some(Bytes::mib(50)), ..Io::default() });
+    assert_eq!(
+        policy.schedule.as_ref().unwrap().missed,
+        MissedRunPolicy::Skip
+    );
+    assert_eq!(
+        (policy.window.unwrap().to_string(), policy.cpu),
+        ("22:00-06:00".to_owned(), Some(Millicores(500)))
+    );
+    assert_eq!(
+        policy.io,
+        Io {
+            read: Some(Bytes::mib(50)),
+            ..Io::default()
+        }
+    );
     for (wrong, why) in [
         ("window = \"22:00-06:00\"", "requires `schedule`"),
-        ("schedule = \"0 * * * *\", window = \"at night\"", "is not a valid time window"),
-        ("schedule = \"0 * * * *\", missed = \"run_all\"", "one backup makes up for all missed ones"),
+        (
+            "schedule = \"0 * * * *\", window = \"at night\"",
+            "is not a valid time window",
+        ),
+        (
+            "schedule = \"0 * * * *\", missed = \"run_all\"",
+            "one backup makes up for all missed ones",
+        ),
         ("cpu = \"much\"", "`backup.cpu`"),
         ("directories = [\"srv\"]", "expected an absolute path"),
-        ("consistency = \"stopped\", pre = \"x\"", "need a running replica"),
+        (
+            "consistency = \"stopped\", pre = \"x\"",
+            "need a running replica",
+        ),
         ("tolerate = [\"/data\"]", "starting with the volume name"),
-        ("exclude = [\"/data/../..\"]", "`backup.exclude`: invalid path"),
-        ("directories = [\"/srv\"], to = \"/srv/backups\"", "/srv contains the backup destination /srv/backups"),
-        ("directories = [\"/srv\"], dump = \"x\"", "`backup.dump` cannot be combined with"),
+        (
+            "exclude = [\"/data/../..\"]",
+            "`backup.exclude`: invalid path",
+        ),
+        (
+            "directories = [\"/srv\"], to = \"/srv/backups\"",
+            "/srv contains the backup destination /srv/backups",
+        ),
+        (
+            "directories = [\"/srv\"], dump = \"x\"",
+            "`backup.dump` cannot be combined with",
+        ),
         ("io = { read = \"1\" }", "`backup.io.read` must be at least"),
     ] {
         let rendered = parse_error(&with(wrong));
@@ -266,45 +405,71 @@ mod properties {
     fn value() -> impl Strategy<Value = serde_json::Value> {
         let plain = prop_oneof![
             sample::select(
-                &["auto", "web", "128M", "128M..1G", "30s", "/h", "tcp", "none", "canary", "INT", "a 'b c'", "a | b", "", "\u{1b}"][..]
+                &[
+                    "auto", "web", "128M", "128M..1G", "30s", "/h", "tcp", "none", "canary", "INT",
+                    "a 'b c'", "a | b", "", "\u{1b}"
+                ][..]
             )
             .prop_map(Into::into),
             sample::select(&[0i64, 1, 3, 80, 9000, 70_000, -1][..]).prop_map(Into::into),
             sample::select(&[0.5, 1.5, 0.0001][..]).prop_map(Into::into),
             any::<bool>().prop_map(Into::into),
         ];
-        let list = collection::vec(sample::select(&["A", "B", "a-b", "x"][..]), 0..4).prop_map(|items| serde_json::json!(items));
+        let list = collection::vec(sample::select(&["A", "B", "a-b", "x"][..]), 0..4)
+            .prop_map(|items| serde_json::json!(items));
         prop_oneof![4 => plain.clone(), 1 => list, 2 => table(plain)]
     }
 
-    fn table<S: Strategy<Value = serde_json::Value>>(value: S) -> impl Strategy<Value = serde_json::Value> {
-        let inner: Vec<&str> =
-            field_names().into_iter().filter_map(|n| n.split_once('.')).map(|(_, key)| key).chain(["A", "a-b", "PORT"]).collect();
-        collection::btree_map(sample::select(inner).prop_map(str::to_owned), value, 0..4).prop_map(|map| serde_json::json!(map))
+    fn table<S: Strategy<Value = serde_json::Value>>(
+        value: S,
+    ) -> impl Strategy<Value = serde_json::Value> {
+        let inner: Vec<&str> = field_names()
+            .into_iter()
+            .filter_map(|n| n.split_once('.'))
+            .map(|(_, key)| key)
+            .chain(["A", "a-b", "PORT"])
+            .collect();
+        collection::btree_map(sample::select(inner).prop_map(str::to_owned), value, 0..4)
+            .prop_map(|map| serde_json::json!(map))
     }
 
     /// Generates flat or sectioned documents, with or without an overlay.
     fn document() -> impl Strategy<Value = serde_json::Value> {
-        let names: Vec<&str> = fields::child_keys("").into_iter().filter(|n| *n != "name" && *n != "project").chain(["memroy"]).collect();
-        let fields = || collection::btree_map(sample::select(names.clone()).prop_map(str::to_owned), value(), 0..6);
-        (fields(), fields(), any::<bool>(), any::<bool>()).prop_map(|(mut base, over, flat, with_over)| {
-            base.entry("run".into()).or_insert("x".into());
-            let mut doc = serde_json::Map::new();
-            let over = serde_json::json!(over);
-            if flat {
-                doc.extend(base);
-                doc.insert("name".into(), "web".into());
-                if with_over {
-                    doc.insert("env".into(), serde_json::json!({ "dev": over, "A": "1" }));
+        let names: Vec<&str> = fields::child_keys("")
+            .into_iter()
+            .filter(|n| *n != "name" && *n != "project")
+            .chain(["memroy"])
+            .collect();
+        let fields = || {
+            collection::btree_map(
+                sample::select(names.clone()).prop_map(str::to_owned),
+                value(),
+                0..6,
+            )
+        };
+        (fields(), fields(), any::<bool>(), any::<bool>()).prop_map(
+            |(mut base, over, flat, with_over)| {
+                base.entry("run".into()).or_insert("x".into());
+                let mut doc = serde_json::Map::new();
+                let over = serde_json::json!(over);
+                if flat {
+                    doc.extend(base);
+                    doc.insert("name".into(), "web".into());
+                    if with_over {
+                        doc.insert("env".into(), serde_json::json!({ "dev": over, "A": "1" }));
+                    }
+                } else {
+                    doc.insert("service".into(), serde_json::json!({ "web": base }));
+                    if with_over {
+                        doc.insert(
+                            "env".into(),
+                            serde_json::json!({ "dev": { "service": { "web": over } } }),
+                        );
+                    }
                 }
-            } else {
-                doc.insert("service".into(), serde_json::json!({ "web": base }));
-                if with_over {
-                    doc.insert("env".into(), serde_json::json!({ "dev": { "service": { "web": over } } }));
-                }
-            }
-            serde_json::Value::Object(doc)
-        })
+                serde_json::Value::Object(doc)
+            },
+        )
     }
 
     proptest! {
@@ -365,9 +530,17 @@ fn deep_documents_are_rejected_before_overflowing_the_stack() {
     let lists = format!("a = {}{}\n", "[".repeat(5_000), "]".repeat(5_000));
     // Each kind of nesting is within the parser's own limit, but their product is not.
     let steps = "a.".repeat(70);
-    let both = format!("[{steps}a]\n{}{}", format!("{steps}a={{").repeat(70), "}".repeat(70));
+    let both = format!(
+        "[{steps}a]\n{}{}",
+        format!("{steps}a={{").repeat(70),
+        "}".repeat(70)
+    );
     for text in [dotted, header, inline, lists, both] {
-        assert!(parse_error(&text).contains("error[OPT-1001]"), "{}", &text[..40]);
+        assert!(
+            parse_error(&text).contains("error[OPT-1001]"),
+            "{}",
+            &text[..40]
+        );
     }
 }
 
@@ -376,17 +549,30 @@ fn large_tables_are_rejected_before_merging() {
     let keys = |n: usize| (0..n).map(|i| format!("k{i}=1\n")).collect::<String>();
     // Merging the overlay would be quadratic in the number of keys.
     assert!(
-        parse_error(&format!("name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}", keys(13_000), keys(13_000))).contains("the table has 13003 keys")
+        parse_error(&format!(
+            "name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}",
+            keys(13_000),
+            keys(13_000)
+        ))
+        .contains("the table has 13003 keys")
     );
     let list = format!("name=\"w\"\nrun=[{}]\n", "\"\",".repeat(60_000));
     assert!(parse_error(&list).contains("more than 50000 values"));
     let many: String = (0..40).map(|i| format!("[env.e{i}]\ncopies=1\n")).collect();
-    assert!(parse_error(&format!("name=\"w\"\nrun=\"x\"\n{many}")).contains("overlays for more than 32 environments"));
+    assert!(
+        parse_error(&format!("name=\"w\"\nrun=\"x\"\n{many}"))
+            .contains("overlays for more than 32 environments")
+    );
     let mut json = serde_json::json!(1);
     for _ in 0..100 {
         json = serde_json::json!([json]);
     }
-    assert!(parse_json(&json, &context()).unwrap_err().to_string().contains("nested more than"));
+    assert!(
+        parse_json(&json, &context())
+            .unwrap_err()
+            .to_string()
+            .contains("nested more than")
+    );
 }
 
 #[test]
@@ -397,8 +583,18 @@ fn all_overlays_are_validated_for_any_environment() {
     assert!(shown.contains("optimus.toml:6:8"), "{shown}");
     let mut context = context();
     context.environment = Name::new("prdo").ok();
-    let parsed = parse_toml("f", "name = \"w\"\nrun = \"x\"\n[env.prod]\ncopies = 1\n", &context).unwrap();
-    assert_eq!(parsed.warnings, ["the file has no overlay for environment `prdo`, so the base settings apply; did you mean `prod`?"]);
+    let parsed = parse_toml(
+        "f",
+        "name = \"w\"\nrun = \"x\"\n[env.prod]\ncopies = 1\n",
+        &context,
+    )
+    .unwrap();
+    assert_eq!(
+        parsed.warnings,
+        [
+            "the file has no overlay for environment `prdo`, so the base settings apply; did you mean `prod`?"
+        ]
+    );
 }
 
 #[test]
@@ -416,8 +612,16 @@ fn json_error_pointers_resolve_including_overlays() {
     for pointer in &found {
         assert!(value.pointer(pointer).is_some(), "{pointer} of {found:?}");
     }
-    assert!(found.iter().any(|p| p == "/env/dev/service/web/cpu"), "{found:?}");
-    assert!(found.iter().any(|p| p == "/env/dev/service/web/health/interval"), "{found:?}");
+    assert!(
+        found.iter().any(|p| p == "/env/dev/service/web/cpu"),
+        "{found:?}"
+    );
+    assert!(
+        found
+            .iter()
+            .any(|p| p == "/env/dev/service/web/health/interval"),
+        "{found:?}"
+    );
     assert!(found.iter().any(|p| p == "/service/web/env/A"), "{found:?}");
 }
 
@@ -426,7 +630,13 @@ fn validation_error_pointers_resolve_in_typed_spec() {
     let text = "[service.web]\nrun = \"x\"\nports = { http = \"auto\", admin = 9000 }\nhealth = \"/h\"\nliveness = \"tcp\"\nsecrets = [\"A\"]\nenv = { B = \"1\" }\nlabels = { c = \"1\" }\n";
     let mut project = parse_ok(text).spec;
     let spec = project.workloads.values_mut().next().unwrap();
-    spec.resources = Resources { cpu: Millicores(1), memory_request: Bytes(2), memory_limit: Bytes(1), pids: 0, io: Default::default() };
+    spec.resources = Resources {
+        cpu: Millicores(1),
+        memory_request: Bytes(2),
+        memory_limit: Bytes(1),
+        pids: 0,
+        io: Default::default(),
+    };
     spec.ports[1].fixed = Some(0);
     let probe = spec.health.readiness.as_mut().unwrap();
     probe.check = Check::Http { path: "no".into() };
@@ -453,7 +663,12 @@ fn error_messages_contain_no_control_characters() {
     let text = "name = \"\\u001b[31mweb\"\nrun = \"x\"\n\"\\u001b]0;x\\u0007\" = 1\ncpu = \"\\u202e1\"\nhealth = { interval = \"\\u001b[2J\" }\n[env.\"\\u001b\"]\n";
     let shown = parse_error(text);
     assert!(shown.contains("\\u{1b}"), "{shown}");
-    assert!(!shown.chars().any(|c| c.is_control() && c != '\n' || c == '\u{202e}'), "{shown:?}");
+    assert!(
+        !shown
+            .chars()
+            .any(|c| c.is_control() && c != '\n' || c == '\u{202e}'),
+        "{shown:?}"
+    );
 }
 
 #[test]
@@ -469,12 +684,20 @@ fn every_template_line_is_valid_when_uncommented() {
     let both: String = text
         .lines()
         .map(|l| match l.strip_prefix("# ") {
-            Some(line) if line.starts_with("env.") || line == "[env.prod]" || line == "replicas = 3" => format!("{line}\n"),
+            Some(line)
+                if line.starts_with("env.") || line == "[env.prod]" || line == "replicas = 3" =>
+            {
+                format!("{line}\n")
+            }
             _ => format!("{l}\n"),
         })
         .collect();
     let parsed = parse_ok(&both);
-    assert_eq!((parsed.environments.len(), first_workload(&parsed).env.len()), (1, 2), "{both}");
+    assert_eq!(
+        (parsed.environments.len(), first_workload(&parsed).env.len()),
+        (1, 2),
+        "{both}"
+    );
     for line in offered {
         let key = line.split(" = ").next().unwrap();
         let job_only = field(key).unwrap().kinds() == [Kind::Job];
@@ -483,9 +706,18 @@ fn every_template_line_is_valid_when_uncommented() {
         }
         let kept: String = text
             .lines()
-            .filter(|l| !l.strip_prefix(key).is_some_and(|rest| rest.starts_with(" =")))
+            .filter(|l| {
+                !l.strip_prefix(key)
+                    .is_some_and(|rest| rest.starts_with(" ="))
+            })
             .filter(|l| key != "ports" || !l.starts_with("port ="))
-            .map(|l| if key == "autoscale" && l == "replicas = 1" { "replicas = \"1..2\"\n".to_owned() } else { format!("{l}\n") })
+            .map(|l| {
+                if key == "autoscale" && l == "replicas = 1" {
+                    "replicas = \"1..2\"\n".to_owned()
+                } else {
+                    format!("{l}\n")
+                }
+            })
             .collect();
         let needs = match key {
             "container" => "image = \"app:1\"\n",
@@ -499,12 +731,33 @@ fn every_template_line_is_valid_when_uncommented() {
 #[test]
 fn no_break_space_in_a_command_gets_a_warning() {
     let parsed = parse_ok("name = \"web\"\nrun = \"serve\u{a0}--all\"\n");
-    assert!(parsed.warnings.iter().any(|warning| warning.contains("no-break space")), "{:?}", parsed.warnings);
+    assert!(
+        parsed
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("no-break space")),
+        "{:?}",
+        parsed.warnings
+    );
 }
 
 /// Parses a flat file with these additional lines for the environment `staging`.
 pub(super) fn read_workload(lines: &str) -> Result<WorkloadSpec, String> {
-    let context = ParseContext { default_project: "shop".parse().ok(), base_dir: "/srv".into(), environment: "staging".parse().ok() };
-    let parsed = parse_toml("optimus.toml", &format!("name = 'web'\nrun = 'x'\n{lines}\n"), &context);
-    Ok(parsed.map_err(|errors| errors.to_string())?.spec.workloads.into_values().next().unwrap())
+    let context = ParseContext {
+        default_project: "shop".parse().ok(),
+        base_dir: "/srv".into(),
+        environment: "staging".parse().ok(),
+    };
+    let parsed = parse_toml(
+        "optimus.toml",
+        &format!("name = 'web'\nrun = 'x'\n{lines}\n"),
+        &context,
+    );
+    Ok(parsed
+        .map_err(|errors| errors.to_string())?
+        .spec
+        .workloads
+        .into_values()
+        .next()
+        .unwrap())
 }

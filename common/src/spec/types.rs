@@ -14,7 +14,10 @@ use super::monitoring::Monitoring;
 use super::network::NetworkSpec;
 use super::placement::Placement;
 use super::runtime::RuntimeSpec;
-pub use super::update::{CanaryStep, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep, Strategy, UpdatePolicy};
+pub use super::update::{
+    CanaryStep, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep, Strategy,
+    UpdatePolicy,
+};
 use crate::artifact::Digest;
 use crate::ids::Name;
 use crate::secret::SecretValue;
@@ -43,7 +46,12 @@ pub struct WorkloadSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The number of replicas. If unset, the current number is kept, starting at 1 for a new workload.
-    #[serde(rename = "copies", default, alias = "replicas", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "copies",
+        default,
+        alias = "replicas",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub replicas: Option<u32>,
     /// The named ports, in file order. The first one is passed as `PORT`.
     #[serde(default)]
@@ -67,7 +75,12 @@ pub struct WorkloadSpec {
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret_values: BTreeMap<String, SecretValue>,
     /// Runtime settings: actions, sidecars, lifecycle hooks, sandbox, config files and workload identity.
-    #[serde(rename = "inside", default, alias = "runtime", skip_serializing_if = "RuntimeSpec::is_default")]
+    #[serde(
+        rename = "inside",
+        default,
+        alias = "runtime",
+        skip_serializing_if = "RuntimeSpec::is_default"
+    )]
     pub runtime: RuntimeSpec,
     /// Arbitrary labels, for display and filtering.
     #[serde(default)]
@@ -104,7 +117,9 @@ pub struct WorkloadSpec {
 impl WorkloadSpec {
     /// Returns the job's run policy, or the default if it has none.
     pub fn job_runs(&self) -> RunPolicy {
-        self.runs.clone().unwrap_or_else(|| RunPolicy::default_for(self.schedule.as_ref()))
+        self.runs
+            .clone()
+            .unwrap_or_else(|| RunPolicy::default_for(self.schedule.as_ref()))
     }
 }
 

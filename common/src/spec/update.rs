@@ -67,14 +67,21 @@ pub struct UpdatePolicy {
 
 impl UpdatePolicy {
     /// The default canary step.
-    pub const DEFAULT_STEP: CanaryStep = CanaryStep { weight: 10, bake: Span::secs(60) };
+    pub const DEFAULT_STEP: CanaryStep = CanaryStep {
+        weight: 10,
+        bake: Span::secs(60),
+    };
     /// The default hold time of a blue-green switch.
     pub const DEFAULT_HOLD: Span = Span::secs(60);
 
     /// Returns the canary steps. The result is never empty.
     pub fn canary_steps(&self) -> &[CanaryStep] {
         const DEFAULT: &[CanaryStep] = &[UpdatePolicy::DEFAULT_STEP];
-        if self.steps.is_empty() { DEFAULT } else { &self.steps }
+        if self.steps.is_empty() {
+            DEFAULT
+        } else {
+            &self.steps
+        }
     }
 }
 
@@ -151,7 +158,9 @@ impl CountOrPercent {
     pub fn resolve_ceil(self, replicas: u32) -> u32 {
         match self {
             CountOrPercent::Count(count) => count,
-            CountOrPercent::Percent(percent) => (u64::from(replicas) * u64::from(percent)).div_ceil(100) as u32,
+            CountOrPercent::Percent(percent) => {
+                (u64::from(replicas) * u64::from(percent)).div_ceil(100) as u32
+            }
         }
     }
 
@@ -159,7 +168,9 @@ impl CountOrPercent {
     pub fn resolve_floor(self, replicas: u32) -> u32 {
         match self {
             CountOrPercent::Count(count) => count,
-            CountOrPercent::Percent(percent) => (u64::from(replicas) * u64::from(percent) / 100) as u32,
+            CountOrPercent::Percent(percent) => {
+                (u64::from(replicas) * u64::from(percent) / 100) as u32
+            }
         }
     }
 }
@@ -190,8 +201,17 @@ impl WorkloadSpec {
             let runtime = spec.runtime.restart_fields();
             let mut secret_values = spec.secret_values.clone();
             secret_values.retain(|name, _| spec.restarts_for_secret(name));
-            let placement = Placement { sizes: Default::default(), priority: 0, disk: Bytes(0), ..spec.placement.clone() };
-            let backup = spec.backup.as_deref().and_then(BackupPolicy::restart_fields).map(Box::new);
+            let placement = Placement {
+                sizes: Default::default(),
+                priority: 0,
+                disk: Bytes(0),
+                ..spec.placement.clone()
+            };
+            let backup = spec
+                .backup
+                .as_deref()
+                .and_then(BackupPolicy::restart_fields)
+                .map(Box::new);
             WorkloadSpec {
                 replicas: None,
                 labels: Default::default(),
@@ -215,12 +235,29 @@ impl WorkloadSpec {
     /// replica's placement, limits and environment.
     pub fn release_step(&self) -> Option<WorkloadSpec> {
         let ReleaseStep { run, timeout } = self.update.release.clone()?;
-        let health = super::types::Health { readiness: None, liveness: None };
+        let health = super::types::Health {
+            readiness: None,
+            liveness: None,
+        };
         let update = UpdatePolicy::default();
-        let super::RuntimeSpec { sandbox, files, env_references, .. } = self.runtime.clone();
-        let runtime = super::RuntimeSpec { sandbox, files, env_references, ..Default::default() };
+        let super::RuntimeSpec {
+            sandbox,
+            files,
+            env_references,
+            ..
+        } = self.runtime.clone();
+        let runtime = super::RuntimeSpec {
+            sandbox,
+            files,
+            env_references,
+            ..Default::default()
+        };
         // The command runs while the previous release's replicas may occupy every host and device.
-        let placement = Placement { distinct_hosts: false, devices: vec![], ..self.placement.clone() };
+        let placement = Placement {
+            distinct_hosts: false,
+            devices: vec![],
+            ..self.placement.clone()
+        };
         Some(WorkloadSpec {
             kind: super::types::Kind::Job,
             run,
@@ -262,7 +299,10 @@ pub enum ReconnectKeep {
 
 impl SpecReader<'_> {
     pub fn update(&mut self, node: Option<&Node>, min_ready: Span) -> UpdatePolicy {
-        let mut update = UpdatePolicy { min_ready, ..UpdatePolicy::default() };
+        let mut update = UpdatePolicy {
+            min_ready,
+            ..UpdatePolicy::default()
+        };
         match node {
             Some(node) if matches!(node.value, Value::Text(_)) => {
                 if let Some(strategy) = self.strategy("update", node) {
@@ -271,24 +311,49 @@ impl SpecReader<'_> {
             }
             Some(node) if !matches!(node.value, Value::Table(_)) => {
                 let kind = node.value.kind();
-                self.error(&node.span, Some("update"), format!("`update` must be the name of a strategy or a table, not {kind}"));
+                self.error(
+                    &node.span,
+                    Some("update"),
+                    format!("`update` must be the name of a strategy or a table, not {kind}"),
+                );
             }
             node => {
                 let f = self.nested("update", node);
                 let get = |key: &str| f.as_ref().and_then(|f| f.get(key));
                 self.within("update", |r| {
-                    update.strategy = get("strategy").and_then(|n| r.strategy("strategy", n)).unwrap_or(update.strategy);
-                    update.parallel = get("parallel").and_then(|n| r.integer("parallel", n, 1, 1000)).map_or(update.parallel, |n| n as u32);
-                    update.percent = get("percent").and_then(|n| r.integer("percent", n, 1, 100)).map(|n| n as u32);
-                    update.deadline = get("deadline").and_then(|n| r.span("deadline", n)).unwrap_or(update.deadline);
-                    update.min_ready = get("min_ready").and_then(|n| r.span("min_ready", n)).unwrap_or(update.min_ready);
+                    update.strategy = get("strategy")
+                        .and_then(|n| r.strategy("strategy", n))
+                        .unwrap_or(update.strategy);
+                    update.parallel = get("parallel")
+                        .and_then(|n| r.integer("parallel", n, 1, 1000))
+                        .map_or(update.parallel, |n| n as u32);
+                    update.percent = get("percent")
+                        .and_then(|n| r.integer("percent", n, 1, 100))
+                        .map(|n| n as u32);
+                    update.deadline = get("deadline")
+                        .and_then(|n| r.span("deadline", n))
+                        .unwrap_or(update.deadline);
+                    update.min_ready = get("min_ready")
+                        .and_then(|n| r.span("min_ready", n))
+                        .unwrap_or(update.min_ready);
                     update.max_surge = get("max_surge").and_then(|n| r.amount("max_surge", n));
-                    update.max_unavailable = get("max_unavailable").and_then(|n| r.amount("max_unavailable", n));
-                    update.canary = get("canary").and_then(|n| r.amount("canary", n)).unwrap_or(update.canary);
-                    update.steps = get("steps").map(|n| r.steps("steps", n)).unwrap_or_default();
-                    update.hold = get("hold").and_then(|n| r.span("hold", n)).unwrap_or(update.hold);
-                    update.auto_promote = get("auto_promote").and_then(|n| r.flag("auto_promote", n)).unwrap_or(true);
-                    update.auto_rollback = get("auto_rollback").and_then(|n| r.flag("auto_rollback", n)).unwrap_or(true);
+                    update.max_unavailable =
+                        get("max_unavailable").and_then(|n| r.amount("max_unavailable", n));
+                    update.canary = get("canary")
+                        .and_then(|n| r.amount("canary", n))
+                        .unwrap_or(update.canary);
+                    update.steps = get("steps")
+                        .map(|n| r.steps("steps", n))
+                        .unwrap_or_default();
+                    update.hold = get("hold")
+                        .and_then(|n| r.span("hold", n))
+                        .unwrap_or(update.hold);
+                    update.auto_promote = get("auto_promote")
+                        .and_then(|n| r.flag("auto_promote", n))
+                        .unwrap_or(true);
+                    update.auto_rollback = get("auto_rollback")
+                        .and_then(|n| r.flag("auto_rollback", n))
+                        .unwrap_or(true);
                 });
             }
         }
@@ -303,9 +368,16 @@ impl SpecReader<'_> {
             "canary" => Some(Strategy::Canary),
             "blue-green" => Some(Strategy::BlueGreen),
             other => {
-                let hint = nearest(other, &known)
-                    .map_or_else(|| format!("valid values: {}", known.join(", ")), |k| format!("did you mean \"{k}\"?"));
-                self.error(&node.span, Some(key), format!("`{label}`: unknown strategy \"{}\"", printable(other))).hint = Some(hint);
+                let hint = nearest(other, &known).map_or_else(
+                    || format!("valid values: {}", known.join(", ")),
+                    |k| format!("did you mean \"{k}\"?"),
+                );
+                self.error(
+                    &node.span,
+                    Some(key),
+                    format!("`{label}`: unknown strategy \"{}\"", printable(other)),
+                )
+                .hint = Some(hint);
                 None
             }
         }
@@ -315,7 +387,11 @@ impl SpecReader<'_> {
         if let Value::Bool(given) = node.value {
             return Some(given);
         }
-        let message = format!("`{}` must be true or false, not {}", self.label(key), node.value.kind());
+        let message = format!(
+            "`{}` must be true or false, not {}",
+            self.label(key),
+            node.value.kind()
+        );
         self.error(&node.span, Some(key), message);
         None
     }
@@ -324,8 +400,15 @@ impl SpecReader<'_> {
     fn amount(&mut self, key: &str, node: &Node) -> Option<CountOrPercent> {
         match &node.value {
             Value::Integer(n) if (0..=10_000).contains(n) => Some(CountOrPercent::Count(*n as u32)),
-            Value::Text(text) if text.strip_suffix('%').and_then(|n| n.trim().parse::<u32>().ok()).is_some_and(|n| n <= 100) => {
-                text.strip_suffix('%').and_then(|n| n.trim().parse().ok()).map(CountOrPercent::Percent)
+            Value::Text(text)
+                if text
+                    .strip_suffix('%')
+                    .and_then(|n| n.trim().parse::<u32>().ok())
+                    .is_some_and(|n| n <= 100) =>
+            {
+                text.strip_suffix('%')
+                    .and_then(|n| n.trim().parse().ok())
+                    .map(CountOrPercent::Percent)
             }
             other => {
                 let shown = match other {
@@ -333,7 +416,10 @@ impl SpecReader<'_> {
                     Value::Integer(n) => n.to_string(),
                     other => other.kind().to_owned(),
                 };
-                let message = format!("`{}` must be a replica count or a percentage such as \"25%\", not {shown}", self.label(key));
+                let message = format!(
+                    "`{}` must be a replica count or a percentage such as \"25%\", not {shown}",
+                    self.label(key)
+                );
                 self.error(&node.span, Some(key), message);
                 None
             }
@@ -343,25 +429,38 @@ impl SpecReader<'_> {
     fn steps(&mut self, key: &str, node: &Node) -> Vec<CanaryStep> {
         let label = self.label(key);
         let Value::List(items) = &node.value else {
-            let message = format!("`{label}` must be a list of steps, not {}", node.value.kind());
-            self.error(&node.span, Some(key), message).hint = Some("for example steps = [{ weight = 10, bake = \"5m\" }]".into());
+            let message = format!(
+                "`{label}` must be a list of steps, not {}",
+                node.value.kind()
+            );
+            self.error(&node.span, Some(key), message).hint =
+                Some("for example steps = [{ weight = 10, bake = \"5m\" }]".into());
             return Vec::new();
         };
         let mut steps = Vec::new();
         for (n, item) in items.iter().enumerate().take(STEPS_MAX + 1) {
             let at = format!("{key}.{n}");
-            let Some(entries) = self.table(&at, item) else { continue };
+            let Some(entries) = self.table(&at, item) else {
+                continue;
+            };
             self.within(&at, |r| {
                 r.reject_unknown_keys(entries, &["weight", "bake"], &label);
                 let get = |name: &str| entries.iter().find(|e| e.key == name).map(|e| &e.node);
                 let weight = get("weight").and_then(|n| r.integer("weight", n, 0, 100));
                 let bake = get("bake").and_then(|n| r.span("bake", n));
                 if get("weight").is_none() {
-                    r.error(&item.span, None, format!("a step of `{label}` has no `weight`")).hint =
-                        Some("for example { weight = 10, bake = \"5m\" }".into());
+                    r.error(
+                        &item.span,
+                        None,
+                        format!("a step of `{label}` has no `weight`"),
+                    )
+                    .hint = Some("for example { weight = 10, bake = \"5m\" }".into());
                 }
                 if let Some(weight) = weight {
-                    steps.push(CanaryStep { weight: weight as u32, bake: bake.unwrap_or(UpdatePolicy::DEFAULT_STEP.bake) });
+                    steps.push(CanaryStep {
+                        weight: weight as u32,
+                        bake: bake.unwrap_or(UpdatePolicy::DEFAULT_STEP.bake),
+                    });
                 }
             });
         }
@@ -374,20 +473,33 @@ impl SpecReader<'_> {
             return self.name("after", node).into_iter().collect();
         }
         let given = self.list("after", node);
-        given.iter().filter_map(|text| self.parsed("after", node, text)).collect()
+        given
+            .iter()
+            .filter_map(|text| self.parsed("after", node, text))
+            .collect()
     }
 
     /// Parses a command line, or a table with `run` and `timeout`.
     pub fn release_command(&mut self, node: &Node) -> Option<ReleaseStep> {
         const TIMEOUT: Span = Span::secs(600);
         if !matches!(node.value, Value::Table(_)) {
-            return self.command_line("release_command", node).map(|run| ReleaseStep { run, timeout: TIMEOUT });
+            return self
+                .command_line("release_command", node)
+                .map(|run| ReleaseStep {
+                    run,
+                    timeout: TIMEOUT,
+                });
         }
         let f = self.nested("release_command", Some(node))?;
         self.within("release_command", |r| {
-            let timeout = f.get("timeout").and_then(|n| r.span("timeout", n)).unwrap_or(TIMEOUT);
+            let timeout = f
+                .get("timeout")
+                .and_then(|n| r.span("timeout", n))
+                .unwrap_or(TIMEOUT);
             match f.get("run") {
-                Some(n) => r.command_line("run", n).map(|run| ReleaseStep { run, timeout }),
+                Some(n) => r
+                    .command_line("run", n)
+                    .map(|run| ReleaseStep { run, timeout }),
                 None => {
                     r.error(&node.span, None, "`release_command` has no `run`");
                     None
@@ -404,15 +516,21 @@ impl SpecReader<'_> {
                 Some((_, text)) if text == "original" => ReconnectKeep::Original,
                 Some((_, text)) if text == "newest" => ReconnectKeep::Newest,
                 Some((n, text)) => {
-                    let message = format!("`disconnect.keep` must be \"original\" or \"newest\", not \"{}\"", printable(&text));
+                    let message = format!(
+                        "`disconnect.keep` must be \"original\" or \"newest\", not \"{}\"",
+                        printable(&text)
+                    );
                     r.error(&n.span, Some("keep"), message);
                     ReconnectKeep::default()
                 }
             };
             match f.get("lost_after") {
-                Some(n) => r.span("lost_after", n).map(|lost_after| DisconnectPolicy { lost_after, keep }),
+                Some(n) => r
+                    .span("lost_after", n)
+                    .map(|lost_after| DisconnectPolicy { lost_after, keep }),
                 None => {
-                    r.error(&node.span, None, "`disconnect` has no `lost_after`").hint = Some("for example lost_after = \"10m\"".into());
+                    r.error(&node.span, None, "`disconnect` has no `lost_after`")
+                        .hint = Some("for example lost_after = \"10m\"".into());
                     None
                 }
             }
@@ -438,55 +556,112 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         after,
         release,
     } = &spec.update;
-    rules.require((1..=1000).contains(parallel), "update.parallel", || "`update.parallel` must be from 1 to 1000".into());
-    rules.spans("update", &[("deadline", *deadline), ("min_ready", *min_ready)]);
-    rules.require(*deadline >= Span::secs(1), "update.deadline", || "`update.deadline` must be at least 1s".into());
-    let percent_fits = |amount: &CountOrPercent| !matches!(amount, CountOrPercent::Percent(n) if *n > 100);
-    for (field, amount) in [("max_surge", max_surge), ("max_unavailable", max_unavailable), ("canary", &Some(*canary))] {
+    rules.require((1..=1000).contains(parallel), "update.parallel", || {
+        "`update.parallel` must be from 1 to 1000".into()
+    });
+    rules.spans(
+        "update",
+        &[("deadline", *deadline), ("min_ready", *min_ready)],
+    );
+    rules.require(*deadline >= Span::secs(1), "update.deadline", || {
+        "`update.deadline` must be at least 1s".into()
+    });
+    let percent_fits =
+        |amount: &CountOrPercent| !matches!(amount, CountOrPercent::Percent(n) if *n > 100);
+    for (field, amount) in [
+        ("max_surge", max_surge),
+        ("max_unavailable", max_unavailable),
+        ("canary", &Some(*canary)),
+    ] {
         let path = format!("update.{field}");
-        rules.require(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` must be at most 100%"));
+        rules.require(amount.as_ref().is_none_or(percent_fits), &path, || {
+            format!("`{path}` must be at most 100%")
+        });
     }
-    let is_zero = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.replicas.unwrap_or(100).max(1)) == 0);
+    let is_zero = |amount: &Option<CountOrPercent>| {
+        amount.is_some_and(|a| a.resolve_floor(spec.replicas.unwrap_or(100).max(1)) == 0)
+    };
     rules.require(!(is_zero(max_surge) && is_zero(max_unavailable)), "update.max_surge", || {
         "`update.max_surge` and `update.max_unavailable` both resolve to 0, so no replica could be updated".into()
     });
-    rules.require(*strategy == Strategy::Rolling || spec.kind != Kind::Daemon, "update.strategy", || {
-        "a daemon is updated node by node: `update.strategy` can only be \"rolling\"".into()
-    });
+    rules.require(
+        *strategy == Strategy::Rolling || spec.kind != Kind::Daemon,
+        "update.strategy",
+        || "a daemon is updated node by node: `update.strategy` can only be \"rolling\"".into(),
+    );
     if *strategy == Strategy::Canary {
-        rules.require(canary.resolve_ceil(100) > 0, "update.canary", || "`update.canary` must be at least 1".into());
-        rules.require(spec.replicas.is_none_or(|copies| copies == 0 || canary.resolve_ceil(copies) <= copies), "update.canary", || {
-            format!("`update.canary` exceeds the workload's replica count of {}", spec.replicas.unwrap_or(0))
+        rules.require(canary.resolve_ceil(100) > 0, "update.canary", || {
+            "`update.canary` must be at least 1".into()
         });
+        rules.require(
+            spec.replicas
+                .is_none_or(|copies| copies == 0 || canary.resolve_ceil(copies) <= copies),
+            "update.canary",
+            || {
+                format!(
+                    "`update.canary` exceeds the workload's replica count of {}",
+                    spec.replicas.unwrap_or(0)
+                )
+            },
+        );
     }
-    rules.require(steps.len() <= STEPS_MAX, "update.steps", || format!("at most {STEPS_MAX} steps are allowed"));
-    rules.require(steps.iter().all(|s| s.weight <= 100), "update.steps", || "a step's `weight` must be at most 100".into());
+    rules.require(steps.len() <= STEPS_MAX, "update.steps", || {
+        format!("at most {STEPS_MAX} steps are allowed")
+    });
+    rules.require(
+        steps.iter().all(|s| s.weight <= 100),
+        "update.steps",
+        || "a step's `weight` must be at most 100".into(),
+    );
     rules.require(steps.is_sorted_by_key(|s| s.weight), "update.steps", || {
         "a step's `weight` must not be lower than that of the previous step".into()
     });
-    rules.require(steps.iter().all(|s| s.bake <= WAIT_MAX), "update.steps", || "a step's `bake` must be at most a week".into());
-    rules.require(*hold <= WAIT_MAX, "update.hold", || "`update.hold` must be at most a week".into());
-    rules.require(after.len() <= AFTER_MAX, "after", || format!("`after` can list at most {AFTER_MAX} workloads"));
+    rules.require(
+        steps.iter().all(|s| s.bake <= WAIT_MAX),
+        "update.steps",
+        || "a step's `bake` must be at most a week".into(),
+    );
+    rules.require(*hold <= WAIT_MAX, "update.hold", || {
+        "`update.hold` must be at most a week".into()
+    });
+    rules.require(after.len() <= AFTER_MAX, "after", || {
+        format!("`after` can list at most {AFTER_MAX} workloads")
+    });
     if let Some(ReleaseStep { run, timeout }) = release {
         let has_program = match run {
             CommandLine::Argv(argv) => argv.first().is_some_and(|p| !p.is_empty()),
             CommandLine::Shell(line) => !line.trim().is_empty(),
         };
-        rules.require(has_program, "release_command", || "`release_command` must specify a program".into());
-        rules.require((Span::secs(1)..=DAY).contains(timeout), "release_command", || {
-            "the timeout of `release_command` must be from 1s to 24h".into()
+        rules.require(has_program, "release_command", || {
+            "`release_command` must specify a program".into()
         });
-        rules.require(spec.kind == super::types::Kind::Service, "release_command", || {
-            "`release_command` is only valid for a service".into()
-        });
+        rules.require(
+            (Span::secs(1)..=DAY).contains(timeout),
+            "release_command",
+            || "the timeout of `release_command` must be from 1s to 24h".into(),
+        );
+        rules.require(
+            spec.kind == super::types::Kind::Service,
+            "release_command",
+            || "`release_command` is only valid for a service".into(),
+        );
     }
-    if let Some(DisconnectPolicy { lost_after, keep: _ }) = &spec.disconnect {
-        rules.require(*lost_after <= WAIT_MAX, "disconnect.lost_after", || "`disconnect.lost_after` must be at most a week".into());
+    if let Some(DisconnectPolicy {
+        lost_after,
+        keep: _,
+    }) = &spec.disconnect
+    {
+        rules.require(*lost_after <= WAIT_MAX, "disconnect.lost_after", || {
+            "`disconnect.lost_after` must be at most a week".into()
+        });
     }
 }
 
 /// Finds a cycle of `after` dependencies through `start` and returns the names along it.
-pub fn find_after_cycle<'a>(after: impl Fn(&Name) -> &'a [Name], start: &Name) -> Option<Vec<Name>> {
+pub fn find_after_cycle<'a>(
+    after: impl Fn(&Name) -> &'a [Name],
+    start: &Name,
+) -> Option<Vec<Name>> {
     let mut path = vec![start.clone()];
     let mut seen = std::collections::BTreeSet::new();
     let mut pending: Vec<(usize, &Name)> = after(start).iter().map(|next| (1, next)).collect();

@@ -38,10 +38,16 @@ fn local(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {
 
 /// Returns the first instant after `at` at which the local time is `minute` minutes past midnight.
 fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
-    let days = std::iter::successors(Some(local(at, zone)?.date()), |date| date.tomorrow().ok()).take(3);
+    let days =
+        std::iter::successors(Some(local(at, zone)?.date()), |date| date.tomorrow().ok()).take(3);
     let timestamp_on = |date: Date| {
-        let zoned = date.at((minute / 60) as i8, (minute % 60) as i8, 0, 0).to_zoned(zone.clone()).ok()?;
-        u64::try_from(zoned.timestamp().as_millisecond()).ok().map(Timestamp)
+        let zoned = date
+            .at((minute / 60) as i8, (minute % 60) as i8, 0, 0)
+            .to_zoned(zone.clone())
+            .ok()?;
+        u64::try_from(zoned.timestamp().as_millisecond())
+            .ok()
+            .map(Timestamp)
     };
     days.filter_map(timestamp_on).find(|next| *next > at)
 }
@@ -57,7 +63,11 @@ impl DailyWindow {
         let time = local(at, zone)?.time();
         let minute = time.hour() as u16 * 60 + time.minute() as u16; // both are small and not negative
         let DailyWindow(MinuteRange { from, until }) = self;
-        let is_open = if from < until { (from..until).contains(&minute) } else { minute >= from || minute < until };
+        let is_open = if from < until {
+            (from..until).contains(&minute)
+        } else {
+            minute >= from || minute < until
+        };
         if is_open { None } else { next(from, zone, at) }
     }
 
@@ -72,7 +82,12 @@ impl FromStr for DailyWindow {
     fn from_str(text: &str) -> Result<Self, WindowError> {
         let minute = |part: &str| {
             let (hour, minute) = part.trim().split_once(':')?;
-            let number = |digits: &str| digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse::<u16>().ok())?;
+            let number = |digits: &str| {
+                digits
+                    .bytes()
+                    .all(|b| b.is_ascii_digit())
+                    .then(|| digits.parse::<u16>().ok())?
+            };
             let hour = number(hour)?;
             let minute = number(minute).filter(|minute| *minute < 60)?;
             (hour < 24 || (hour, minute) == (24, 0)).then(|| hour * 60 + minute)
@@ -90,7 +105,14 @@ impl FromStr for DailyWindow {
 impl fmt::Display for DailyWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DailyWindow(MinuteRange { from, until }) = self;
-        write!(f, "{:02}:{:02}-{:02}:{:02}", from / 60, from % 60, until / 60, until % 60)
+        write!(
+            f,
+            "{:02}:{:02}-{:02}:{:02}",
+            from / 60,
+            from % 60,
+            until / 60,
+            until % 60
+        )
     }
 }
 
@@ -122,8 +144,22 @@ mod tests {
         for text in ["22:00-06:00", "00:00-05:30"] {
             assert_eq!(text.parse::<DailyWindow>().unwrap().to_string(), text);
         }
-        assert_eq!("9:05 - 24:00".parse::<DailyWindow>().unwrap().to_string(), "09:05-00:00");
-        for bad in ["", "22-6", "22:00", "22:00-22:00", "24:00-00:00", "25:00-06:00", "24:01-06:00", "1:60-2:00", "+1:00-2:00", "a:b-c:d"] {
+        assert_eq!(
+            "9:05 - 24:00".parse::<DailyWindow>().unwrap().to_string(),
+            "09:05-00:00"
+        );
+        for bad in [
+            "",
+            "22-6",
+            "22:00",
+            "22:00-22:00",
+            "24:00-00:00",
+            "25:00-06:00",
+            "24:01-06:00",
+            "1:60-2:00",
+            "+1:00-2:00",
+            "a:b-c:d",
+        ] {
             assert!(bad.parse::<DailyWindow>().is_err(), "{bad}");
         }
     }
@@ -133,15 +169,31 @@ mod tests {
         let berlin = TimeZoneDatabase::bundled().get("Europe/Berlin").unwrap();
         let night: DailyWindow = "22:00-06:00".parse().unwrap();
         let opens = |time| night.opens(&berlin, at(time));
-        assert_eq!(opens("2026-07-01T12:00:00Z"), Some(at("2026-07-01T20:00:00Z")));
-        assert_eq!(opens("2026-07-01T19:59:59.999Z"), Some(at("2026-07-01T20:00:00Z")));
-        for open in ["2026-07-01T20:00:00Z", "2026-07-01T23:00:00Z", "2026-07-02T03:59:59.999Z"] {
+        assert_eq!(
+            opens("2026-07-01T12:00:00Z"),
+            Some(at("2026-07-01T20:00:00Z"))
+        );
+        assert_eq!(
+            opens("2026-07-01T19:59:59.999Z"),
+            Some(at("2026-07-01T20:00:00Z"))
+        );
+        for open in [
+            "2026-07-01T20:00:00Z",
+            "2026-07-01T23:00:00Z",
+            "2026-07-02T03:59:59.999Z",
+        ] {
             assert_eq!(opens(open), None, "{open}");
             assert_eq!(night.closes(&berlin, at(open)), at("2026-07-02T04:00:00Z"));
         }
-        assert_eq!(opens("2026-07-02T04:00:00Z"), Some(at("2026-07-02T20:00:00Z")));
+        assert_eq!(
+            opens("2026-07-02T04:00:00Z"),
+            Some(at("2026-07-02T20:00:00Z"))
+        );
         // In winter it opens an hour later in UTC, including on the day of the clock change.
-        assert_eq!(opens("2026-10-25T12:00:00Z"), Some(at("2026-10-25T21:00:00Z")));
+        assert_eq!(
+            opens("2026-10-25T12:00:00Z"),
+            Some(at("2026-10-25T21:00:00Z"))
+        );
     }
 
     #[test]

@@ -24,12 +24,18 @@ pub struct Anomaly {
 
 /// Compares the mean of the last sample with the same time of earlier days.
 pub fn check(samples: &[Sample]) -> Option<Anomaly> {
-    let last = samples.last().filter(|last| last.at.saturating_sub(samples[0].at) >= DAYS_MIN * DAY)?;
+    let last = samples
+        .last()
+        .filter(|last| last.at.saturating_sub(samples[0].at) >= DAYS_MIN * DAY)?;
     let is_comparable = |sample: &&Sample| {
         let age = last.at.saturating_sub(sample.at) + TIME_OF_DAY_TOLERANCE;
         age >= DAY && age % DAY <= 2 * TIME_OF_DAY_TOLERANCE
     };
-    let mut usual: Vec<f64> = samples.iter().filter(is_comparable).map(|sample| sample.mean).collect();
+    let mut usual: Vec<f64> = samples
+        .iter()
+        .filter(is_comparable)
+        .map(|sample| sample.mean)
+        .collect();
     if usual.len() < 6 {
         return None;
     }
@@ -37,9 +43,15 @@ pub fn check(samples: &[Sample]) -> Option<Anomaly> {
     let mut all: Vec<f64> = samples.iter().map(|sample| sample.mean).collect();
     let low = quantile(&mut usual, 0.0);
     let high = quantile(&mut usual, 1.0);
-    let spread = (quantile(&mut all, 0.95) - quantile(&mut all, 1.0 - 0.95)).max(SPREAD_MIN * expected.abs()).max(high - low);
+    let spread = (quantile(&mut all, 0.95) - quantile(&mut all, 1.0 - 0.95))
+        .max(SPREAD_MIN * expected.abs())
+        .max(high - low);
     let score = (low - last.mean).max(last.mean - high) / spread.max(1e-9);
-    (score > SCORE_MIN).then_some(Anomaly { value: last.mean, expected, score })
+    (score > SCORE_MIN).then_some(Anomaly {
+        value: last.mean,
+        expected,
+        score,
+    })
 }
 
 #[cfg(test)]
@@ -50,8 +62,16 @@ mod tests {
 
     /// Checks the value `last` at hour `hours`, after days that are busy from 08:00 to 18:00.
     fn check_at(hours: u64, last: f64) -> Option<Anomaly> {
-        let usual = |hour: u64| if (8..18).contains(&(hour % 24)) { 100.0 } else { 10.0 };
-        check(&series(hours + 1, HOUR, |hour| if hour == hours { last } else { usual(hour) }))
+        let usual = |hour: u64| {
+            if (8..18).contains(&(hour % 24)) {
+                100.0
+            } else {
+                10.0
+            }
+        };
+        check(&series(hours + 1, HOUR, |hour| {
+            if hour == hours { last } else { usual(hour) }
+        }))
     }
 
     #[test]

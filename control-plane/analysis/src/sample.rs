@@ -16,5 +16,11 @@ pub struct Sample {
 /// Returns a series whose mean and peak are both `value(n)` in step `n`.
 #[cfg(test)]
 pub(crate) fn series(steps: u64, step: u64, value: impl Fn(u64) -> f64) -> Vec<Sample> {
-    (0..steps).map(|n| Sample { at: n * step, mean: value(n), peak: value(n) }).collect()
+    (0..steps)
+        .map(|n| Sample {
+            at: n * step,
+            mean: value(n),
+            peak: value(n),
+        })
+        .collect()
 }

@@ -53,12 +53,25 @@ impl Scaler {
         wanted.max(input.min).min(input.max)
     }
 
-    fn follow(&mut self, now: u64, demand: f64, Input { current, down_after, .. }: &Input) -> u32 {
-        let (since, last) = self.watched.filter(|(_, last)| (*last..=last + GAP_MAX).contains(&now)).unwrap_or((now, now));
+    fn follow(
+        &mut self,
+        now: u64,
+        demand: f64,
+        Input {
+            current,
+            down_after,
+            ..
+        }: &Input,
+    ) -> u32 {
+        let (since, last) = self
+            .watched
+            .filter(|(_, last)| (*last..=last + GAP_MAX).contains(&now))
+            .unwrap_or((now, now));
         self.watched = Some((since, now));
         let highest = self.highest.push(now, demand, *down_after);
         let lowest = -self.lowest.push(now, -demand, JUMP_WINDOW);
-        self.jump = (self.jump * 0.5_f64.powf((now - last) as f64 / JUMP_HALF_LIFE as f64)).max((demand - lowest) / lowest.max(1.0));
+        self.jump = (self.jump * 0.5_f64.powf((now - last) as f64 / JUMP_HALF_LIFE as f64))
+            .max((demand - lowest) / lowest.max(1.0));
         let capacity = 1.0 + (TOLERANCE - JUMP_SHARE * self.jump).max(0.0);
         // The small offset keeps a rounding error from costing a replica.
         let replicas_for = |demand: f64| (demand / capacity - 1e-6).ceil() as u32;
@@ -79,7 +92,11 @@ struct SlidingMax(VecDeque<(u64, f64)>);
 impl SlidingMax {
     /// Adds a value and returns the maximum of the last `window`.
     fn push(&mut self, now: u64, value: f64, window: u64) -> f64 {
-        while self.0.pop_back_if(|(at, earlier)| *earlier <= value || *at > now).is_some() {}
+        while self
+            .0
+            .pop_back_if(|(at, earlier)| *earlier <= value || *at > now)
+            .is_some()
+        {}
         while self.0.pop_front_if(|(at, _)| *at + window < now).is_some() {}
         self.0.push_back((now, value));
         self.0[0].1
@@ -94,7 +111,16 @@ mod tests {
     fn counts(mut current: u32, demands: &[Option<f64>]) -> Vec<u32> {
         let mut scaler = Scaler::default();
         let decide = |(minute, demand): (u64, &Option<f64>)| {
-            current = scaler.decide(minute * MINUTE, &Input { current, demand: *demand, min: 1, max: 10, down_after: 3 * MINUTE });
+            current = scaler.decide(
+                minute * MINUTE,
+                &Input {
+                    current,
+                    demand: *demand,
+                    min: 1,
+                    max: 10,
+                    down_after: 3 * MINUTE,
+                },
+            );
             current
         };
         (0..).zip(demands).map(decide).collect()
@@ -102,18 +128,29 @@ mod tests {
 
     #[test]
     fn scales_up_at_once_and_down_after_the_delay() {
-        assert_eq!(counts(1, &[0.5, 4.0, 99.0, 0.0, 0.0, 0.0, 0.0].map(Some)), [1, 4, 10, 10, 10, 10, 1]);
+        assert_eq!(
+            counts(1, &[0.5, 4.0, 99.0, 0.0, 0.0, 0.0, 0.0].map(Some)),
+            [1, 4, 10, 10, 10, 10, 1]
+        );
     }
 
     #[test]
     fn noise_around_a_boundary_does_not_flap() {
-        let demands: Vec<_> = (0..60).map(|n| Some(if n % 10 == 0 { 4.55 } else { 4.4 })).collect();
+        let demands: Vec<_> = (0..60)
+            .map(|n| Some(if n % 10 == 0 { 4.55 } else { 4.4 }))
+            .collect();
         assert_eq!(counts(5, &demands), [5; 60]);
     }
 
     #[test]
     fn missing_metrics_hold_the_count_and_restart_the_delay() {
         let low = Some(0.1);
-        assert_eq!(counts(5, &[low, low, low, None, Some(f64::NAN), low, low, low, low]), [5, 5, 5, 5, 5, 5, 5, 5, 1]);
+        assert_eq!(
+            counts(
+                5,
+                &[low, low, low, None, Some(f64::NAN), low, low, low, low]
+            ),
+            [5, 5, 5, 5, 5, 5, 5, 5, 1]
+        );
     }
 }

@@ -38,11 +38,18 @@ pub struct TooLittleData {
 }
 
 /// Recommends a limit from hourly samples: the peak of the last week, plus a margin that grows with the usage's volatility.
-pub fn recommend(resource: Resource, samples: &[Sample], now: u64) -> Result<Sizing, TooLittleData> {
+pub fn recommend(
+    resource: Resource,
+    samples: &[Sample],
+    now: u64,
+) -> Result<Sizing, TooLittleData> {
     let recent = &samples[samples.partition_point(|sample| sample.at + WINDOW < now)..];
     let span = recent.len() as u64 * HOUR;
     if span < HISTORY_MIN {
-        return Err(TooLittleData { have: span, need: HISTORY_MIN });
+        return Err(TooLittleData {
+            have: span,
+            need: HISTORY_MIN,
+        });
     }
     // Short bursts of CPU are common and invisible in the samples.
     let margin = if resource == Resource::Cpu { 0.2 } else { 0.05 };
@@ -52,13 +59,22 @@ pub fn recommend(resource: Resource, samples: &[Sample], now: u64) -> Result<Siz
     let mut crossings = 0_u32;
     for (n, sample) in recent.iter().enumerate() {
         crossings += u32::from(sample.peak > limit && sample.at >= recent[0].at + HISTORY_MIN);
-        if let Some(previous) = n.checked_sub(1).map(|n| recent[n].peak).filter(|previous| *previous > 0.0) {
+        if let Some(previous) = n
+            .checked_sub(1)
+            .map(|n| recent[n].peak)
+            .filter(|previous| *previous > 0.0)
+        {
             rise = rise.max(sample.peak / previous - 1.0);
         }
         peak = peak.max(sample.peak);
         limit = peak * (1.0 + margin + (RISE_SHARE * rise).min(RISE_MARGIN_MAX));
     }
-    Ok(Sizing { limit, peak, risk: f64::from(crossings + 1) / (recent.len() + 1) as f64, span })
+    Ok(Sizing {
+        limit,
+        peak,
+        risk: f64::from(crossings + 1) / (recent.len() + 1) as f64,
+        span,
+    })
 }
 
 #[cfg(test)]
@@ -73,7 +89,13 @@ mod tests {
 
     #[test]
     fn less_than_a_day_is_too_little() {
-        assert_eq!(memory(23, |_| 100.0), Err(TooLittleData { have: 23 * HOUR, need: DAY }));
+        assert_eq!(
+            memory(23, |_| 100.0),
+            Err(TooLittleData {
+                have: 23 * HOUR,
+                need: DAY
+            })
+        );
         let stopped_long_ago = recommend(Resource::Cpu, &series(48, HOUR, |_| 1.0), 30 * DAY);
         assert_eq!(stopped_long_ago, Err(TooLittleData { have: 0, need: DAY }));
     }
@@ -83,7 +105,10 @@ mod tests {
         let with_spike = |hours| memory(hours, |n| if n == 30 { 200.0 } else { 100.0 }).unwrap();
         let steady = memory(100, |_| 100.0).unwrap();
         let recent = with_spike(100);
-        assert_eq!([steady, recent, with_spike(200)].map(|sizing| sizing.limit.round()), [105.0, 230.0, 105.0]);
+        assert_eq!(
+            [steady, recent, with_spike(200)].map(|sizing| sizing.limit.round()),
+            [105.0, 230.0, 105.0]
+        );
         assert!(steady.risk > 0.0 && recent.risk > steady.risk);
     }
 }

@@ -23,23 +23,47 @@ pub struct Forecast {
 
 /// Extrapolates the means with the Theil-Sen estimator. Returns `None` unless they grow steadily and still do.
 pub fn forecast(samples: &[Sample], limit: f64) -> Option<Forecast> {
-    let current = samples.last().filter(|_| samples.len() >= SAMPLES_MIN)?.mean;
+    let current = samples
+        .last()
+        .filter(|_| samples.len() >= SAMPLES_MIN)?
+        .mean;
     let chunks = samples.rchunks(samples.len().div_ceil(POINTS_MAX)).rev();
     // The lowest value of each chunk ignores short peaks, such as garbage that is about to be collected.
-    let points: Vec<Sample> = chunks.filter_map(|chunk| chunk.iter().min_by(|a, b| a.mean.total_cmp(&b.mean)).copied()).collect();
+    let points: Vec<Sample> = chunks
+        .filter_map(|chunk| {
+            chunk
+                .iter()
+                .min_by(|a, b| a.mean.total_cmp(&b.mean))
+                .copied()
+        })
+        .collect();
     let mut all = slopes(&points);
     let rising = all.iter().filter(|slope| **slope > 0.0).count();
     let rate = median(&mut all);
-    let recent_rate = median(&mut slopes(&points[points.len() - (points.len() / 3).max(3)..]));
-    let is_steady = rate > 0.0 && rising as f64 >= RISING_SHARE_MIN * all.len() as f64 && recent_rate >= RECENT_RATE_MIN * rate;
+    let recent_rate = median(&mut slopes(
+        &points[points.len() - (points.len() / 3).max(3)..],
+    ));
+    let is_steady = rate > 0.0
+        && rising as f64 >= RISING_SHARE_MIN * all.len() as f64
+        && recent_rate >= RECENT_RATE_MIN * rate;
     // The cast saturates, so a negative time becomes 0.
-    is_steady.then(|| Forecast { per_hour: rate * HOUR as f64, current, reaches_in: ((limit - current) / rate) as u64 })
+    is_steady.then(|| Forecast {
+        per_hour: rate * HOUR as f64,
+        current,
+        reaches_in: ((limit - current) / rate) as u64,
+    })
 }
 
 /// Returns the growth per millisecond between every two points.
 fn slopes(points: &[Sample]) -> Vec<f64> {
-    let pairs = points.iter().enumerate().flat_map(|(n, a)| points[n + 1..].iter().map(move |b| (a, b)));
-    pairs.filter(|(a, b)| b.at > a.at).map(|(a, b)| (b.mean - a.mean) / (b.at - a.at) as f64).collect()
+    let pairs = points
+        .iter()
+        .enumerate()
+        .flat_map(|(n, a)| points[n + 1..].iter().map(move |b| (a, b)));
+    pairs
+        .filter(|(a, b)| b.at > a.at)
+        .map(|(a, b)| (b.mean - a.mean) / (b.at - a.at) as f64)
+        .collect()
 }
 
 #[cfg(test)]
@@ -50,9 +74,19 @@ mod tests {
 
     #[test]
     fn steady_growth_is_extrapolated_despite_spikes() {
-        let samples = series(101, HOUR, |n| 100.0 + 2.0 * n as f64 + if n % 7 == 3 { 500.0 } else { 0.0 });
-        let Forecast { per_hour, current, reaches_in } = forecast(&samples, 400.0).unwrap();
-        assert!((per_hour - 2.0).abs() < 1e-9 && current == 300.0 && reaches_in.abs_diff(50 * HOUR) <= 1);
+        let samples = series(101, HOUR, |n| {
+            100.0 + 2.0 * n as f64 + if n % 7 == 3 { 500.0 } else { 0.0 }
+        });
+        let Forecast {
+            per_hour,
+            current,
+            reaches_in,
+        } = forecast(&samples, 400.0).unwrap();
+        assert!(
+            (per_hour - 2.0).abs() < 1e-9
+                && current == 300.0
+                && reaches_in.abs_diff(50 * HOUR) <= 1
+        );
         assert_eq!(forecast(&samples, 200.0).unwrap().reaches_in, 0);
     }
 
@@ -69,6 +103,10 @@ mod tests {
         for (name, shape) in shapes {
             assert_eq!(forecast(&series(100, HOUR, shape), 1000.0), None, "{name}");
         }
-        assert_eq!(forecast(&series(5, HOUR, |n| n as f64), 10.0), None, "too few samples");
+        assert_eq!(
+            forecast(&series(5, HOUR, |n| n as f64), 10.0),
+            None,
+            "too few samples"
+        );
     }
 }

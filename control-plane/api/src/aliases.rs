@@ -22,16 +22,32 @@ pub(crate) fn add_to_schema(name: &str, schema: &mut Value) {
 }
 
 fn add_property(schema: &mut Value, alias: &FieldAlias, write_only: bool) {
-    let FieldAlias { released, standard, .. } = *alias;
-    for part in schema.get_mut("allOf").and_then(Value::as_array_mut).into_iter().flatten() {
+    let FieldAlias {
+        released, standard, ..
+    } = *alias;
+    for part in schema
+        .get_mut("allOf")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
         add_property(part, alias, write_only);
     }
-    let Some(Value::Object(properties)) = schema.get_mut("properties") else { return };
-    let Some(mut property) = properties.get(released).cloned() else { return };
-    let mut about = property["description"].as_str().map(|text| format!("{text} ")).unwrap_or_default();
+    let Some(Value::Object(properties)) = schema.get_mut("properties") else {
+        return;
+    };
+    let Some(mut property) = properties.get(released).cloned() else {
+        return;
+    };
+    let mut about = property["description"]
+        .as_str()
+        .map(|text| format!("{text} "))
+        .unwrap_or_default();
     about.push_str(&format!("The standard name of `{released}`."));
     if write_only {
-        about.push_str(&format!(" Set only one of the two. Responses use `{released}`."));
+        about.push_str(&format!(
+            " Set only one of the two. Responses use `{released}`."
+        ));
         property["writeOnly"] = true.into();
     }
     property["description"] = about.into();
@@ -40,8 +56,13 @@ fn add_property(schema: &mut Value, alias: &FieldAlias, write_only: bool) {
 
 /// Renames the standard names in `object`, an instance of `schema`, to the released ones.
 pub(crate) fn rename_to_released(schema: &str, object: &mut Value) -> Result<(), ApiError> {
-    let Value::Object(object) = object else { return Ok(()) };
-    for alias in REQUEST_ALIASES.iter().filter(|alias| (alias.schema)() == schema) {
+    let Value::Object(object) = object else {
+        return Ok(());
+    };
+    for alias in REQUEST_ALIASES
+        .iter()
+        .filter(|alias| (alias.schema)() == schema)
+    {
         if let Some(value) = object.remove(alias.standard)
             && object.insert(alias.released.to_owned(), value).is_some()
         {
@@ -55,10 +76,18 @@ pub(crate) fn rename_to_released(schema: &str, object: &mut Value) -> Result<(),
 pub(crate) fn explain_duplicate(error: &serde_json::Error) -> Option<ApiError> {
     let text = error.to_string();
     let field = text.strip_prefix("duplicate field `")?.split('`').next()?;
-    REQUEST_ALIASES.iter().find(|alias| alias.released == field).map(set_twice)
+    REQUEST_ALIASES
+        .iter()
+        .find(|alias| alias.released == field)
+        .map(set_twice)
 }
 
 fn set_twice(alias: &FieldAlias) -> ApiError {
-    let FieldAlias { released, standard, .. } = alias;
-    ApiError::bad_request(format!("`{standard}` is set twice: `{released}` is its older name")).hint(format!("set only `{standard}`"))
+    let FieldAlias {
+        released, standard, ..
+    } = alias;
+    ApiError::bad_request(format!(
+        "`{standard}` is set twice: `{released}` is its older name"
+    ))
+    .hint(format!("set only `{standard}`"))
 }

@@ -5,7 +5,10 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, VARY};
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY,
+    CONTENT_TYPE, VARY,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 
 /// One embedded file.
@@ -41,8 +44,15 @@ pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
         return Some(file_response(file, request.headers()));
     }
     let first = path.split('/').next().unwrap_or_default();
-    let accepts = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    if API_PREFIXES.contains(&first) || path.starts_with(HASHED_PREFIX) || !accepts.contains("text/html") {
+    let accepts = request
+        .headers()
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    if API_PREFIXES.contains(&first)
+        || path.starts_with(HASHED_PREFIX)
+        || !accepts.contains("text/html")
+    {
         return None;
     }
     // The console routes on the client, so every page path serves the index.
@@ -51,7 +61,13 @@ pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
         None => {
             let mut response = Response::new(Body::from(NOT_BUILT_PAGE));
             *response.status_mut() = StatusCode::NOT_FOUND;
-            set_headers(&mut response, [(CONTENT_TYPE, "text/html; charset=utf-8"), (CACHE_CONTROL, "no-store")]);
+            set_headers(
+                &mut response,
+                [
+                    (CONTENT_TYPE, "text/html; charset=utf-8"),
+                    (CACHE_CONTROL, "no-store"),
+                ],
+            );
             response
         }
     })
@@ -63,13 +79,31 @@ pub fn is_built() -> bool {
 }
 
 fn file_response(file: &File, headers: &HeaderMap) -> Response {
-    let mut encodings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    let brotli = file.brotli.filter(|_| encodings.any(|encoding| encoding.split(';').next().unwrap_or_default().trim() == "br"));
+    let mut encodings = headers
+        .get_all(ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    let brotli = file.brotli.filter(|_| {
+        encodings.any(|encoding| encoding.split(';').next().unwrap_or_default().trim() == "br")
+    });
     let mut response = Response::new(Body::from(brotli.unwrap_or(file.bytes)));
-    let cache = if file.path.starts_with(HASHED_PREFIX) { "public, max-age=31536000, immutable" } else { "no-cache" };
-    set_headers(&mut response, [(CONTENT_TYPE, content_type(file.path)), (CACHE_CONTROL, cache)]);
+    let cache = if file.path.starts_with(HASHED_PREFIX) {
+        "public, max-age=31536000, immutable"
+    } else {
+        "no-cache"
+    };
+    set_headers(
+        &mut response,
+        [
+            (CONTENT_TYPE, content_type(file.path)),
+            (CACHE_CONTROL, cache),
+        ],
+    );
     if brotli.is_some() {
-        response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("br"));
+        response
+            .headers_mut()
+            .insert(CONTENT_ENCODING, HeaderValue::from_static("br"));
     }
     response
 }
@@ -77,7 +111,9 @@ fn file_response(file: &File, headers: &HeaderMap) -> Response {
 fn set_headers(response: &mut Response, values: [(HeaderName, &'static str); 2]) {
     let fixed = [(CONTENT_SECURITY_POLICY, POLICY), (VARY, "accept-encoding")];
     for (name, value) in values.into_iter().chain(fixed) {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
     }
 }
 
@@ -97,7 +133,11 @@ mod tests {
     use super::*;
 
     fn serve_request(method: Method, path: &str, accept: &str) -> Option<Response> {
-        let request = Request::builder().method(method).uri(path).header(ACCEPT, accept).body(());
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(ACCEPT, accept)
+            .body(());
         try_serve(&request.unwrap_or_else(|error| panic!("{error}")))
     }
 
@@ -105,7 +145,8 @@ mod tests {
     fn only_page_requests_get_the_index() {
         let html = "text/html,application/xhtml+xml";
         for path in ["/", "/services/shop/dev/web", "/nodes"] {
-            let response = serve_request(Method::GET, path, html).unwrap_or_else(|| panic!("{path} should be served as a page"));
+            let response = serve_request(Method::GET, path, html)
+                .unwrap_or_else(|| panic!("{path} should be served as a page"));
             assert_eq!(response.headers()[CONTENT_SECURITY_POLICY], POLICY);
             assert_eq!(response.status() == StatusCode::OK, is_built());
         }

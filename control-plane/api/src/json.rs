@@ -28,8 +28,14 @@ const UNEXPECTED_ARRAY_MESSAGE: &str = "an array, but an object is expected";
 const PROBED_BYTES_MAX: usize = 16 * BODY_MAX;
 
 /// Reads a body with a JSON content type. With `optional`, an empty body is accepted too, whatever its content type.
-pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) -> Result<Vec<u8>, ApiError> {
-    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+pub(crate) async fn body_bytes(
+    headers: &HeaderMap,
+    body: Body,
+    optional: bool,
+) -> Result<Vec<u8>, ApiError> {
+    let kind = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
     let is_json = kind.is_some_and(|kind| {
         let essence = kind.split(';').next().unwrap_or_default().trim();
         essence.eq_ignore_ascii_case("application/json")
@@ -39,8 +45,14 @@ pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) 
     }
     let bytes = match Limited::new(body, BODY_MAX).collect().await {
         Ok(collected) => collected.to_bytes().to_vec(),
-        Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => return Err(ApiError::too_large(BODY_MAX)),
-        Err(error) => return Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
+        Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {
+            return Err(ApiError::too_large(BODY_MAX));
+        }
+        Err(error) => {
+            return Err(ApiError::bad_request(format!(
+                "failed to read the request body: {error}"
+            )));
+        }
     };
     if optional && !bytes.is_empty() && !is_json {
         return Err(ApiError::unsupported_media(kind));
@@ -51,12 +63,17 @@ pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) 
 /// Deserializes a body, rejecting unknown fields.
 pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, ApiError> {
     if depth_exceeds(bytes, DEPTH_MAX) {
-        return Err(ApiError::bad_request(format!("the request body is nested more than {DEPTH_MAX} levels deep")));
+        return Err(ApiError::bad_request(format!(
+            "the request body is nested more than {DEPTH_MAX} levels deep"
+        )));
     }
-    let given: Value =
-        serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("the request body is not valid JSON: {error}")))?;
-    let value: T = serde_json::from_slice(bytes)
-        .map_err(|error| explain_duplicate(&error).unwrap_or_else(|| ApiError::bad_request(format!("invalid request body: {error}"))))?;
+    let given: Value = serde_json::from_slice(bytes).map_err(|error| {
+        ApiError::bad_request(format!("the request body is not valid JSON: {error}"))
+    })?;
+    let value: T = serde_json::from_slice(bytes).map_err(|error| {
+        explain_duplicate(&error)
+            .unwrap_or_else(|| ApiError::bad_request(format!("invalid request body: {error}")))
+    })?;
     let round_tripped = serde_json::to_value(&value).map_err(ApiError::internal)?;
     let mut unknown = Vec::new();
     unknown_keys(&given, &round_tripped, &mut String::new(), &mut unknown);
@@ -73,7 +90,8 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
         if probe_with(Value::from(-1.5e300)).as_ref() == Some(&round_tripped) {
             return true;
         }
-        let is_list = given.pointer(&field.pointer).is_some_and(Value::is_array) && probe_with(Value::Object(Map::new())).is_some();
+        let is_list = given.pointer(&field.pointer).is_some_and(Value::is_array)
+            && probe_with(Value::Object(Map::new())).is_some();
         if is_list {
             field.message = UNEXPECTED_ARRAY_MESSAGE.into();
         }
@@ -91,7 +109,11 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
 }
 
 /// Round-trips the body with the field at `pointer` replaced by `other`. Returns `None` if deserialization fails.
-fn round_trip_with<T: DeserializeOwned + Serialize>(given: &Value, pointer: &str, other: Value) -> Option<Value> {
+fn round_trip_with<T: DeserializeOwned + Serialize>(
+    given: &Value,
+    pointer: &str,
+    other: Value,
+) -> Option<Value> {
     let mut probe = given.clone();
     *probe.pointer_mut(pointer)? = other;
     // Decoding the `Value` directly would compile a second decoder for every request type.
@@ -134,7 +156,12 @@ fn depth_exceeds(bytes: &[u8], limit: usize) -> bool {
 ///
 /// This works for any type without `deny_unknown_fields`, which cannot be combined with `flatten`. A key with a null
 /// value is allowed: it means "unset".
-fn unknown_keys(given: &Value, round_tripped: &Value, path: &mut String, unknown: &mut Vec<FieldError>) {
+fn unknown_keys(
+    given: &Value,
+    round_tripped: &Value,
+    path: &mut String,
+    unknown: &mut Vec<FieldError>,
+) {
     match (given, round_tripped) {
         (Value::Object(given), Value::Object(round_tripped)) => {
             for (key, value) in given {
@@ -142,10 +169,16 @@ fn unknown_keys(given: &Value, round_tripped: &Value, path: &mut String, unknown
                 path.push('/');
                 path.push_str(&key.replace('~', "~0").replace('/', "~1"));
                 // A field that was given by its standard name is serialized under the released one.
-                match round_tripped.get(key).or_else(|| round_tripped.get(released_request_field(key)?)) {
+                match round_tripped
+                    .get(key)
+                    .or_else(|| round_tripped.get(released_request_field(key)?))
+                {
                     Some(round_tripped) => unknown_keys(value, round_tripped, path, unknown),
                     None if value.is_null() => {}
-                    None => unknown.push(FieldError { pointer: path.clone(), message: UNKNOWN_FIELD_MESSAGE.into() }),
+                    None => unknown.push(FieldError {
+                        pointer: path.clone(),
+                        message: UNKNOWN_FIELD_MESSAGE.into(),
+                    }),
                 }
                 path.truncate(length);
             }
@@ -158,7 +191,10 @@ fn unknown_keys(given: &Value, round_tripped: &Value, path: &mut String, unknown
                 path.truncate(length);
             }
         }
-        (Value::Array(_), Value::Object(_)) => unknown.push(FieldError { pointer: path.clone(), message: UNEXPECTED_ARRAY_MESSAGE.into() }),
+        (Value::Array(_), Value::Object(_)) => unknown.push(FieldError {
+            pointer: path.clone(),
+            message: UNEXPECTED_ARRAY_MESSAGE.into(),
+        }),
         _ => {}
     }
 }
@@ -189,19 +225,42 @@ mod tests {
 
     #[test]
     fn unknown_fields_are_named() {
-        assert_eq!(parse::<ScaleRequest>(br#"{"copies":3}"#).unwrap().copies, Some(3));
+        assert_eq!(
+            parse::<ScaleRequest>(br#"{"copies":3}"#).unwrap().copies,
+            Some(3)
+        );
         let error = parse::<ScaleRequest>(br#"{"copies":3,"cop/ies":4}"#).unwrap_err();
         assert_eq!(error.status.as_u16(), 422);
         assert_eq!(error.errors[0].pointer, "/cop~1ies");
-        assert_eq!(parse::<ScaleRequest>(br#"{"copies":-1}"#).unwrap_err().status.as_u16(), 400);
+        assert_eq!(
+            parse::<ScaleRequest>(br#"{"copies":-1}"#)
+                .unwrap_err()
+                .status
+                .as_u16(),
+            400
+        );
     }
 
     #[test]
     fn field_set_to_its_default_is_accepted() {
         let request = parse::<JoinTokenRequest>(br#"{"role":"agent","uses":null}"#).unwrap();
-        assert_eq!(request, JoinTokenRequest { ttl: None, role: Role::Agent, uses: None });
+        assert_eq!(
+            request,
+            JoinTokenRequest {
+                ttl: None,
+                role: Role::Agent,
+                uses: None
+            }
+        );
         let error = parse::<JoinTokenRequest>(br#"{"role":"agent","rolle":"agent"}"#).unwrap_err();
-        assert_eq!(error.errors.iter().map(|field| &*field.pointer).collect::<Vec<_>>(), ["/rolle"]);
+        assert_eq!(
+            error
+                .errors
+                .iter()
+                .map(|field| &*field.pointer)
+                .collect::<Vec<_>>(),
+            ["/rolle"]
+        );
     }
 
     #[test]
@@ -235,17 +294,30 @@ mod tests {
         ] {
             let error = parse::<Outer>(body.as_bytes()).err().unwrap();
             assert_eq!(
-                (error.status.as_u16(), &*error.errors[0].pointer, &*error.errors[0].message),
+                (
+                    error.status.as_u16(),
+                    &*error.errors[0].pointer,
+                    &*error.errors[0].message
+                ),
                 (422, pointer, UNEXPECTED_ARRAY_MESSAGE),
                 "{body}"
             );
         }
-        assert_eq!(parse::<JoinTokenRequest>(b"[]").unwrap_err().status.as_u16(), 422);
+        assert_eq!(
+            parse::<JoinTokenRequest>(b"[]")
+                .unwrap_err()
+                .status
+                .as_u16(),
+            422
+        );
     }
 
     #[test]
     fn unknown_fields_in_a_deploy_request_are_rejected() {
-        let error = parse::<DeployRequest>(br#"{"project":"a","environment":"b","workloads":{},"x":{"y":1}}"#).unwrap_err();
+        let error = parse::<DeployRequest>(
+            br#"{"project":"a","environment":"b","workloads":{},"x":{"y":1}}"#,
+        )
+        .unwrap_err();
         assert_eq!(error.errors[0].pointer, "/x");
     }
 }

@@ -11,7 +11,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 use optimus_api_types::environments::PromoteRequest;
 use optimus_api_types::v1::{
-    Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse, RunRequest, RunResponse, SecretRequest,
+    Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse,
+    RunRequest, RunResponse, SecretRequest,
 };
 use optimus_common::artifact::Digest;
 use optimus_common::env::Env;
@@ -44,13 +45,34 @@ struct PromoteWarnings {
 }
 
 impl PipelineApi for LocalApi {
-    fn read_project_file(&self, caller: Caller, request: &ReadFileRequest) -> Call<ReadFileResponse> {
-        parse_body(self.send_json(caller, Method::POST, "/v1/project-files:read".into(), request))
+    fn read_project_file(
+        &self,
+        caller: Caller,
+        request: &ReadFileRequest,
+    ) -> Call<ReadFileResponse> {
+        parse_body(self.send_json(
+            caller,
+            Method::POST,
+            "/v1/project-files:read".into(),
+            request,
+        ))
     }
 
-    fn upload_artifact_part(&self, caller: Caller, digest: Digest, offset: usize, size: usize, part: Bytes) -> Call<Artifact> {
+    fn upload_artifact_part(
+        &self,
+        caller: Caller,
+        digest: Digest,
+        offset: usize,
+        size: usize,
+        part: Bytes,
+    ) -> Call<Artifact> {
         let path = format!("/v1/artifacts/{digest}?offset={offset}&size={size}");
-        parse_body(self.send(caller, Method::PUT, path, Some(("application/octet-stream", part))))
+        parse_body(self.send(
+            caller,
+            Method::PUT,
+            path,
+            Some(("application/octet-stream", part)),
+        ))
     }
 
     fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<()> {
@@ -59,16 +81,37 @@ impl PipelineApi for LocalApi {
 
     fn promote(&self, caller: Caller, to: &Name, request: &PromoteRequest) -> Call<Vec<String>> {
         let path = format!("{}:promote", environment_path(&caller.project, to));
-        let call = parse_body::<PromoteWarnings>(self.send_json(caller, Method::POST, path, request));
+        let call =
+            parse_body::<PromoteWarnings>(self.send_json(caller, Method::POST, path, request));
         Box::pin(async move { call.await.map(|response| response.warnings) })
     }
 
-    fn abort_deployment(&self, caller: Caller, workload: &WorkloadKey, request: &DeploymentActionRequest) -> Call<()> {
-        discard_body(self.send_json(caller, Method::POST, format!("{}:abort", workload_path(workload)), request))
+    fn abort_deployment(
+        &self,
+        caller: Caller,
+        workload: &WorkloadKey,
+        request: &DeploymentActionRequest,
+    ) -> Call<()> {
+        discard_body(self.send_json(
+            caller,
+            Method::POST,
+            format!("{}:abort", workload_path(workload)),
+            request,
+        ))
     }
 
-    fn roll_back(&self, caller: Caller, workload: &WorkloadKey, request: &DeploymentActionRequest) -> Call<()> {
-        discard_body(self.send_json(caller, Method::POST, format!("{}:rollback", workload_path(workload)), request))
+    fn roll_back(
+        &self,
+        caller: Caller,
+        workload: &WorkloadKey,
+        request: &DeploymentActionRequest,
+    ) -> Call<()> {
+        discard_body(self.send_json(
+            caller,
+            Method::POST,
+            format!("{}:rollback", workload_path(workload)),
+            request,
+        ))
     }
 
     fn run_job(&self, caller: Caller, workload: &WorkloadKey) -> Call<u64> {
@@ -82,7 +125,12 @@ impl PipelineApi for LocalApi {
     }
 
     fn stop_workload(&self, caller: Caller, workload: &WorkloadKey) -> Call<()> {
-        discard_body(self.send_json(caller, Method::POST, format!("{}:stop", workload_path(workload)), &serde_json::Map::new()))
+        discard_body(self.send_json(
+            caller,
+            Method::POST,
+            format!("{}:stop", workload_path(workload)),
+            &serde_json::Map::new(),
+        ))
     }
 
     fn remove_workload(&self, caller: Caller, workload: &WorkloadKey) -> Call<()> {
@@ -91,11 +139,23 @@ impl PipelineApi for LocalApi {
 
     fn remove_volume(&self, caller: Caller, volume: &VolumeKey, delete_files: bool) -> Call<()> {
         let environment = environment_path(&volume.project, &volume.environment);
-        self.delete(caller, format!("{environment}/volumes/{}?files={delete_files}", volume.name))
+        self.delete(
+            caller,
+            format!("{environment}/volumes/{}?files={delete_files}", volume.name),
+        )
     }
 
-    fn set_secret(&self, caller: Caller, environment: &Name, name: &str, request: &SecretRequest) -> Call<()> {
-        let path = format!("{}/secrets/{name}", environment_path(&caller.project, environment));
+    fn set_secret(
+        &self,
+        caller: Caller,
+        environment: &Name,
+        name: &str,
+        request: &SecretRequest,
+    ) -> Call<()> {
+        let path = format!(
+            "{}/secrets/{name}",
+            environment_path(&caller.project, environment)
+        );
         discard_body(self.send_json(caller, Method::PUT, path, request))
     }
 }
@@ -116,24 +176,49 @@ impl LocalApi {
         })
     }
 
-    fn send_json(&self, caller: Caller, method: Method, path: String, body: &impl Serialize) -> Call<Bytes> {
+    fn send_json(
+        &self,
+        caller: Caller,
+        method: Method,
+        path: String,
+        body: &impl Serialize,
+    ) -> Call<Bytes> {
         match serde_json::to_vec(body) {
-            Ok(body) => self.send(caller, method, path, Some(("application/json", body.into()))),
+            Ok(body) => self.send(
+                caller,
+                method,
+                path,
+                Some(("application/json", body.into())),
+            ),
             Err(error) => Box::pin(std::future::ready(Err(CallError::internal(error)))),
         }
     }
 
-    fn send(&self, caller: Caller, method: Method, path: String, body: Option<(&'static str, Bytes)>) -> Call<Bytes> {
+    fn send(
+        &self,
+        caller: Caller,
+        method: Method,
+        path: String,
+        body: Option<(&'static str, Bytes)>,
+    ) -> Call<Bytes> {
         Box::pin(self.clone().dispatch(caller, method, path, body))
     }
 
-    async fn dispatch(self, caller: Caller, method: Method, path: String, body: Option<(&'static str, Bytes)>) -> Result<Bytes, CallError> {
+    async fn dispatch(
+        self,
+        caller: Caller,
+        method: Method,
+        path: String,
+        body: Option<(&'static str, Bytes)>,
+    ) -> Result<Bytes, CallError> {
         let mut request = Request::builder().method(method).uri(path);
         if let Some(key) = caller.idempotency_key {
             request = request.header(IDEMPOTENCY_KEY, key);
         }
         let request = match body {
-            Some((content_type, bytes)) => request.header(CONTENT_TYPE, content_type).body(Body::from(bytes)),
+            Some((content_type, bytes)) => request
+                .header(CONTENT_TYPE, content_type)
+                .body(Body::from(bytes)),
             None => request.body(Body::empty()),
         };
         let mut request = request.map_err(CallError::internal)?;
@@ -143,8 +228,16 @@ impl LocalApi {
         request.extensions_mut().insert(Arc::new(trace));
         let Ok(response) = self.router.oneshot(request).await;
         let status = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_MAX).collect().await.map_err(CallError::internal)?.to_bytes();
-        if status.is_success() { Ok(body) } else { Err(CallError::from_problem(status, parse(&body)?)) }
+        let body = Limited::new(response.into_body(), RESPONSE_MAX)
+            .collect()
+            .await
+            .map_err(CallError::internal)?
+            .to_bytes();
+        if status.is_success() {
+            Ok(body)
+        } else {
+            Err(CallError::from_problem(status, parse(&body)?))
+        }
     }
 }
 
@@ -165,5 +258,9 @@ fn environment_path(project: &Name, environment: &Name) -> String {
 }
 
 fn workload_path(key: &WorkloadKey) -> String {
-    format!("{}/workloads/{}", environment_path(&key.project, &key.environment), key.workload)
+    format!(
+        "{}/workloads/{}",
+        environment_path(&key.project, &key.environment),
+        key.workload
+    )
 }

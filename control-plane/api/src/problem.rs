@@ -62,7 +62,17 @@ impl ApiError {
         let allow = None;
         let upgrade = None;
         let violated = None;
-        ApiError(Box::new(ApiErrorInner { status, code, detail, hint, errors, retry_after, allow, upgrade, violated_policy: violated }))
+        ApiError(Box::new(ApiErrorInner {
+            status,
+            code,
+            detail,
+            hint,
+            errors,
+            retry_after,
+            allow,
+            upgrade,
+            violated_policy: violated,
+        }))
     }
 
     pub fn bad_request(detail: impl Into<String>) -> Self {
@@ -80,8 +90,11 @@ impl ApiError {
         ApiError::new(StatusCode::NOT_FOUND, code::NOT_FOUND, detail)
     }
     pub fn method_not_allowed(method: &http::Method, allow: String) -> Self {
-        let mut error =
-            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, code::METHOD_NOT_ALLOWED, format!("method {method} is not allowed; use {allow}"));
+        let mut error = ApiError::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            code::METHOD_NOT_ALLOWED,
+            format!("method {method} is not allowed; use {allow}"),
+        );
         error.allow = Some(allow);
         error
     }
@@ -90,13 +103,25 @@ impl ApiError {
             Some(found) => format!("unsupported Content-Type `{found}`; use application/json"),
             None => "the request has no Content-Type; use application/json".into(),
         };
-        ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, code::UNSUPPORTED_MEDIA, detail)
+        ApiError::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            code::UNSUPPORTED_MEDIA,
+            detail,
+        )
     }
     pub fn too_large(limit: usize) -> Self {
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, format!("the request body is larger than {limit} bytes"))
+        ApiError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            code::TOO_LARGE,
+            format!("the request body is larger than {limit} bytes"),
+        )
     }
     pub fn timed_out(limit: Duration) -> Self {
-        ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, format!("the request timed out after {}", Span::from(limit)))
+        ApiError::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            code::TIMED_OUT,
+            format!("the request timed out after {}", Span::from(limit)),
+        )
     }
     pub fn conflict(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::CONFLICT, code::CONFLICT, detail)
@@ -108,7 +133,11 @@ impl ApiError {
     pub fn invalid(code: Code, detail: impl Into<String>, mut errors: Vec<FieldError>) -> Self {
         let mut error = ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code, detail);
         if errors.len() > FIELD_ERRORS_MAX {
-            let counted = format!("{} ({} errors, the first {FIELD_ERRORS_MAX} are listed)", error.detail, errors.len());
+            let counted = format!(
+                "{} ({} errors, the first {FIELD_ERRORS_MAX} are listed)",
+                error.detail,
+                errors.len()
+            );
             error.detail = counted;
             errors.truncate(FIELD_ERRORS_MAX);
         }
@@ -116,10 +145,12 @@ impl ApiError {
         error
     }
     pub fn overloaded(detail: impl Into<String>) -> Self {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::OVERLOADED, detail).retry(RETRY_DEFAULT)
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::OVERLOADED, detail)
+            .retry(RETRY_DEFAULT)
     }
     pub fn behind(detail: impl Into<String>) -> Self {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::SERVER_BEHIND, detail).retry(RETRY_DEFAULT)
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::SERVER_BEHIND, detail)
+            .retry(RETRY_DEFAULT)
     }
     pub fn host_not_allowed(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::FORBIDDEN, code::HOST_NOT_ALLOWED, detail)
@@ -127,7 +158,11 @@ impl ApiError {
     /// 500: an internal error. The cause is logged and not sent to the client.
     pub fn internal(cause: impl std::fmt::Display) -> Self {
         tracing::error!(error = %cause, "request failed");
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, code::INTERNAL, "internal server error")
+        ApiError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            code::INTERNAL,
+            "internal server error",
+        )
     }
     pub fn retry(mut self, after: Duration) -> Self {
         self.retry_after = Some(after);
@@ -143,7 +178,10 @@ impl ApiError {
         let retryable = matches!(self.status.as_u16(), 429 | 502 | 503 | 504);
         let docs = format!("{DOCS_PREFIX}{}", self.code.code);
         Problem {
-            kind: self.violated_policy.map_or_else(|| format!("{TYPE_PREFIX}{}", self.code.code), |_| QUOTA_EXCEEDED.into()),
+            kind: self.violated_policy.map_or_else(
+                || format!("{TYPE_PREFIX}{}", self.code.code),
+                |_| QUOTA_EXCEEDED.into(),
+            ),
             title: self.code.title.into(),
             status: self.status.as_u16(),
             detail: self.detail.clone(),
@@ -154,16 +192,29 @@ impl ApiError {
             hint: Some(self.hint.clone().unwrap_or_else(|| self.code.about.into())),
             docs: Some(docs.clone()),
             docs_url: docs,
-            violated_policies: self.violated_policy.into_iter().map(str::to_owned).collect(),
+            violated_policies: self
+                .violated_policy
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             errors: self.errors.clone(),
             retryable,
         }
     }
 
-    pub(crate) fn into_response(self, request_id: &str, path: &str, trace_id: Option<&str>) -> Response {
+    pub(crate) fn into_response(
+        self,
+        request_id: &str,
+        path: &str,
+        trace_id: Option<&str>,
+    ) -> Response {
         let instance = Some(path.to_owned());
         let trace_id = trace_id.map(str::to_owned);
-        let problem = Problem { instance, trace_id, ..self.problem(request_id) };
+        let problem = Problem {
+            instance,
+            trace_id,
+            ..self.problem(request_id)
+        };
         let body = serde_json::to_vec(&problem).expect("a problem always serializes to JSON");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.status;
@@ -171,16 +222,26 @@ impl ApiError {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         if let Some(after) = self.retry_after {
             // Round up to whole seconds: retrying too early is worse than retrying late.
-            headers.insert(RETRY_AFTER, HeaderValue::from(after.as_millis().div_ceil(1000).clamp(1, 3600) as u64));
+            headers.insert(
+                RETRY_AFTER,
+                HeaderValue::from(after.as_millis().div_ceil(1000).clamp(1, 3600) as u64),
+            );
         }
-        if let Some(allow) = self.allow.as_deref().and_then(|allow| HeaderValue::try_from(allow).ok()) {
+        if let Some(allow) = self
+            .allow
+            .as_deref()
+            .and_then(|allow| HeaderValue::try_from(allow).ok())
+        {
             headers.insert(ALLOW, allow);
         }
         if let Some(upgrade) = self.upgrade {
             headers.insert(UPGRADE, HeaderValue::from_static(upgrade));
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"optimus\""));
+            headers.insert(
+                WWW_AUTHENTICATE,
+                HeaderValue::from_static("Bearer realm=\"optimus\""),
+            );
         }
         response
     }
@@ -239,9 +300,10 @@ impl From<AuthError> for ApiError {
                 detail,
                 "send `Authorization: Bearer` with an API key or an access token; for the CLI, run `optimus login`",
             ),
-            AuthError::Invalid => {
-                ApiError::unauthenticated(detail, "log in again or use another API key; this credential is mistyped, expired or revoked")
-            }
+            AuthError::Invalid => ApiError::unauthenticated(
+                detail,
+                "log in again or use another API key; this credential is mistyped, expired or revoked",
+            ),
             AuthError::AddressNotAllowed(_) => ApiError::forbidden(
                 detail,
                 "`optimus access keys` shows the key's allowed networks; behind a proxy, start the servers with --trust-proxy",
@@ -253,14 +315,21 @@ impl From<AuthError> for ApiError {
                 detail,
                 "browsers send the Origin header automatically; other clients should send an API key instead of a cookie",
             ),
-            AuthError::Hidden(_) => ApiError::not_found(detail).hint("`optimus whoami` shows your permissions and their scopes"),
+            AuthError::Hidden(_) => ApiError::not_found(detail)
+                .hint("`optimus whoami` shows your permissions and their scopes"),
             AuthError::Throttled { retry_after } => {
                 let hint = "valid sessions, tokens and API keys are still accepted; to log in, wait for the time in `Retry-After`";
-                ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::UNAUTHENTICATED, detail).retry(retry_after).hint(hint)
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::UNAUTHENTICATED, detail)
+                    .retry(retry_after)
+                    .hint(hint)
             }
-            AuthError::StaleState { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
-                .retry(retry_after)
-                .hint("try another server; root can still use `optimus` on the server's own host"),
+            AuthError::StaleState { retry_after } => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
+                    .retry(retry_after)
+                    .hint(
+                        "try another server; root can still use `optimus` on the server's own host",
+                    )
+            }
         }
     }
 }
@@ -273,12 +342,16 @@ impl From<LoginError> for ApiError {
                 detail,
                 "an administrator can check that the user exists with `optimus access users` and reset the password",
             ),
-            LoginError::InvalidRefreshToken => ApiError::unauthenticated(detail, "run `optimus login`"),
+            LoginError::InvalidRefreshToken => {
+                ApiError::unauthenticated(detail, "run `optimus login`")
+            }
             LoginError::Busy => ApiError::overloaded(detail),
             LoginError::NotAdmitted => ApiError::not_found(detail),
             LoginError::Provider(error) => error.into(),
             LoginError::Auth(error) => error.into(),
-            LoginError::Password(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
+            LoginError::Password(_) => {
+                ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail)
+            }
             LoginError::Propose(error) => error.into(),
             LoginError::Refused(refusal) => refusal.into(),
             LoginError::NoSigner => ApiError::internal(detail),
@@ -290,18 +363,25 @@ impl From<ProviderError> for ApiError {
     fn from(error: ProviderError) -> Self {
         let detail = error.to_string();
         match error {
-            ProviderError::Unknown(_) => ApiError::not_found(detail).hint("`optimus access providers` lists the identity providers"),
+            ProviderError::Unknown(_) => ApiError::not_found(detail)
+                .hint("`optimus access providers` lists the identity providers"),
             ProviderError::NotStarted => ApiError::unauthenticated(detail, "log in again"),
-            ProviderError::Refused(_) | ProviderError::InvalidToken(_) => ApiError::unauthenticated(
+            ProviderError::Refused(_) | ProviderError::InvalidToken(_) => {
+                ApiError::unauthenticated(
+                    detail,
+                    "log in again; if the problem persists, check the provider's configuration with `optimus access providers`",
+                )
+            }
+            ProviderError::ClaimsRejected(_) => ApiError::forbidden(
                 detail,
-                "log in again; if the problem persists, check the provider's configuration with `optimus access providers`",
+                "an administrator can change the required claims with `optimus access providers`",
             ),
-            ProviderError::ClaimsRejected(_) => {
-                ApiError::forbidden(detail, "an administrator can change the required claims with `optimus access providers`")
-            }
-            ProviderError::Unavailable(_) => {
-                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_UNREACHABLE, detail).retry(RETRY_DEFAULT)
-            }
+            ProviderError::Unavailable(_) => ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                code::PROVIDER_UNREACHABLE,
+                detail,
+            )
+            .retry(RETRY_DEFAULT),
             ProviderError::Busy => ApiError::overloaded(detail),
         }
     }
@@ -311,11 +391,17 @@ impl From<AgentCallError> for ApiError {
     fn from(error: AgentCallError) -> Self {
         let detail = error.to_string();
         match error {
-            AgentCallError::NotConnected => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail).retry(RETRY_DEFAULT),
-            AgentCallError::CircuitOpen(pause) => {
-                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail).retry(pause.as_duration())
+            AgentCallError::NotConnected => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail)
+                    .retry(RETRY_DEFAULT)
             }
-            AgentCallError::TimedOut => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
+            AgentCallError::CircuitOpen(pause) => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail)
+                    .retry(pause.as_duration())
+            }
+            AgentCallError::TimedOut => {
+                ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail)
+            }
             AgentCallError::Refused(_) => ApiError::conflict(detail),
         }
     }
@@ -418,11 +504,29 @@ mod tests {
             AuthError::Forbidden(Permission::NodesAdmin),
             AuthError::Forbidden(Permission::Own),
         ];
-        let by_login = [LoginError::WrongCredentials, LoginError::InvalidRefreshToken, LoginError::Provider(ProviderError::NotStarted)];
-        let errors: Vec<ApiError> = by_credential.into_iter().map(Into::into).chain(by_login.into_iter().map(Into::into)).collect();
-        let hints: std::collections::BTreeSet<&str> = errors.iter().filter_map(|error| error.hint.as_deref()).collect();
-        assert_eq!(hints.len(), errors.len(), "each error must have its own distinct hint: {hints:?}");
+        let by_login = [
+            LoginError::WrongCredentials,
+            LoginError::InvalidRefreshToken,
+            LoginError::Provider(ProviderError::NotStarted),
+        ];
+        let errors: Vec<ApiError> = by_credential
+            .into_iter()
+            .map(Into::into)
+            .chain(by_login.into_iter().map(Into::into))
+            .collect();
+        let hints: std::collections::BTreeSet<&str> = errors
+            .iter()
+            .filter_map(|error| error.hint.as_deref())
+            .collect();
+        assert_eq!(
+            hints.len(),
+            errors.len(),
+            "each error must have its own distinct hint: {hints:?}"
+        );
         let operator = errors[5].hint.as_deref().unwrap_or_default();
-        assert!(operator.contains("`nodes:admin`") && operator.contains("operator"), "{operator}");
+        assert!(
+            operator.contains("`nodes:admin`") && operator.contains("operator"),
+            "{operator}"
+        );
     }
 }

@@ -47,22 +47,34 @@ fn method(methods: &[HttpMethod]) -> Method {
         [HttpMethod::Put] => Method::PUT,
         [HttpMethod::Patch] => Method::PATCH,
         other => {
-            unreachable!("a handler must be annotated with exactly one of GET, POST, PUT, PATCH and DELETE, found {} methods", other.len())
+            unreachable!(
+                "a handler must be annotated with exactly one of GET, POST, PUT, PATCH and DELETE, found {} methods",
+                other.len()
+            )
         }
     }
 }
 
 /// Generates a PATCH route for every path that has a GET and a PUT with a JSON body.
 fn patch_routes(routes: &[Route]) -> Vec<Route> {
-    let has_get = |path: &str| routes.iter().any(|route| route.method == Method::GET && route.path == path);
+    let has_get = |path: &str| {
+        routes
+            .iter()
+            .any(|route| route.method == Method::GET && route.path == path)
+    };
     let is_json_put = |route: &&Route| {
         let body = route.operation.request_body.as_ref();
-        route.method == Method::PUT && matches!(body, Some(RefOr::T(body)) if body.content.contains_key("application/json"))
+        route.method == Method::PUT
+            && matches!(body, Some(RefOr::T(body)) if body.content.contains_key("application/json"))
     };
     let patch = |put: &Route| {
         let mut operation = put.operation.clone();
-        operation.operation_id = operation.operation_id.map(|id| id.replacen("set_", "patch_", 1));
-        operation.summary = operation.summary.map(|summary| format!("Partial update: {summary}"));
+        operation.operation_id = operation
+            .operation_id
+            .map(|id| id.replacen("set_", "patch_", 1));
+        operation.summary = operation
+            .summary
+            .map(|summary| format!("Partial update: {summary}"));
         Route {
             method: Method::PATCH,
             path: put.path,
@@ -76,7 +88,12 @@ fn patch_routes(routes: &[Route]) -> Vec<Route> {
             fields: OnceLock::new(),
         }
     };
-    routes.iter().filter(is_json_put).filter(|route| has_get(route.path)).map(patch).collect()
+    routes
+        .iter()
+        .filter(is_json_put)
+        .filter(|route| has_get(route.path))
+        .map(patch)
+        .collect()
 }
 
 /// Returns every route of the API. The table is built once per process, because it leaks its paths.
@@ -339,7 +356,9 @@ pub fn table() -> &'static [Route] {
 }
 
 pub(crate) fn find(method: &Method, path: &str) -> Option<&'static Route> {
-    table().iter().find(|route| route.method == *method && route.path == path)
+    table()
+        .iter()
+        .find(|route| route.method == *method && route.path == path)
 }
 
 #[cfg(test)]
@@ -349,13 +368,23 @@ mod tests {
 
     #[test]
     fn route_exists_in_every_version_unless_deprecated() {
-        let find = |path: &str| table().iter().find(|route| route.path == path).expect("a route");
+        let find = |path: &str| {
+            table()
+                .iter()
+                .find(|route| route.path == path)
+                .expect("a route")
+        };
         assert_eq!(find("/v1/workloads").path_in(2), Some("/v2/workloads"));
         assert_eq!(find("/healthz").path_in(2), Some("/healthz"));
         assert_eq!(find("/v1/status").path_in(2), None);
         for (v1_path, successor) in V1_ONLY_ROUTES {
             assert!(find(v1_path).later_paths.is_empty());
-            assert!(table().iter().any(|route| route.later_paths.contains(&successor)), "successor {successor} is not in the route table");
+            assert!(
+                table()
+                    .iter()
+                    .any(|route| route.later_paths.contains(&successor)),
+                "successor {successor} is not in the route table"
+            );
         }
     }
 
@@ -363,13 +392,22 @@ mod tests {
     fn routes_are_unique() {
         let mut seen = std::collections::BTreeSet::new();
         for route in table() {
-            assert!(seen.insert((route.path, route.method.as_str())), "{} {} is listed twice", route.method, route.path);
+            assert!(
+                seen.insert((route.path, route.method.as_str())),
+                "{} {} is listed twice",
+                route.method,
+                route.path
+            );
         }
     }
 
     #[test]
     fn only_health_version_webhook_join_and_login_routes_are_public() {
-        let public: Vec<_> = table().iter().filter(|r| r.permission == Permission::Public).map(|r| r.path).collect();
+        let public: Vec<_> = table()
+            .iter()
+            .filter(|r| r.permission == Permission::Public)
+            .map(|r| r.path)
+            .collect();
         let login_paths = [
             "/v1/sessions",
             "/v1/tokens",
@@ -378,7 +416,13 @@ mod tests {
             "/v1/login-options",
             "/v1/identity-providers/{provider}:begin",
         ];
-        let other_paths = ["/healthz", "/readyz", "/v1/version", v1::git_hooks::PATH, crate::auth::join_secret::PATH];
+        let other_paths = [
+            "/healthz",
+            "/readyz",
+            "/v1/version",
+            v1::git_hooks::PATH,
+            crate::auth::join_secret::PATH,
+        ];
         assert_eq!(public, [other_paths.as_slice(), &login_paths].concat());
     }
 }

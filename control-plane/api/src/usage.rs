@@ -28,7 +28,9 @@ pub(crate) fn usage_rows(
     subject: UsageSubject,
     is_selected: &dyn Fn(&WorkloadKey) -> bool,
 ) -> Vec<UsageRow> {
-    let Some(node) = state.nodes.get(&node) else { return vec![] };
+    let Some(node) = state.nodes.get(&node) else {
+        return vec![];
+    };
     let row = |sample: &UsageSample, allocation, cpu_limit, memory_limit| UsageRow {
         node: node.id,
         node_name: node.facts.name.clone(),
@@ -42,9 +44,16 @@ pub(crate) fn usage_rows(
     };
     let replica_rows = || {
         usage.allocs.iter().filter_map(|(id, sample)| {
-            let alloc = state.allocs.get(id).filter(|alloc| is_selected(&alloc.key))?;
+            let alloc = state
+                .allocs
+                .get(id)
+                .filter(|alloc| is_selected(&alloc.key))?;
             let limits = state.release(&alloc.key, alloc.release)?.spec.resources;
-            let replica = UsageAllocation { id: *id, name: alloc.name(), key: alloc.key.clone() };
+            let replica = UsageAllocation {
+                id: *id,
+                name: alloc.name(),
+                key: alloc.key.clone(),
+            };
             Some(row(sample, Some(replica), limits.cpu, limits.memory_limit))
         })
     };

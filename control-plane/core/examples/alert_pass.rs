@@ -15,18 +15,28 @@ fn main() {
     let workloads = args.next().unwrap_or(10_000);
     let replicas = args.next().unwrap_or(3);
     let (state, mut now) = steady_cluster::build(nodes.into(), workloads, replicas);
-    let gauges = Gauge::ALL.iter().fold(Gauges::default(), |gauges, gauge| gauges.with(*gauge, 1.0));
+    let gauges = Gauge::ALL
+        .iter()
+        .fold(Gauges::default(), |gauges, gauge| gauges.with(*gauge, 1.0));
     let observation = Observation {
         at: now,
         nodes: state.nodes.keys().map(|node| (*node, gauges)).collect(),
-        workloads: state.workloads.keys().map(|key| (key.clone(), gauges)).collect(),
+        workloads: state
+            .workloads
+            .keys()
+            .map(|key| (key.clone(), gauges))
+            .collect(),
         servers: state.servers.keys().copied().collect(),
         ..Observation::default()
     };
     let mut evaluator = AlertEvaluator::default();
     let pass = steady_cluster::median(|| {
         now = now + OBSERVATION_INTERVAL;
-        assert_eq!(evaluator.evaluate(&state, Some(&observation), now), None, "a quiet cluster must write nothing");
+        assert_eq!(
+            evaluator.evaluate(&state, Some(&observation), now),
+            None,
+            "a quiet cluster must write nothing"
+        );
     });
     let share = 100.0 * pass.as_secs_f64() / OBSERVATION_INTERVAL.as_duration().as_secs_f64();
     println!(

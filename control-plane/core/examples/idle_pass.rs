@@ -16,6 +16,15 @@ fn main() {
     let workloads = args.next().unwrap_or(10_000);
     let replicas = args.next().unwrap_or(3);
     let (state, now) = steady_cluster::build(NODES, workloads, replicas);
-    let pass = steady_cluster::median(|| assert!(reconcile(&state, now, &mut || AllocId(Uuid::nil())).plan.is_empty()));
-    println!("{workloads} workloads of {replicas} copies at rest: {:.2} ms a pass", pass.as_secs_f64() * 1000.0);
+    let pass = steady_cluster::median(|| {
+        assert!(
+            reconcile(&state, now, &mut || AllocId(Uuid::nil()))
+                .plan
+                .is_empty()
+        )
+    });
+    println!(
+        "{workloads} workloads of {replicas} copies at rest: {:.2} ms a pass",
+        pass.as_secs_f64() * 1000.0
+    );
 }

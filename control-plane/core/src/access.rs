@@ -26,7 +26,12 @@ pub enum BuiltinRole {
 }
 
 impl BuiltinRole {
-    pub const ALL: [BuiltinRole; 4] = [BuiltinRole::Viewer, BuiltinRole::Developer, BuiltinRole::Operator, BuiltinRole::Admin];
+    pub const ALL: [BuiltinRole; 4] = [
+        BuiltinRole::Viewer,
+        BuiltinRole::Developer,
+        BuiltinRole::Operator,
+        BuiltinRole::Admin,
+    ];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -40,18 +45,28 @@ impl BuiltinRole {
     pub fn description(self) -> &'static str {
         match self {
             BuiltinRole::Viewer => "can view everything except workload logs and data",
-            BuiltinRole::Developer => "can deploy and run workloads, read logs, exec into replicas and set secrets",
-            BuiltinRole::Operator => "can also manage nodes, pools, quotas and volumes, and approve protected deployments",
+            BuiltinRole::Developer => {
+                "can deploy and run workloads, read logs, exec into replicas and set secrets"
+            }
+            BuiltinRole::Operator => {
+                "can also manage nodes, pools, quotas and volumes, and approve protected deployments"
+            }
             BuiltinRole::Admin => "has all permissions",
         }
     }
 
     pub fn from_name(role: &str) -> Option<BuiltinRole> {
-        BuiltinRole::ALL.into_iter().find(|builtin| builtin.as_str() == role)
+        BuiltinRole::ALL
+            .into_iter()
+            .find(|builtin| builtin.as_str() == role)
     }
 
     pub fn permissions(self) -> Permissions {
-        Permission::ALL.iter().filter(|p| p.rank().is_some_and(|rank| rank <= self)).copied().collect()
+        Permission::ALL
+            .iter()
+            .filter(|p| p.rank().is_some_and(|rank| rank <= self))
+            .copied()
+            .collect()
     }
 }
 
@@ -165,8 +180,12 @@ pub struct NoSuchPermission(pub String);
 impl FromStr for Permission {
     type Err = NoSuchPermission;
     fn from_str(text: &str) -> Result<Self, NoSuchPermission> {
-        let found = Permission::ALL.iter().find(|p| p.as_str() == text && p.rank().is_some());
-        found.copied().ok_or_else(|| NoSuchPermission(text.chars().take(64).collect()))
+        let found = Permission::ALL
+            .iter()
+            .find(|p| p.as_str() == text && p.rank().is_some());
+        found
+            .copied()
+            .ok_or_else(|| NoSuchPermission(text.chars().take(64).collect()))
     }
 }
 
@@ -181,7 +200,10 @@ impl Permissions {
         self.0 & (1 << permission as u32) != 0
     }
     pub fn iter(self) -> impl Iterator<Item = Permission> {
-        Permission::ALL.iter().copied().filter(move |p| self.contains(*p))
+        Permission::ALL
+            .iter()
+            .copied()
+            .filter(move |p| self.contains(*p))
     }
 }
 
@@ -271,14 +293,28 @@ mod tests {
 
     #[test]
     fn scope_covers_itself_and_children_but_not_name_prefixes() {
-        let environment = |project, environment| Scope::Environment(name(project), name(environment));
+        let environment =
+            |project, environment| Scope::Environment(name(project), name(environment));
         let shop = Scope::Project(name("shop"));
-        assert!(Scope::Everything.covers(&shop) && shop.covers(&environment("shop", "prod")) && shop.covers(&shop));
-        for other in [Scope::Everything, Scope::Project(name("shop-2")), environment("shop-2", "prod")] {
+        assert!(
+            Scope::Everything.covers(&shop)
+                && shop.covers(&environment("shop", "prod"))
+                && shop.covers(&shop)
+        );
+        for other in [
+            Scope::Everything,
+            Scope::Project(name("shop-2")),
+            environment("shop-2", "prod"),
+        ] {
             assert!(!shop.covers(&other), "{other}");
         }
         let prod = environment("shop", "prod");
-        for other in [Scope::Everything, shop, environment("shop", "production"), environment("shop-2", "prod")] {
+        for other in [
+            Scope::Everything,
+            shop,
+            environment("shop", "production"),
+            environment("shop-2", "prod"),
+        ] {
             assert!(!prod.covers(&other), "{other}");
         }
         assert_eq!(Scope::new(None, Some(name("prod"))), None);
@@ -286,12 +322,22 @@ mod tests {
 
     #[test]
     fn each_builtin_role_includes_the_previous_one() {
-        let all: Vec<Permissions> = BuiltinRole::ALL.into_iter().map(BuiltinRole::permissions).collect();
+        let all: Vec<Permissions> = BuiltinRole::ALL
+            .into_iter()
+            .map(BuiltinRole::permissions)
+            .collect();
         for pair in all.windows(2) {
-            assert!(pair[0].iter().all(|p| pair[1].contains(p)) && pair[0] != pair[1], "{pair:?}");
+            assert!(
+                pair[0].iter().all(|p| pair[1].contains(p)) && pair[0] != pair[1],
+                "{pair:?}"
+            );
         }
         let admin = BuiltinRole::Admin.permissions();
-        assert!(Permission::ALL.iter().all(|p| admin.contains(*p) != matches!(p, Permission::Public | Permission::Own)));
+        assert!(
+            Permission::ALL
+                .iter()
+                .all(|p| admin.contains(*p) != matches!(p, Permission::Public | Permission::Own))
+        );
     }
 
     #[test]
@@ -299,7 +345,10 @@ mod tests {
         let names: BTreeSet<_> = Permission::ALL.iter().map(|p| p.as_str()).collect();
         assert_eq!(names.len(), Permission::ALL.len());
         for permission in Permission::ALL {
-            assert_eq!(permission.as_str().parse().ok(), permission.rank().map(|_| *permission));
+            assert_eq!(
+                permission.as_str().parse().ok(),
+                permission.rank().map(|_| *permission)
+            );
             assert!(permission.about().ends_with('.'), "{permission}");
         }
     }

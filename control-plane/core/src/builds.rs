@@ -57,34 +57,64 @@ impl BuildDecision {
 /// Computes the next steps for all builds. The oldest build gets a node first.
 pub fn decide(state: &State, now: Timestamp) -> BuildDecision {
     let mut decision = BuildDecision::default();
-    let live = || state.builds.values().filter(|build| !build.phase.is_final());
+    let live = || {
+        state
+            .builds
+            .values()
+            .filter(|build| !build.phase.is_final())
+    };
     let mut busy: BTreeMap<NodeId, u32> = BTreeMap::new();
-    for node in live().filter(|build| build.phase == BuildPhase::Working).filter_map(|build| build.node) {
+    for node in live()
+        .filter(|build| build.phase == BuildPhase::Working)
+        .filter_map(|build| build.node)
+    {
         *busy.entry(node).or_default() += 1;
     }
     for build in live() {
         if !state.is_build_awaited(build) {
-            decision.steps.push((build.id, BuildStep::Cancel { reason: Reason::Cancelled }));
+            decision.steps.push((
+                build.id,
+                BuildStep::Cancel {
+                    reason: Reason::Cancelled,
+                },
+            ));
             continue;
         }
         match (build.phase, build.node) {
-            (BuildPhase::Working, Some(node)) => check_running_build(state, build, node, now, &mut decision),
+            (BuildPhase::Working, Some(node)) => {
+                check_running_build(state, build, node, now, &mut decision)
+            }
             _ => schedule_waiting_build(state, build, now, &mut busy, &mut decision),
         }
     }
     decision
 }
 
-fn check_running_build(state: &State, build: &Arc<Build>, node: NodeId, now: Timestamp, decision: &mut BuildDecision) {
-    let until = wait_ends_at(build.since, Span(build.plan.timeout.0.saturating_add(TIMEOUT_MARGIN.0)), now);
+fn check_running_build(
+    state: &State,
+    build: &Arc<Build>,
+    node: NodeId,
+    now: Timestamp,
+    decision: &mut BuildDecision,
+) {
+    let until = wait_ends_at(
+        build.since,
+        Span(build.plan.timeout.0.saturating_add(TIMEOUT_MARGIN.0)),
+        now,
+    );
     let why = match state.nodes.get(&node) {
         None => Some("the build node was removed".to_owned()),
         Some(row) if !row.up => Some(format!("build node {} is not responding", row.facts.name)),
-        Some(row) if now >= until => Some(format!("build node {} did not report a result in time", row.facts.name)),
+        Some(row) if now >= until => Some(format!(
+            "build node {} did not report a result in time",
+            row.facts.name
+        )),
         Some(_) => None,
     };
     match why {
-        Some(why) => decision.steps.push((build.id, BuildStep::Requeue { node, why })),
+        Some(why) => decision
+            .steps
+            .push((build.id, BuildStep::Requeue { node, why })),
         None => {
             decision.wake(until);
             decision.work.push((node, build.clone()));
@@ -101,9 +131,18 @@ fn schedule_waiting_build(
 ) {
     let mut steps = |step| decision.steps.push((build.id, step));
     if build.lost_on.len() >= TRIES_MAX {
-        let why = build.reason.as_ref().map(ToString::to_string).unwrap_or_default();
+        let why = build
+            .reason
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let why = format!("gave up after {TRIES_MAX} attempts; last error: {why}");
-        return steps(BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines: vec![] } });
+        return steps(BuildStep::Fail {
+            reason: Reason::BuildFailed {
+                why,
+                last_lines: vec![],
+            },
+        });
     }
     let (reason, timeout) = match select_node(state, build, busy) {
         Ok(node) => {
@@ -120,7 +159,12 @@ fn schedule_waiting_build(
             (Some(reason), Some(advice)) => format!("{reason}; {advice}"),
             (Some(reason), None) => reason.to_string(),
         };
-        return steps(BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines: vec![] } });
+        return steps(BuildStep::Fail {
+            reason: Reason::BuildFailed {
+                why,
+                last_lines: vec![],
+            },
+        });
     }
     if let Some(reason) = reason.filter(|reason| build.reason.as_ref() != Some(reason)) {
         steps(BuildStep::Wait { reason });
@@ -130,10 +174,19 @@ fn schedule_waiting_build(
 
 /// Returns the step that records the result of a successful build.
 pub fn success_step(state: &State, node: NodeId, product: BuildProduct) -> BuildStep {
-    let BuildProduct { artifact, image, mut tools } = product;
+    let BuildProduct {
+        artifact,
+        image,
+        mut tools,
+    } = product;
     let is_recorded = state.supports(Feature::Toolchains);
     tools.retain(|_, version| is_recorded && version.len() <= VERSION_LENGTH_MAX);
-    BuildStep::Succeed { node, artifact, image, tools }
+    BuildStep::Succeed {
+        node,
+        artifact,
+        image,
+        tools,
+    }
 }
 
 /// Returns the programs that a node needs for a build.
@@ -142,22 +195,47 @@ fn requirements(plan: &BuildPlan) -> Vec<Requirement> {
         return Requirement::for_build(plan);
     }
     // The agent starts its own daemon, so the `docker` command need not be installed.
-    let dockerd = Tool { name: "dockerd".into(), version: None, why: String::new(), at_run: AtRun::No };
-    Requirement::for_build(&BuildPlan { tools: vec![dockerd], ..BuildPlan::default() })
+    let dockerd = Tool {
+        name: "dockerd".into(),
+        version: None,
+        why: String::new(),
+        at_run: AtRun::No,
+    };
+    Requirement::for_build(&BuildPlan {
+        tools: vec![dockerd],
+        ..BuildPlan::default()
+    })
 }
 
 /// Explains how to provide the tools that no node has in a suitable version, such as `node >= 20`.
 fn advice_on_missing_tools(state: &State, build: &Build) -> Option<String> {
     let mut missing = requirements(&build.plan);
-    missing.retain(|tool| state.nodes.values().all(|node| tool.availability(&node.facts.attributes) == Availability::Missing));
+    missing.retain(|tool| {
+        state
+            .nodes
+            .values()
+            .all(|node| tool.availability(&node.facts.attributes) == Availability::Missing)
+    });
     if state.nodes.is_empty() || missing.is_empty() {
         return None;
     }
-    let names = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    Some(match missing.iter().any(|required| toolchains::FETCHABLE.contains(&required.tool.as_str())) {
-        true => format!("install {names} on a node, or install mise there to download runtimes ({})", toolchains::MISE_INSTALL_URL),
-        false => format!("install {names} on a node"),
-    })
+    let names = missing
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
+    Some(
+        match missing
+            .iter()
+            .any(|required| toolchains::FETCHABLE.contains(&required.tool.as_str()))
+        {
+            true => format!(
+                "install {names} on a node, or install mise there to download runtimes ({})",
+                toolchains::MISE_INSTALL_URL
+            ),
+            false => format!("install {names} on a node"),
+        },
+    )
 }
 
 enum PlacementFailure {
@@ -168,31 +246,63 @@ enum PlacementFailure {
 
 /// Selects the node with the fewest tools to download, then the fewest builds, then the most unreserved memory. A node
 /// where this build has already failed is the last choice.
-fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Result<NodeId, PlacementFailure> {
+fn select_node(
+    state: &State,
+    build: &Build,
+    busy: &BTreeMap<NodeId, u32>,
+) -> Result<NodeId, PlacementFailure> {
     if state.nodes.is_empty() {
         return Err(PlacementFailure::NoEligibleNode(Reason::NoNodes));
     }
     let mut infeasible = Vec::new();
     let mut eligible = Vec::new();
     for node in state.nodes.values() {
-        match check_eligible(state, node, build).and_then(|()| crate::scheduler::check_disk(state, node)) {
+        match check_eligible(state, node, build)
+            .and_then(|()| crate::scheduler::check_disk(state, node))
+        {
             Ok(()) => eligible.push(node),
-            Err(reason) => infeasible.push(InfeasibleNode { node: node.facts.name.clone(), reason }),
+            Err(reason) => infeasible.push(InfeasibleNode {
+                node: node.facts.name.clone(),
+                reason,
+            }),
         }
     }
     if eligible.is_empty() {
         infeasible.truncate(MAX_NODES_IN_REASON);
-        return Err(PlacementFailure::NoEligibleNode(Reason::NoNodeFits { nodes: infeasible, counts: vec![] }));
+        return Err(PlacementFailure::NoEligibleNode(Reason::NoNodeFits {
+            nodes: infeasible,
+            counts: vec![],
+        }));
     }
     let running_builds = |node: &Node| busy.get(&node.id).copied().unwrap_or(0);
-    let free = |node: &Node| node.facts.memory.0.saturating_sub(scheduler::allocated_resources(state, node.id).memory);
-    let required = requirements(&build.plan);
-    let downloads =
-        |node: &Node| required.iter().filter(|tool| tool.availability(&node.facts.attributes) != Availability::Installed).count();
-    let rank = |node: &&&Arc<Node>| {
-        (build.lost_on.contains(&node.id), downloads(node), running_builds(node), std::cmp::Reverse(free(node)), node.id)
+    let free = |node: &Node| {
+        node.facts
+            .memory
+            .0
+            .saturating_sub(scheduler::allocated_resources(state, node.id).memory)
     };
-    eligible.iter().filter(|node| running_builds(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(PlacementFailure::Busy)
+    let required = requirements(&build.plan);
+    let downloads = |node: &Node| {
+        required
+            .iter()
+            .filter(|tool| tool.availability(&node.facts.attributes) != Availability::Installed)
+            .count()
+    };
+    let rank = |node: &&&Arc<Node>| {
+        (
+            build.lost_on.contains(&node.id),
+            downloads(node),
+            running_builds(node),
+            std::cmp::Reverse(free(node)),
+            node.id,
+        )
+    };
+    eligible
+        .iter()
+        .filter(|node| running_builds(node) < PER_NODE_MAX)
+        .min_by_key(rank)
+        .map(|node| node.id)
+        .ok_or(PlacementFailure::Busy)
 }
 
 /// Returns whether any node can run containers. An empty cluster is assumed to be able to.
@@ -201,7 +311,10 @@ pub fn cluster_supports_containers(state: &State) -> bool {
 }
 
 fn runs_containers(node: &Node) -> bool {
-    node.facts.drivers.iter().any(|driver| driver == "container")
+    node.facts
+        .drivers
+        .iter()
+        .any(|driver| driver == "container")
 }
 
 /// Checks whether a node is eligible for a build, regardless of its load.
@@ -212,30 +325,56 @@ fn check_eligible(state: &State, node: &Node, build: &Build) -> Result<(), Infea
     if node.cordoned || node.drain.is_some() {
         return Err(InfeasibleReason::Cordoned);
     }
-    let wanted = build.pool.as_ref().map_or(DEFAULT_POOL, |pool| pool.as_str());
+    let wanted = build
+        .pool
+        .as_ref()
+        .map_or(DEFAULT_POOL, |pool| pool.as_str());
     let found = node.pool();
     if wanted != found {
-        return Err(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() });
+        return Err(InfeasibleReason::Pool {
+            wanted: wanted.into(),
+            found: found.into(),
+        });
     }
     let arch = architecture(&node.facts.arch);
     if !build.arch.is_empty() && !build.arch.iter().any(|a| a == arch) {
-        return Err(InfeasibleReason::Architecture { wanted: build.arch.join(" or "), found: arch.into() });
+        return Err(InfeasibleReason::Architecture {
+            wanted: build.arch.join(" or "),
+            found: arch.into(),
+        });
     }
     // A Dockerfile's base images come from the node's container engine.
     if build.plan.dockerfile.is_some() && !runs_containers(node) {
-        return Err(InfeasibleReason::DriverMissing { driver: "container".into() });
+        return Err(InfeasibleReason::DriverMissing {
+            driver: "container".into(),
+        });
     }
     // An older agent would ignore these options and build the wrong image.
-    let has_options = build.plan.dockerfile.is_some() && (build.plan.target.is_some() || !build.plan.env.is_empty());
-    if has_options && state.supports(Feature::DockerfileOptions) && !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE) {
-        let rule = format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by `build.target` and `build.args`)");
+    let has_options = build.plan.dockerfile.is_some()
+        && (build.plan.target.is_some() || !build.plan.env.is_empty());
+    if has_options
+        && state.supports(Feature::DockerfileOptions)
+        && !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)
+    {
+        let rule =
+            format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by `build.target` and `build.args`)");
         return Err(InfeasibleReason::Constraint { rule, found: None });
     }
-    let missing = requirements(&build.plan).into_iter().find(|tool| tool.availability(&node.facts.attributes) == Availability::Missing);
+    let missing = requirements(&build.plan)
+        .into_iter()
+        .find(|tool| tool.availability(&node.facts.attributes) == Availability::Missing);
     match missing {
         Some(tool) => {
-            let rule = tool.rules.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
-            Err(InfeasibleReason::Constraint { rule, found: scheduler::installed_versions(node, &tool.tool) })
+            let rule = tool
+                .rules
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(" and ");
+            Err(InfeasibleReason::Constraint {
+                rule,
+                found: scheduler::installed_versions(node, &tool.tool),
+            })
         }
         None => Ok(()),
     }

@@ -30,7 +30,13 @@ pub struct PendingMembers {
 
 /// Decides the next step of the rotation. The leader calls this before proposing a step, and `apply` calls it again.
 pub fn evaluate_rotation(state: &State) -> RotationDecision {
-    let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return RotationDecision::Idle };
+    let Some(rotation) = state
+        .cluster
+        .as_ref()
+        .and_then(|c| c.authorities.rotation.as_ref())
+    else {
+        return RotationDecision::Idle;
+    };
     let new = rotation.number;
     let timed_out = rotation.remaining() == Span(0);
     let servers = state.servers.values().filter(|row| match rotation.phase {
@@ -40,9 +46,15 @@ pub fn evaluate_rotation(state: &State) -> RotationDecision {
     let nodes = state.nodes.values().filter(|row| match rotation.phase {
         RotationPhase::Announce => row.up && row.ca_trusted < new,
         // Nodes that are down count too, except those that an earlier rotation already left behind.
-        RotationPhase::Sign => (row.ca_trusted < new || row.ca_signer < new) && (row.up || row.ca_trusted >= rotation.from),
+        RotationPhase::Sign => {
+            (row.ca_trusted < new || row.ca_signer < new)
+                && (row.up || row.ca_trusted >= rotation.from)
+        }
     });
-    let pending = PendingMembers { servers: servers.map(|row| row.id).collect(), nodes: nodes.map(|row| row.id).collect() };
+    let pending = PendingMembers {
+        servers: servers.map(|row| row.id).collect(),
+        nodes: nodes.map(|row| row.id).collect(),
+    };
     let is_up = |id: &NodeId| state.nodes.get(id).is_some_and(|row| row.up);
     let blocked_by_nodes = match rotation.phase {
         _ if rotation.force => false,
@@ -56,35 +68,58 @@ pub fn evaluate_rotation(state: &State) -> RotationDecision {
     }
     match rotation.phase {
         RotationPhase::Announce if timed_out => RotationDecision::Abort(pending),
-        RotationPhase::Sign if timed_out => {
-            RotationDecision::Wait(PendingMembers { nodes: pending.nodes.into_iter().filter(is_up).collect(), ..pending })
-        }
+        RotationPhase::Sign if timed_out => RotationDecision::Wait(PendingMembers {
+            nodes: pending.nodes.into_iter().filter(is_up).collect(),
+            ..pending
+        }),
         _ => RotationDecision::Wait(pending),
     }
 }
 
 /// Describes the members that the rotation is waiting for.
 pub fn rotation_waits_for(state: &State) -> Vec<String> {
-    let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return vec![] };
+    let Some(rotation) = state
+        .cluster
+        .as_ref()
+        .and_then(|c| c.authorities.rotation.as_ref())
+    else {
+        return vec![];
+    };
     match evaluate_rotation(state) {
         RotationDecision::Idle | RotationDecision::Advance(_) => vec![],
-        RotationDecision::Wait(pending) | RotationDecision::Abort(pending) => describe_pending(state, rotation.phase, &pending),
+        RotationDecision::Wait(pending) | RotationDecision::Abort(pending) => {
+            describe_pending(state, rotation.phase, &pending)
+        }
     }
 }
 
 fn describe_pending(state: &State, phase: RotationPhase, pending: &PendingMembers) -> Vec<String> {
     let wording = match phase {
-        RotationPhase::Announce => ("does not trust the new CA yet", "do not trust the new CA yet"),
-        RotationPhase::Sign => ("still holds a certificate of the old CA", "still hold certificates of the old CA"),
+        RotationPhase::Announce => (
+            "does not trust the new CA yet",
+            "do not trust the new CA yet",
+        ),
+        RotationPhase::Sign => (
+            "still holds a certificate of the old CA",
+            "still hold certificates of the old CA",
+        ),
     };
     let mut out = Vec::new();
     if !pending.servers.is_empty() {
-        let named =
-            pending.servers.iter().map(|id| state.servers.get(id).map_or_else(|| id.to_string(), |row| format!("{id} ({})", row.name)));
+        let named = pending.servers.iter().map(|id| {
+            state
+                .servers
+                .get(id)
+                .map_or_else(|| id.to_string(), |row| format!("{id} ({})", row.name))
+        });
         out.push(describe_members("server", wording, named.collect()));
     }
     if !pending.nodes.is_empty() {
-        out.push(describe_members("node", wording, node_names(state, &pending.nodes)));
+        out.push(describe_members(
+            "node",
+            wording,
+            node_names(state, &pending.nodes),
+        ));
     }
     out
 }
@@ -98,17 +133,22 @@ pub fn explain_rotation(state: &State) -> Option<String> {
         Span(time_left) => Some(Span(time_left.div_ceil(60_000) * 60_000)),
     };
     let (phase, until) = match (rotation.phase, time_left) {
-        (RotationPhase::Announce, Some(time_left)) => {
-            ("distributing the new CA, the old CA is still signing", format!("aborts in {time_left}"))
-        }
-        (RotationPhase::Announce, None) => ("distributing the new CA, the old CA is still signing", "aborting now".to_owned()),
+        (RotationPhase::Announce, Some(time_left)) => (
+            "distributing the new CA, the old CA is still signing",
+            format!("aborts in {time_left}"),
+        ),
+        (RotationPhase::Announce, None) => (
+            "distributing the new CA, the old CA is still signing",
+            "aborting now".to_owned(),
+        ),
         (RotationPhase::Sign, Some(time_left)) => (
             "the new CA is signing, the old CA is still trusted",
             format!("the old CA is retired in {time_left}, without waiting for offline nodes"),
         ),
-        (RotationPhase::Sign, None) => {
-            ("the new CA is signing, the old CA is still trusted", format!("overdue after {}", rotation.limit()))
-        }
+        (RotationPhase::Sign, None) => (
+            "the new CA is signing, the old CA is still trusted",
+            format!("overdue after {}", rotation.limit()),
+        ),
     };
     let blockers = rotation_waits_for(state);
     Some(match blockers.is_empty() {
@@ -124,14 +164,35 @@ pub(crate) fn explain_abort(state: &State, pending: &PendingMembers) -> String {
 
 /// Returns the display names of nodes.
 pub(crate) fn node_names(state: &State, nodes: &[NodeId]) -> Vec<String> {
-    nodes.iter().map(|id| state.nodes.get(id).map_or_else(|| id.to_string(), |row| row.facts.name.clone())).collect()
+    nodes
+        .iter()
+        .map(|id| {
+            state
+                .nodes
+                .get(id)
+                .map_or_else(|| id.to_string(), |row| row.facts.name.clone())
+        })
+        .collect()
 }
 
 /// Formats a sentence such as `2 nodes still hold certificates of the old CA: host-3, host-7`.
-pub(crate) fn describe_members(kind: &str, (one, many): (&str, &str), names: Vec<String>) -> String {
+pub(crate) fn describe_members(
+    kind: &str,
+    (one, many): (&str, &str),
+    names: Vec<String>,
+) -> String {
     let count = names.len();
-    let more = if count > NAMED_MAX { format!(" and {} more", count - NAMED_MAX) } else { String::new() };
-    let named = names.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let more = if count > NAMED_MAX {
+        format!(" and {} more", count - NAMED_MAX)
+    } else {
+        String::new()
+    };
+    let named = names
+        .iter()
+        .take(NAMED_MAX)
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
     let (s, predicate) = if count == 1 { ("", one) } else { ("s", many) };
     format!("{count} {kind}{s} {predicate}: {named}{more}")
 }

@@ -12,7 +12,9 @@ use uuid::Uuid;
 
 use crate::deployments::{gates, preflight};
 use crate::reconciler::reconcile_some;
-use crate::state::{ApplyResult, Command, CommandError, DeployItem, DeploymentStep, Proposal, State};
+use crate::state::{
+    ApplyResult, Command, CommandError, DeployItem, DeploymentStep, Proposal, State,
+};
 
 /// Maximum number of simulated reconcile passes. A plan that needs more is marked as truncated.
 pub const MAX_SIMULATED_PASSES: usize = 400;
@@ -73,22 +75,40 @@ pub struct DeployPlan {
 ///
 /// # Errors
 /// Returns the error that the real deploy would be rejected with.
-pub fn plan_deploy(state: &State, items: Vec<DeployItem>, now: Timestamp) -> Result<DeployPlan, CommandError> {
+pub fn plan_deploy(
+    state: &State,
+    items: Vec<DeployItem>,
+    now: Timestamp,
+) -> Result<DeployPlan, CommandError> {
     let keys: Vec<WorkloadKey> = items.iter().map(|i| i.key.clone()).collect();
     let index = state.index;
-    let mut simulation = Simulation { state: state.clone(), now, ids: 0, changes: BTreeMap::new() };
+    let mut simulation = Simulation {
+        state: state.clone(),
+        now,
+        ids: 0,
+        changes: BTreeMap::new(),
+    };
     let unchanged: BTreeSet<WorkloadKey> = match simulation.apply(Command::Deploy { items }) {
         ApplyResult::Refused(refusal) => return Err(refusal),
         ApplyResult::Deployed { unchanged, .. } => unchanged.into_iter().collect(),
         _ => BTreeSet::new(),
     };
     let held = simulation.admit_held(&keys);
-    let mut waits: BTreeMap<WorkloadKey, Reason> =
-        keys.iter().filter_map(|key| Some((key.clone(), simulation.unmet_precondition(key, &keys)?))).collect();
+    let mut waits: BTreeMap<WorkloadKey, Reason> = keys
+        .iter()
+        .filter_map(|key| Some((key.clone(), simulation.unmet_precondition(key, &keys)?)))
+        .collect();
     waits.extend(held);
     let is_truncated = !simulation.run_to_completion(&keys);
-    let workloads = keys.iter().map(|key| simulation.planned(key, state, &unchanged, waits.get(key).cloned())).collect();
-    Ok(DeployPlan { index, workloads, truncated: is_truncated })
+    let workloads = keys
+        .iter()
+        .map(|key| simulation.planned(key, state, &unchanged, waits.get(key).cloned()))
+        .collect();
+    Ok(DeployPlan {
+        index,
+        workloads,
+        truncated: is_truncated,
+    })
 }
 
 struct Simulation {
@@ -101,14 +121,27 @@ struct Simulation {
 impl Simulation {
     fn apply(&mut self, command: Command) -> ApplyResult {
         let index = self.state.index + 1;
-        self.state.apply(index, Proposal { at: self.now, request: None, command })
+        self.state.apply(
+            index,
+            Proposal {
+                at: self.now,
+                request: None,
+                command,
+            },
+        )
     }
 
     /// Admits held deployments so that the simulation can continue. Returns what each would have waited for.
     fn admit_held(&mut self, keys: &[WorkloadKey]) -> Vec<(WorkloadKey, Reason)> {
         let mut waits = Vec::new();
         for key in keys {
-            let Some(held) = self.state.workload(key).and_then(|row| self.state.held_deployment(row)) else { continue };
+            let Some(held) = self
+                .state
+                .workload(key)
+                .and_then(|row| self.state.held_deployment(row))
+            else {
+                continue;
+            };
             let id = held.id;
             let step = gates::evaluate(&self.state, held, self.now).0;
             if let Some(DeploymentStep::Hold { reason, .. }) = step {
@@ -116,12 +149,19 @@ impl Simulation {
             }
             let key = held.key.clone();
             let release = held.release;
-            if let Some(reason) = self.state.awaited_build(held).and_then(|build| self.state.build_reason(build)) {
+            if let Some(reason) = self
+                .state
+                .awaited_build(held)
+                .and_then(|build| self.state.build_reason(build))
+            {
                 waits.push((key.clone(), reason));
                 self.state.pretend_built(&key, release);
             }
             let deployments = vec![DeploymentStep::Admit { id }];
-            self.apply(Command::Plan(crate::state::Plan { deployments, ..Default::default() }));
+            self.apply(Command::Plan(crate::state::Plan {
+                deployments,
+                ..Default::default()
+            }));
         }
         waits
     }
@@ -131,7 +171,9 @@ impl Simulation {
         let workload = self.state.workload(key)?;
         let release = self.state.release(key, workload.release)?;
         preflight(&self.state, workload, release, self.now).filter(|reason| match reason {
-            Reason::WaitsFor { workload } => !deployed.iter().any(|other| other.workload.as_str() == workload),
+            Reason::WaitsFor { workload } => !deployed
+                .iter()
+                .any(|other| other.workload.as_str() == workload),
             _ => true,
         })
     }
@@ -148,7 +190,11 @@ impl Simulation {
             self.ids = ids;
             self.record_changes(&outcome.plan);
             let mut decided = false;
-            for command in outcome.commands.into_iter().chain((!outcome.plan.is_empty()).then_some(Command::Plan(outcome.plan))) {
+            for command in outcome
+                .commands
+                .into_iter()
+                .chain((!outcome.plan.is_empty()).then_some(Command::Plan(outcome.plan)))
+            {
                 decided |= !matches!(self.apply(command), ApplyResult::Unchanged { .. });
             }
             if self.simulate_agents(keys) || decided {
@@ -157,16 +203,21 @@ impl Simulation {
             // Skip over bake and hold times. The simulation ends at a deadline and never promotes manually.
             let open = |key: &WorkloadKey| {
                 let id = self.state.workload(key)?.deployment?;
-                self.state.deployments.get(&id).filter(|d| !d.phase.is_final()).cloned()
+                self.state
+                    .deployments
+                    .get(&id)
+                    .filter(|d| !d.phase.is_final())
+                    .cloned()
             };
             let waits = keys.iter().filter_map(open).any(|d| {
                 use optimus_common::model::deployments::DeploymentPhase::{Baking, Shifting};
                 matches!(d.phase, Baking | Shifting)
             });
-            match outcome
-                .wake_at
-                .filter(|at| *at > self.now && (waits || at.since(self.now) <= Span::secs(600) && self.awaits_min_ready(keys)))
-            {
+            match outcome.wake_at.filter(|at| {
+                *at > self.now
+                    && (waits
+                        || at.since(self.now) <= Span::secs(600) && self.awaits_min_ready(keys))
+            }) {
                 Some(at) => self.now = at,
                 None => return true,
             }
@@ -177,10 +228,21 @@ impl Simulation {
     /// Returns whether a replica is ready and only waits for `min_ready` to pass.
     fn awaits_min_ready(&self, keys: &[WorkloadKey]) -> bool {
         keys.iter().any(|key| {
-            let Some(workload) = self.state.workload(key) else { return false };
-            let min_ready = self.state.release(key, workload.release).map_or(Span(0), |r| r.spec.update.min_ready);
+            let Some(workload) = self.state.workload(key) else {
+                return false;
+            };
+            let min_ready = self
+                .state
+                .release(key, workload.release)
+                .map_or(Span(0), |r| r.spec.update.min_ready);
             let fresh = |since: Timestamp| self.now < since + min_ready;
-            self.state.allocs_of(key).any(|a| a.run && a.status.as_ref().and_then(|s| s.ready_since).is_some_and(fresh))
+            self.state.allocs_of(key).any(|a| {
+                a.run
+                    && a.status
+                        .as_ref()
+                        .and_then(|s| s.ready_since)
+                        .is_some_and(fresh)
+            })
         })
     }
 
@@ -191,7 +253,12 @@ impl Simulation {
             if let Some(a) = find_alloc(id).filter(|a| !a.is_release_step()) {
                 found.push((
                     a.key.clone(),
-                    PlannedChange { slot: a.index, release: a.release, node: a.node, kind: PlannedChangeKind::Stop(reason.clone()) },
+                    PlannedChange {
+                        slot: a.index,
+                        release: a.release,
+                        node: a.node,
+                        kind: PlannedChangeKind::Stop(reason.clone()),
+                    },
                 ));
             }
         }
@@ -199,13 +266,30 @@ impl Simulation {
             if let Some(a) = find_alloc(id) {
                 found.push((
                     a.key.clone(),
-                    PlannedChange { slot: a.index, release: *release, node: a.node, kind: PlannedChangeKind::Adopt },
+                    PlannedChange {
+                        slot: a.index,
+                        release: *release,
+                        node: a.node,
+                        kind: PlannedChangeKind::Adopt,
+                    },
                 ));
             }
         }
         for p in &plan.place {
-            let change_kind = if p.index == RELEASE_SLOT { PlannedChangeKind::ReleaseCommand } else { PlannedChangeKind::Place };
-            found.push((p.key.clone(), PlannedChange { slot: p.index, release: p.release, node: p.node, kind: change_kind }));
+            let change_kind = if p.index == RELEASE_SLOT {
+                PlannedChangeKind::ReleaseCommand
+            } else {
+                PlannedChangeKind::Place
+            };
+            found.push((
+                p.key.clone(),
+                PlannedChange {
+                    slot: p.index,
+                    release: p.release,
+                    node: p.node,
+                    kind: change_kind,
+                },
+            ));
         }
         for (key, change) in found {
             self.changes.entry(key).or_default().push(change);
@@ -215,44 +299,100 @@ impl Simulation {
     /// Simulates agent reports: replicas start or stop immediately, and jobs and release commands succeed.
     fn simulate_agents(&mut self, keys: &[WorkloadKey]) -> bool {
         let mut reports: BTreeMap<NodeId, Vec<AllocStatus>> = BTreeMap::new();
-        for alloc in keys.iter().flat_map(|key| self.state.allocs_of(key)).filter(|a| !a.has_ended()) {
+        for alloc in keys
+            .iter()
+            .flat_map(|key| self.state.allocs_of(key))
+            .filter(|a| !a.has_ended())
+        {
             let new = alloc.status.is_none();
             if !self.state.nodes.get(&alloc.node).is_some_and(|n| n.up) || (alloc.run && !new) {
                 continue; // Running replicas keep their status.
             }
-            let old = alloc.status.as_ref().map_or_else(|| AllocStatus::unknown(alloc.id), |s| AllocStatus::clone(s));
-            let phase = if alloc.run { Phase::Running } else { Phase::Stopped };
-            let is_job = || self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.kind == Kind::Job);
+            let old = alloc
+                .status
+                .as_ref()
+                .map_or_else(|| AllocStatus::unknown(alloc.id), |s| AllocStatus::clone(s));
+            let phase = if alloc.run {
+                Phase::Running
+            } else {
+                Phase::Stopped
+            };
+            let is_job = || {
+                self.state
+                    .release(&alloc.key, alloc.release)
+                    .is_some_and(|r| r.spec.kind == Kind::Job)
+            };
             if alloc.is_release_step() || is_job() {
-                let exit = Exit { code: Some(0), signal: None, oom: None, at: self.now, ran_for: Span(0) };
-                let done = AllocStatus { seq: old.seq + 1, phase: Phase::Stopped, reason: Some(Reason::Exited { exit }), ..old };
+                let exit = Exit {
+                    code: Some(0),
+                    signal: None,
+                    oom: None,
+                    at: self.now,
+                    ran_for: Span(0),
+                };
+                let done = AllocStatus {
+                    seq: old.seq + 1,
+                    phase: Phase::Stopped,
+                    reason: Some(Reason::Exited { exit }),
+                    ..old
+                };
                 reports.entry(alloc.node).or_default().push(done);
                 continue;
             }
             let ready_since = alloc.run.then_some(self.now);
-            let status = AllocStatus { seq: old.seq + 1, phase, ready: alloc.run, ready_since, ..old };
+            let status = AllocStatus {
+                seq: old.seq + 1,
+                phase,
+                ready: alloc.run,
+                ready_since,
+                ..old
+            };
             reports.entry(alloc.node).or_default().push(status);
         }
         let any = !reports.is_empty();
         for (node, statuses) in reports {
-            self.apply(Command::Report { node, statuses, gone: vec![] });
+            self.apply(Command::Report {
+                node,
+                statuses,
+                gone: vec![],
+            });
         }
         any
     }
 
-    fn planned(&mut self, key: &WorkloadKey, before: &State, unchanged: &BTreeSet<WorkloadKey>, waits: Option<Reason>) -> WorkloadDryRun {
+    fn planned(
+        &mut self,
+        key: &WorkloadKey,
+        before: &State,
+        unchanged: &BTreeSet<WorkloadKey>,
+        waits: Option<Reason>,
+    ) -> WorkloadDryRun {
         let moves = self.changes.remove(key).unwrap_or_default();
         let row: Option<Arc<_>> = self.state.workload(key).cloned();
         let action = if before.workload(key).is_none() {
             PlannedAction::Create
         } else if unchanged.contains(key) {
             PlannedAction::Unchanged
-        } else if !moves.is_empty() && moves.iter().all(|m| matches!(m.kind, PlannedChangeKind::Adopt)) {
+        } else if !moves.is_empty()
+            && moves
+                .iter()
+                .all(|m| matches!(m.kind, PlannedChangeKind::Adopt))
+        {
             PlannedAction::InPlace
         } else {
             PlannedAction::Update
         };
-        let unplaced = row.as_ref().map(|w| crate::reconciler::unplaced_slots(&self.state, w, self.now, 10)).unwrap_or_default();
-        WorkloadDryRun { key: key.clone(), action, release: row.map_or(0, |w| w.newest), moves, waits, unplaced }
+        let unplaced = row
+            .as_ref()
+            .map(|w| crate::reconciler::unplaced_slots(&self.state, w, self.now, 10))
+            .unwrap_or_default();
+        WorkloadDryRun {
+            key: key.clone(),
+            action,
+            release: row.map_or(0, |w| w.newest),
+            moves,
+            waits,
+            unplaced,
+        }
     }
 }

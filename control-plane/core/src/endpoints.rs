@@ -25,12 +25,23 @@ pub fn endpoint_set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
         alloc: a.id,
         name: a.name(),
         release: a.release,
-        address: state.nodes.get(&a.node).map(|n| n.facts.address.clone()).unwrap_or_default(),
+        address: state
+            .nodes
+            .get(&a.node)
+            .map(|n| n.facts.address.clone())
+            .unwrap_or_default(),
         ports: a.ports.iter().cloned().collect(),
         weight,
     };
-    let endpoints = weighted_replicas(state, key, |a| !a.ports.is_empty()).into_iter().map(to_endpoint).collect();
-    Some(EndpointSet { key: key.clone(), generation: state.routes.get(key).copied().unwrap_or(0), endpoints })
+    let endpoints = weighted_replicas(state, key, |a| !a.ports.is_empty())
+        .into_iter()
+        .map(to_endpoint)
+        .collect();
+    Some(EndpointSet {
+        key: key.clone(),
+        generation: state.routes.get(key).copied().unwrap_or(0),
+        endpoints,
+    })
 }
 
 /// Returns the replicas that proxies send traffic to, with their weights. This includes replicas that have only
@@ -41,33 +52,55 @@ pub fn serving<'s>(state: &'s State, key: &WorkloadKey) -> Vec<(&'s Alloc, u32)>
 
 /// Returns whether a replica has a host port or an exposed port.
 pub(crate) fn has_ports(state: &State, alloc: &Alloc) -> bool {
-    let exposes = || state.release(&alloc.key, alloc.release).is_some_and(|release| !release.spec.network.expose.is_empty());
+    let exposes = || {
+        state
+            .release(&alloc.key, alloc.release)
+            .is_some_and(|release| !release.spec.network.expose.is_empty())
+    };
     !alloc.ports.is_empty() || (!alloc.is_release_step() && exposes())
 }
 
-fn weighted_replicas<'s>(state: &'s State, key: &WorkloadKey, is_routable: impl Fn(&Alloc) -> bool) -> Vec<(&'s Alloc, u32)> {
-    let Some(workload) = state.workload(key) else { return Vec::new() };
+fn weighted_replicas<'s>(
+    state: &'s State,
+    key: &WorkloadKey,
+    is_routable: impl Fn(&Alloc) -> bool,
+) -> Vec<(&'s Alloc, u32)> {
+    let Some(workload) = state.workload(key) else {
+        return Vec::new();
+    };
     let is_reachable = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
     let serves = |a: &&Alloc| a.run && a.is_ready() && a.draining_since.is_none() && is_routable(a);
-    let mut replicas: Vec<&Alloc> = state.allocs_of(&workload.key).map(|a| &**a).filter(serves).collect();
+    let mut replicas: Vec<&Alloc> = state
+        .allocs_of(&workload.key)
+        .map(|a| &**a)
+        .filter(serves)
+        .collect();
     // Clients may still reach a node that the control plane cannot, so a possibly dead endpoint is better than none.
     if replicas.iter().any(|a| is_reachable(a)) {
         replicas.retain(|a| is_reachable(a));
     }
-    let deployment = workload.deployment.and_then(|id| state.deployments.get(&id)).filter(|d| !d.phase.is_final());
+    let deployment = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id))
+        .filter(|d| !d.phase.is_final());
     let share = deployment.and_then(|d| Some((d.release, d.weight?)));
     let is_new = |a: &Alloc| share.is_some_and(|(release, _)| a.release == release);
     let (new, old) = weights(share.map(|(_, weight)| weight), || {
         let new = replicas.iter().filter(|a| is_new(a)).count() as u32;
         (new, replicas.len() as u32 - new)
     });
-    replicas.into_iter().map(|a| (a, if is_new(a) { new } else { old })).collect()
+    replicas
+        .into_iter()
+        .map(|a| (a, if is_new(a) { new } else { old }))
+        .collect()
 }
 
 /// Returns the per-replica weights of the new and old release, so that the new replicas together receive `percent` of
 /// the traffic.
 fn weights(percent: Option<u32>, count: impl Fn() -> (u32, u32)) -> (u32, u32) {
-    let (Some(percent), (new, old)) = (percent, count()) else { return (DEFAULT_WEIGHT, DEFAULT_WEIGHT) };
+    let (Some(percent), (new, old)) = (percent, count()) else {
+        return (DEFAULT_WEIGHT, DEFAULT_WEIGHT);
+    };
     // If only one release has replicas, it gets all traffic.
     if new == 0 || old == 0 {
         return (DEFAULT_WEIGHT, DEFAULT_WEIGHT);
@@ -84,7 +117,10 @@ fn gcd(a: u32, b: u32) -> u32 {
 
 /// Returns the routers that have reported within [`ROUTER_TIMEOUT`].
 fn live_routers(state: &State, now: Timestamp) -> impl Iterator<Item = &RouterRow> {
-    state.routers.values().filter(move |row| now.since(zero_if_future(row.acked_at, now)) < ROUTER_TIMEOUT)
+    state
+        .routers
+        .values()
+        .filter(move |row| now.since(zero_if_future(row.acked_at, now)) < ROUTER_TIMEOUT)
 }
 
 /// Returns whether every live router has acknowledged the workload's current endpoints.
@@ -96,12 +132,16 @@ pub(crate) fn acknowledged(state: &State, key: &WorkloadKey, now: Timestamp) -> 
 /// Returns whether routers may be sending requests to a replica.
 pub(crate) fn is_routed(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
     let serves = alloc.run && alloc.is_ready() && has_ports(state, alloc);
-    serves && state.nodes.get(&alloc.node).is_some_and(|n| n.up) && live_routers(state, now).next().is_some()
+    serves
+        && state.nodes.get(&alloc.node).is_some_and(|n| n.up)
+        && live_routers(state, now).next().is_some()
 }
 
 /// Returns whether every live router has acknowledged the removal of a replica.
 pub(crate) fn is_removal_acknowledged(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
-    alloc.unrouted_at.is_none_or(|generation| live_routers(state, now).all(|row| row.generation >= generation))
+    alloc
+        .unrouted_at
+        .is_none_or(|generation| live_routers(state, now).all(|row| row.generation >= generation))
 }
 
 #[cfg(test)]
@@ -110,13 +150,28 @@ mod tests {
 
     #[test]
     fn weights_give_exact_traffic_split() {
-        for (percent, new, old) in [(10, 2, 10), (50, 1, 9), (1, 3, 7), (0, 2, 2), (100, 4, 4), (33, 10_000, 9_999)] {
+        for (percent, new, old) in [
+            (10, 2, 10),
+            (50, 1, 9),
+            (1, 3, 7),
+            (0, 2, 2),
+            (100, 4, 4),
+            (33, 10_000, 9_999),
+        ] {
             let (for_new, for_old) = weights(Some(percent), || (new, old));
             let all_new = u64::from(for_new) * u64::from(new);
             let all_old = u64::from(for_old) * u64::from(old);
-            assert_eq!(all_new * 100, (all_new + all_old) * u64::from(percent), "{percent} % of {new} and {old}");
+            assert_eq!(
+                all_new * 100,
+                (all_new + all_old) * u64::from(percent),
+                "{percent} % of {new} and {old}"
+            );
         }
-        assert_eq!(weights(Some(0), || (3, 0)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT), "the only release with replicas gets all traffic");
+        assert_eq!(
+            weights(Some(0), || (3, 0)),
+            (DEFAULT_WEIGHT, DEFAULT_WEIGHT),
+            "the only release with replicas gets all traffic"
+        );
         assert_eq!(weights(None, || (3, 3)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT));
     }
 }

@@ -14,7 +14,11 @@ pub(crate) fn is_far_future(at: Timestamp, now: Timestamp) -> bool {
 
 /// Returns a stored timestamp, or the epoch ("never") if it is far in the future.
 pub(crate) fn zero_if_future(at: Timestamp, now: Timestamp) -> Timestamp {
-    if is_far_future(at, now) { Timestamp(0) } else { at }
+    if is_far_future(at, now) {
+        Timestamp(0)
+    } else {
+        at
+    }
 }
 
 /// A wait that starts further ahead than this comes from a leader whose clock was wrong.
@@ -23,5 +27,9 @@ const WAIT_START_SKEW_MAX: Span = Span::secs(30);
 /// Returns when a wait that began at `since` ends. A start time from a wrong clock may be hours ahead; such a wait ends
 /// now.
 pub(crate) fn wait_ends_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
-    if since > now + WAIT_START_SKEW_MAX { now } else { since + wait }
+    if since > now + WAIT_START_SKEW_MAX {
+        now
+    } else {
+        since + wait
+    }
 }

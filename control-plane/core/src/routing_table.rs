@@ -30,7 +30,10 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         weight,
         host_ports: alloc.ports.iter().cloned().collect(),
     };
-    let scales_to_zero = spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0);
+    let scales_to_zero = spec
+        .autoscale
+        .as_ref()
+        .is_some_and(|policy| policy.min == 0);
     let mut policy = spec.network.ingress.clone();
     if scales_to_zero {
         policy.hold = policy.hold.max(WAKE_HOLD_MIN);
@@ -43,9 +46,14 @@ pub fn service(state: &State, key: &WorkloadKey) -> Option<Service> {
         http_port,
         published: published_ports_of(state, key),
         policy,
-        expected: !workload.stopped && !workload.removing && (workload.replicas > 0 || scales_to_zero || spec.kind == Kind::Daemon),
+        expected: !workload.stopped
+            && !workload.removing
+            && (workload.replicas > 0 || scales_to_zero || spec.kind == Kind::Daemon),
         scales_to_zero,
-        replicas: endpoints::serving(state, key).into_iter().map(to_replica).collect(),
+        replicas: endpoints::serving(state, key)
+            .into_iter()
+            .map(to_replica)
+            .collect(),
     })
 }
 
@@ -55,7 +63,11 @@ pub fn peer(state: &State, id: NodeId) -> Option<Peer> {
     Some(Peer {
         id,
         address: node.facts.address.clone(),
-        tunnel_port: node.facts.proxy.as_ref().and_then(|proxy| proxy.tunnel_port),
+        tunnel_port: node
+            .facts
+            .proxy
+            .as_ref()
+            .and_then(|proxy| proxy.tunnel_port),
         key_fingerprint: node.key_fingerprint.clone(),
         ingress: is_ingress_node(state, node),
     })
@@ -64,20 +76,36 @@ pub fn peer(state: &State, id: NodeId) -> Option<Peer> {
 /// Returns the settings. Only ingress nodes get an `api` route.
 pub fn settings(state: &State, api: Option<ApiRoute>) -> Settings {
     let stored = &state.ingress.settings;
-    Settings { trusted_proxies: stored.trusted_proxies.clone(), proxy_protocol: stored.proxy_protocol, api }
+    Settings {
+        trusted_proxies: stored.trusted_proxies.clone(),
+        proxy_protocol: stored.proxy_protocol,
+        api,
+    }
 }
 
 /// Returns the route to the API, if it has a domain. `roots` are the cluster's CA certificates.
 pub fn api_route(state: &State, roots: Vec<Vec<u8>>, token: String) -> Option<ApiRoute> {
     let host = state.ingress.settings.api_domain.clone()?;
-    let servers = state.servers.values().filter(|row| !row.leaving).map(|row| dialable(&row.api)).collect();
-    Some(ApiRoute { hosts: vec![host], servers, roots, token: token.into_bytes().into() })
+    let servers = state
+        .servers
+        .values()
+        .filter(|row| !row.leaving)
+        .map(|row| dialable(&row.api))
+        .collect();
+    Some(ApiRoute {
+        hosts: vec![host],
+        servers,
+        roots,
+        token: token.into_bytes().into(),
+    })
 }
 
 /// Replaces a wildcard address with loopback. A server that advertises no address is known only to its own host.
 fn dialable(address: &str) -> String {
     match address.parse::<SocketAddr>() {
-        Ok(parsed) if parsed.ip().is_unspecified() => format!("{}:{}", Ipv4Addr::LOCALHOST, parsed.port()),
+        Ok(parsed) if parsed.ip().is_unspecified() => {
+            format!("{}:{}", Ipv4Addr::LOCALHOST, parsed.port())
+        }
         _ => address.to_owned(),
     }
 }
@@ -85,7 +113,11 @@ fn dialable(address: &str) -> String {
 /// Returns the entry of a host's pending challenge.
 pub fn challenge(state: &State, host: &str) -> Option<Challenge> {
     let pending = state.ingress.orders.get(host)?.challenge.as_ref()?;
-    Some(Challenge { host: host.to_owned(), token: pending.token.clone(), key_authorization: pending.key_authorization.clone() })
+    Some(Challenge {
+        host: host.to_owned(),
+        token: pending.token.clone(),
+        key_authorization: pending.key_authorization.clone(),
+    })
 }
 
 /// The entries that may differ between two states.
@@ -109,10 +141,16 @@ pub fn affected(before: &State, now: &State) -> Affected {
             ChangedObject::Replica(..) | ChangedObject::Deployment(_) => {}
         }
     }
-    let rivals: Vec<WorkloadKey> =
-        affected.services.iter().flat_map(|key| [before, now].map(|state| route_rivals(state, key))).flatten().collect();
+    let rivals: Vec<WorkloadKey> = affected
+        .services
+        .iter()
+        .flat_map(|key| [before, now].map(|state| route_rivals(state, key)))
+        .flatten()
+        .collect();
     affected.services.extend(rivals);
-    affected.services.extend(services_with_changed_grants(before, now));
+    affected
+        .services
+        .extend(services_with_changed_grants(before, now));
     let old = &before.ingress;
     let new = &now.ingress;
     if old.settings.base_domain != new.settings.base_domain {
@@ -121,25 +159,46 @@ pub fn affected(before: &State, now: &State) -> Affected {
     if old.settings.ingress_label != new.settings.ingress_label {
         affected.nodes.extend(now.nodes.keys().copied());
     }
-    affected.challenges.extend(old.orders.diff(&new.orders).map(|change| match change {
-        DiffItem::Add(host, _) | DiffItem::Remove(host, _) | DiffItem::Update { new: (host, _), .. } => host.clone(),
-    }));
-    affected.certificates =
-        old.certificates.diff(&new.certificates).next().is_some() || old.acme_certificates.diff(&new.acme_certificates).next().is_some();
+    affected
+        .challenges
+        .extend(old.orders.diff(&new.orders).map(|change| match change {
+            DiffItem::Add(host, _)
+            | DiffItem::Remove(host, _)
+            | DiffItem::Update { new: (host, _), .. } => host.clone(),
+        }));
+    affected.certificates = old.certificates.diff(&new.certificates).next().is_some()
+        || old
+            .acme_certificates
+            .diff(&new.acme_certificates)
+            .next()
+            .is_some();
     affected
 }
 
 /// Returns the highest endpoint generation or challenge index that is new in `now`, or 0. Deployments and ACME orders
 /// wait until the proxies acknowledge a table of that generation.
 pub fn awaited_generation(before: &State, now: &State) -> u64 {
-    let endpoints = before.routes.diff(&now.routes).filter_map(|change| new_value(change).copied());
-    let orders = before.ingress.orders.diff(&now.ingress.orders).filter_map(new_value);
-    endpoints.chain(orders.filter_map(|order| Some(order.challenge.as_ref()?.index))).max().unwrap_or(0)
+    let endpoints = before
+        .routes
+        .diff(&now.routes)
+        .filter_map(|change| new_value(change).copied());
+    let orders = before
+        .ingress
+        .orders
+        .diff(&now.ingress.orders)
+        .filter_map(new_value);
+    endpoints
+        .chain(orders.filter_map(|order| Some(order.challenge.as_ref()?.index)))
+        .max()
+        .unwrap_or(0)
 }
 
 fn new_value<'n, K, V>(change: DiffItem<'_, 'n, K, V>) -> Option<&'n V> {
     match change {
-        DiffItem::Add(_, value) | DiffItem::Update { new: (_, value), .. } => Some(value),
+        DiffItem::Add(_, value)
+        | DiffItem::Update {
+            new: (_, value), ..
+        } => Some(value),
         DiffItem::Remove(..) => None,
     }
 }
@@ -157,22 +216,63 @@ mod tests {
     fn challenge_is_awaited_and_an_acknowledgement_affects_nothing() {
         let empty = State::default();
         let mut ordered = State::default();
-        let pending = PendingChallenge { token: "t".into(), key_authorization: "t.k".into(), index: 7 };
-        Arc::make_mut(&mut ordered.ingress)
-            .orders
-            .insert("shop.test".into(), AcmeOrder { challenge: Some(pending), ..AcmeOrder::default() });
-        let only_challenge = Affected { challenges: ["shop.test".to_owned()].into(), ..Affected::default() };
-        assert_eq!((&affected(&empty, &ordered), awaited_generation(&empty, &ordered)), (&only_challenge, 7));
-        assert_eq!((&affected(&ordered, &empty), awaited_generation(&ordered, &empty)), (&only_challenge, 0));
-        assert_eq!(challenge(&ordered, "shop.test").map(|entry| entry.key_authorization), Some("t.k".to_owned()));
+        let pending = PendingChallenge {
+            token: "t".into(),
+            key_authorization: "t.k".into(),
+            index: 7,
+        };
+        Arc::make_mut(&mut ordered.ingress).orders.insert(
+            "shop.test".into(),
+            AcmeOrder {
+                challenge: Some(pending),
+                ..AcmeOrder::default()
+            },
+        );
+        let only_challenge = Affected {
+            challenges: ["shop.test".to_owned()].into(),
+            ..Affected::default()
+        };
+        assert_eq!(
+            (
+                &affected(&empty, &ordered),
+                awaited_generation(&empty, &ordered)
+            ),
+            (&only_challenge, 7)
+        );
+        assert_eq!(
+            (
+                &affected(&ordered, &empty),
+                awaited_generation(&ordered, &empty)
+            ),
+            (&only_challenge, 0)
+        );
+        assert_eq!(
+            challenge(&ordered, "shop.test").map(|entry| entry.key_authorization),
+            Some("t.k".to_owned())
+        );
 
         let mut acknowledged = ordered.clone();
-        acknowledged.routers.insert("edge".into(), RouterRow { generation: 7, acked_at: Timestamp(1) });
-        assert_eq!((affected(&ordered, &acknowledged), awaited_generation(&ordered, &acknowledged)), (Affected::default(), 0));
+        acknowledged.routers.insert(
+            "edge".into(),
+            RouterRow {
+                generation: 7,
+                acked_at: Timestamp(1),
+            },
+        );
+        assert_eq!(
+            (
+                affected(&ordered, &acknowledged),
+                awaited_generation(&ordered, &acknowledged)
+            ),
+            (Affected::default(), 0)
+        );
     }
 
     #[test]
     fn wildcard_api_address_becomes_loopback() {
-        assert_eq!(["[::]:7600", "0.0.0.0:1", "cp.test:7600"].map(dialable), ["127.0.0.1:7600", "127.0.0.1:1", "cp.test:7600"]);
+        assert_eq!(
+            ["[::]:7600", "0.0.0.0:1", "cp.test:7600"].map(dialable),
+            ["127.0.0.1:7600", "127.0.0.1:1", "cp.test:7600"]
+        );
     }
 }

@@ -18,7 +18,10 @@ pub struct StateComparator {
 impl StateComparator {
     /// Starts from two servers that both hold `state`.
     pub fn new(state: &State) -> Self {
-        Self { one: state.clone(), other: state.clone() }
+        Self {
+            one: state.clone(),
+            other: state.clone(),
+        }
     }
 
     /// Equivalent to `==`, but costs time in proportion to the changes since the states were last equal.
@@ -36,9 +39,31 @@ impl StateComparator {
                 }
             )+};
         }
-        share!(nodes, workloads, releases, allocs, deployments, events, requests, runs, secrets, pipelines.runs);
-        share!(indexes.copies, indexes.on_node, indexes.deployments, indexes.requests, indexes.taken);
-        if self.one.audit.rows.diff(&one.audit.rows).eq(self.other.audit.rows.diff(&other.audit.rows)) {
+        share!(
+            nodes,
+            workloads,
+            releases,
+            allocs,
+            deployments,
+            events,
+            requests,
+            runs,
+            secrets,
+            pipelines.runs
+        );
+        share!(
+            indexes.copies,
+            indexes.on_node,
+            indexes.deployments,
+            indexes.requests,
+            indexes.taken
+        );
+        if self.one.audit.rows.diff(&one.audit.rows).eq(self
+            .other
+            .audit
+            .rows
+            .diff(&other.audit.rows))
+        {
             Arc::make_mut(&mut rest.audit).rows = other.audit.rows.clone();
         }
         let are_equal = rest == *other;

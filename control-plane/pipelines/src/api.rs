@@ -4,7 +4,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use optimus_api_types::environments::PromoteRequest;
-use optimus_api_types::v1::{Artifact, DeployRequest, DeploymentActionRequest, Problem, ReadFileRequest, ReadFileResponse, SecretRequest};
+use optimus_api_types::v1::{
+    Artifact, DeployRequest, DeploymentActionRequest, Problem, ReadFileRequest, ReadFileResponse,
+    SecretRequest,
+};
 use optimus_common::artifact::Digest;
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::access::{Permissions, Scope};
@@ -16,10 +19,21 @@ pub type Call<T> = BoxFuture<'static, Result<T, CallError>>;
 /// The API of this server. An implementation must authorize, validate and audit each call like a user's request.
 pub trait PipelineApi: Send + Sync + 'static {
     /// Parses a project file, or detects the project in its uploaded files.
-    fn read_project_file(&self, caller: Caller, request: &ReadFileRequest) -> Call<ReadFileResponse>;
+    fn read_project_file(
+        &self,
+        caller: Caller,
+        request: &ReadFileRequest,
+    ) -> Call<ReadFileResponse>;
 
     /// Stores the part at `offset` of an artifact that has `size` bytes in total.
-    fn upload_artifact_part(&self, caller: Caller, digest: Digest, offset: usize, size: usize, part: Bytes) -> Call<Artifact>;
+    fn upload_artifact_part(
+        &self,
+        caller: Caller,
+        digest: Digest,
+        offset: usize,
+        size: usize,
+        part: Bytes,
+    ) -> Call<Artifact>;
 
     /// Starts the deployments of a project.
     fn deploy(&self, caller: Caller, request: &DeployRequest) -> Call<()>;
@@ -28,10 +42,20 @@ pub trait PipelineApi: Send + Sync + 'static {
     fn promote(&self, caller: Caller, to: &Name, request: &PromoteRequest) -> Call<Vec<String>>;
 
     /// Aborts a workload's newest deployment.
-    fn abort_deployment(&self, caller: Caller, workload: &WorkloadKey, request: &DeploymentActionRequest) -> Call<()>;
+    fn abort_deployment(
+        &self,
+        caller: Caller,
+        workload: &WorkloadKey,
+        request: &DeploymentActionRequest,
+    ) -> Call<()>;
 
     /// Rolls a workload back to an earlier release.
-    fn roll_back(&self, caller: Caller, workload: &WorkloadKey, request: &DeploymentActionRequest) -> Call<()>;
+    fn roll_back(
+        &self,
+        caller: Caller,
+        workload: &WorkloadKey,
+        request: &DeploymentActionRequest,
+    ) -> Call<()>;
 
     /// Starts a run of a job, and returns its number.
     fn run_job(&self, caller: Caller, workload: &WorkloadKey) -> Call<u64>;
@@ -46,7 +70,13 @@ pub trait PipelineApi: Send + Sync + 'static {
     fn remove_volume(&self, caller: Caller, volume: &VolumeKey, delete_files: bool) -> Call<()>;
 
     /// Sets a secret in an environment of the caller's project.
-    fn set_secret(&self, caller: Caller, environment: &Name, name: &str, request: &SecretRequest) -> Call<()>;
+    fn set_secret(
+        &self,
+        caller: Caller,
+        environment: &Name,
+        name: &str,
+        request: &SecretRequest,
+    ) -> Call<()>;
 }
 
 /// The identity `pipeline:<project>` in one call, with `permissions` in `scopes`. It never has `approve`, and scopes
@@ -62,7 +92,12 @@ pub struct Caller {
 
 impl Caller {
     pub(crate) fn new(project: &Name, permissions: Permissions, scopes: Vec<Scope>) -> Self {
-        Caller { project: project.clone(), permissions, scopes, idempotency_key: None }
+        Caller {
+            project: project.clone(),
+            permissions,
+            scopes,
+            idempotency_key: None,
+        }
     }
 }
 
@@ -80,22 +115,40 @@ pub struct CallError {
 impl CallError {
     /// Creates the error of a call that could not be sent, or whose response could not be read.
     pub fn internal(cause: impl std::fmt::Display) -> Self {
-        CallError { status: StatusCode::INTERNAL_SERVER_ERROR, message: format!("internal API call failed: {cause}"), retryable: false }
+        CallError {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            message: format!("internal API call failed: {cause}"),
+            retryable: false,
+        }
     }
 
     /// Converts an error response.
     pub fn from_problem(status: StatusCode, problem: Problem) -> Self {
         /// Maximum number of field errors that a message lists.
         const FIELD_ERRORS_MAX: usize = 3;
-        let Problem { title, detail, errors, retryable, .. } = problem;
+        let Problem {
+            title,
+            detail,
+            errors,
+            retryable,
+            ..
+        } = problem;
         // A detail of several lines quotes the project file, and is unreadable as a run's one-line reason.
-        let mut message = if detail.contains('\n') && !errors.is_empty() { title } else { detail };
+        let mut message = if detail.contains('\n') && !errors.is_empty() {
+            title
+        } else {
+            detail
+        };
         for error in errors.iter().take(FIELD_ERRORS_MAX) {
             if !message.contains(&error.message) {
                 message = format!("{message}; `{}`: {}", error.pointer, error.message);
             }
         }
-        CallError { status, message, retryable }
+        CallError {
+            status,
+            message,
+            retryable,
+        }
     }
 
     pub fn is_not_found(&self) -> bool {
@@ -114,10 +167,16 @@ mod tests {
         let problem = Problem {
             title: "the project file is not valid".into(),
             detail: "unknown key `replcas`\n8 | replcas = 2".into(),
-            errors: vec![FieldError { pointer: "/replcas".into(), message: "unknown key `replcas`".into() }],
+            errors: vec![FieldError {
+                pointer: "/replcas".into(),
+                message: "unknown key `replcas`".into(),
+            }],
             ..Problem::default()
         };
         let error = CallError::from_problem(StatusCode::UNPROCESSABLE_ENTITY, problem);
-        assert_eq!(error.message, "the project file is not valid; `/replcas`: unknown key `replcas`");
+        assert_eq!(
+            error.message,
+            "the project file is not valid; `/replcas`: unknown key `replcas`"
+        );
     }
 }

@@ -50,35 +50,73 @@ impl HostJobs {
         job: impl Fn(Arc<Repository>) -> F,
     ) -> Option<Duration> {
         let repositories = &state.pipelines.repositories;
-        let is_replaced = |project: &Name, slot: &mut Slot| repositories.get(project).is_none_or(|row| row.revision != slot.revision);
-        self.slots.extract_if(.., is_replaced).filter_map(|(_, slot)| slot.running).for_each(|handle| handle.abort());
+        let is_replaced = |project: &Name, slot: &mut Slot| {
+            repositories
+                .get(project)
+                .is_none_or(|row| row.revision != slot.revision)
+        };
+        self.slots
+            .extract_if(.., is_replaced)
+            .filter_map(|(_, slot)| slot.running)
+            .for_each(|handle| handle.abort());
         let mut waiting = Vec::new();
         for repository in repositories.values() {
-            let Some(interval) = interval(repository) else { continue };
-            let new = Slot { revision: repository.revision, interval, due: now, failures: 0, running: None };
+            let Some(interval) = interval(repository) else {
+                continue;
+            };
+            let new = Slot {
+                revision: repository.revision,
+                interval,
+                due: now,
+                failures: 0,
+                running: None,
+            };
             let slot = self.slots.entry(repository.project.clone()).or_insert(new);
             if slot.running.is_none() {
                 waiting.push((slot.due, repository));
             }
         }
         waiting.sort_by_key(|(due, _)| *due);
-        for (due, repository) in waiting.into_iter().take(JOBS_MAX.saturating_sub(self.running.len())) {
+        for (due, repository) in waiting
+            .into_iter()
+            .take(JOBS_MAX.saturating_sub(self.running.len()))
+        {
             if due > now {
                 return Some(due - now);
             }
             let job = job(repository.clone());
-            let handle = self.running.spawn(async move { JobEnd { id: tokio::task::id(), succeeded: job.await } });
-            self.slots.entry(repository.project.clone()).and_modify(|slot| slot.running = Some(handle));
+            let handle = self.running.spawn(async move {
+                JobEnd {
+                    id: tokio::task::id(),
+                    succeeded: job.await,
+                }
+            });
+            self.slots
+                .entry(repository.project.clone())
+                .and_modify(|slot| slot.running = Some(handle));
         }
         None
     }
 
     /// Schedules the next job of the connection whose job has ended. A panic counts as a failure.
     pub fn finish(&mut self, ended: Result<JobEnd, JoinError>, now: Duration) {
-        let JobEnd { id, succeeded } = ended.unwrap_or_else(|error| JobEnd { id: error.id(), succeeded: false });
-        let Some(slot) = self.slots.values_mut().find(|slot| slot.running.as_ref().is_some_and(|handle| handle.id() == id)) else { return };
+        let JobEnd { id, succeeded } = ended.unwrap_or_else(|error| JobEnd {
+            id: error.id(),
+            succeeded: false,
+        });
+        let Some(slot) = self.slots.values_mut().find(|slot| {
+            slot.running
+                .as_ref()
+                .is_some_and(|handle| handle.id() == id)
+        }) else {
+            return;
+        };
         slot.running = None;
-        slot.failures = if succeeded { 0 } else { slot.failures.saturating_add(1) };
+        slot.failures = if succeeded {
+            0
+        } else {
+            slot.failures.saturating_add(1)
+        };
         slot.due = now.saturating_add(pause(slot.interval, slot.failures));
     }
 
@@ -90,8 +128,14 @@ impl HostJobs {
 
 /// Returns the pause before the next job. It doubles with each consecutive failure after the first.
 fn pause(interval: Duration, failures: u32) -> Duration {
-    let Some(doublings) = failures.checked_sub(1) else { return interval };
-    interval.max(BACKOFF_MIN).saturating_mul(2u32.saturating_pow(doublings)).min(BACKOFF_MAX).max(interval)
+    let Some(doublings) = failures.checked_sub(1) else {
+        return interval;
+    };
+    interval
+        .max(BACKOFF_MIN)
+        .saturating_mul(2u32.saturating_pow(doublings))
+        .min(BACKOFF_MAX)
+        .max(interval)
 }
 
 #[cfg(test)]
@@ -100,7 +144,10 @@ mod tests {
 
     #[test]
     fn backoff_doubles_up_to_a_limit_and_never_shortens_the_interval() {
-        let pauses = |seconds| [0, 1, 2, 3, u32::MAX].map(|failures| pause(Duration::from_secs(seconds), failures).as_secs());
+        let pauses = |seconds| {
+            [0, 1, 2, 3, u32::MAX]
+                .map(|failures| pause(Duration::from_secs(seconds), failures).as_secs())
+        };
         assert_eq!(pauses(0), [0, 1, 2, 4, 300]);
         assert_eq!(pauses(60), [60, 60, 120, 240, 300]);
         assert_eq!(pauses(3600), [3600; 5]);

@@ -29,7 +29,12 @@ pub(super) struct PollPlan {
 }
 
 /// Compares `current` with the cursor. `kinds` are the prefixes of the refs that were listed, most important first.
-pub(super) fn plan(previous: &Heads, current: &Heads, kinds: &[&'static str], default_branch: &str) -> PollPlan {
+pub(super) fn plan(
+    previous: &Heads,
+    current: &Heads,
+    kinds: &[&'static str],
+    default_branch: &str,
+) -> PollPlan {
     let mut plan = PollPlan::default();
     let default_ref = format!("{BRANCHES}{default_branch}");
     // The default branch is always polled. It also runs after the first poll, which may follow a push.
@@ -38,7 +43,10 @@ pub(super) fn plan(previous: &Heads, current: &Heads, kinds: &[&'static str], de
     }
     let mut free = POLLED_REFS_MAX - 1;
     for kind in kinds {
-        let refs: Vec<_> = current.iter().filter(|(name, _)| name.starts_with(kind) && **name != default_ref).collect();
+        let refs: Vec<_> = current
+            .iter()
+            .filter(|(name, _)| name.starts_with(kind) && **name != default_ref)
+            .collect();
         // A kind is covered entirely or not at all. With a partial list, old refs would later seem new.
         let Some(left) = free.checked_sub(refs.len() + 1) else {
             plan.omitted.push(kind);
@@ -46,7 +54,11 @@ pub(super) fn plan(previous: &Heads, current: &Heads, kinds: &[&'static str], de
         };
         free = left;
         plan.cursor.insert((*kind).to_owned(), String::new());
-        let baseline = if previous.contains_key(*kind) { previous } else { current };
+        let baseline = if previous.contains_key(*kind) {
+            previous
+        } else {
+            current
+        };
         for (name, commit) in refs {
             plan.compare(baseline, name, commit);
         }
@@ -57,7 +69,8 @@ pub(super) fn plan(previous: &Heads, current: &Heads, kinds: &[&'static str], de
 impl PollPlan {
     fn compare(&mut self, previous: &Heads, name: &str, commit: &str) {
         let known = previous.get(name);
-        self.cursor.extend(known.map(|known| (name.to_owned(), known.clone())));
+        self.cursor
+            .extend(known.map(|known| (name.to_owned(), known.clone())));
         if known.is_none_or(|known| known != commit) && self.starts.len() < STARTS_MAX {
             self.starts.push((name.to_owned(), commit.to_owned()));
         }
@@ -69,16 +82,24 @@ mod tests {
     use super::*;
 
     fn heads(refs: &[(&str, &str)]) -> Heads {
-        refs.iter().map(|(name, commit)| (format!("refs/{name}"), (*commit).to_owned())).collect()
+        refs.iter()
+            .map(|(name, commit)| (format!("refs/{name}"), (*commit).to_owned()))
+            .collect()
     }
 
     fn tags(count: usize) -> Heads {
-        (0..count).map(|n| (format!("{TAGS}v{n}"), "a".to_owned())).collect()
+        (0..count)
+            .map(|n| (format!("{TAGS}v{n}"), "a".to_owned()))
+            .collect()
     }
 
     /// Polls once, as if every run started, and returns the refs of the runs.
     fn poll(cursor: &mut Heads, current: &Heads) -> Vec<String> {
-        let PollPlan { cursor: next, starts, .. } = plan(cursor, current, &[BRANCHES, PULL_REQUESTS, TAGS], "main");
+        let PollPlan {
+            cursor: next,
+            starts,
+            ..
+        } = plan(cursor, current, &[BRANCHES, PULL_REQUESTS, TAGS], "main");
         *cursor = next;
         cursor.extend(starts.clone());
         assert!(cursor.len() <= POLLED_REFS_MAX);
@@ -88,12 +109,31 @@ mod tests {
     #[test]
     fn first_poll_runs_only_the_default_branch_and_later_polls_run_changes() {
         let mut cursor = Heads::new();
-        let first = heads(&[("heads/main", "a"), ("heads/dev", "a"), ("tags/v1", "a"), ("pull/1", "a")]);
+        let first = heads(&[
+            ("heads/main", "a"),
+            ("heads/dev", "a"),
+            ("tags/v1", "a"),
+            ("pull/1", "a"),
+        ]);
         assert_eq!(poll(&mut cursor, &first), ["refs/heads/main"]);
         let before = cursor.clone();
         assert!(poll(&mut cursor, &first).is_empty() && cursor == before);
-        let second = heads(&[("heads/main", "b"), ("heads/fix", "c"), ("tags/v1", "a"), ("tags/v2", "b"), ("pull/1", "d")]);
-        assert_eq!(poll(&mut cursor, &second), ["refs/heads/main", "refs/heads/fix", "refs/pull/1", "refs/tags/v2"]);
+        let second = heads(&[
+            ("heads/main", "b"),
+            ("heads/fix", "c"),
+            ("tags/v1", "a"),
+            ("tags/v2", "b"),
+            ("pull/1", "d"),
+        ]);
+        assert_eq!(
+            poll(&mut cursor, &second),
+            [
+                "refs/heads/main",
+                "refs/heads/fix",
+                "refs/pull/1",
+                "refs/tags/v2"
+            ]
+        );
         assert!(!cursor.contains_key("refs/heads/dev"));
     }
 
@@ -102,7 +142,10 @@ mod tests {
         let mut cursor = Heads::new();
         poll(&mut cursor, &Heads::new());
         let current = tags(STARTS_MAX + 3);
-        assert_eq!([(); 3].map(|()| poll(&mut cursor, &current).len()), [STARTS_MAX, 3, 0]);
+        assert_eq!(
+            [(); 3].map(|()| poll(&mut cursor, &current).len()),
+            [STARTS_MAX, 3, 0]
+        );
     }
 
     #[test]
@@ -111,7 +154,10 @@ mod tests {
         poll(&mut cursor, &tags(5));
         let mut many = tags(POLLED_REFS_MAX);
         many.extend(heads(&[("heads/main", "a")]));
-        assert_eq!(plan(&cursor, &many, &[BRANCHES, TAGS], "main").omitted, [TAGS]);
+        assert_eq!(
+            plan(&cursor, &many, &[BRANCHES, TAGS], "main").omitted,
+            [TAGS]
+        );
         assert_eq!(poll(&mut cursor, &many), ["refs/heads/main"]);
         assert!(poll(&mut cursor, &tags(100)).is_empty());
         assert_eq!(poll(&mut cursor, &tags(101)), ["refs/tags/v100"]);

@@ -16,7 +16,8 @@ use optimus_control_plane::store::Store;
 use optimus_core::access::{Permission, Scope};
 use optimus_core::previews::{PreviewTarget, confine};
 use optimus_core::state::{
-    ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview, SecretKey, SecretScope, State, Volume,
+    ApplyResult, Command, CommandError, PipelineChange, PipelineError, PipelineRun, Preview,
+    SecretKey, SecretScope, State, Volume,
 };
 
 use crate::api::{CallError, Caller};
@@ -28,11 +29,27 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Creates the preview environment of a pull request's run, or extends its expiry, and returns its name. Call it before
 /// the run's first write to that environment. It can be repeated.
 pub(crate) async fn prepare(deps: &PipelineDeps, run: &PipelineRun) -> Result<Name, CallError> {
-    let PreviewTarget { project, environment, fork } = target_of(run)?;
+    let PreviewTarget {
+        project,
+        environment,
+        fork,
+    } = target_of(run)?;
     // The state machine leaves a fork without a preview until its commit is approved.
-    propose_change(&deps.store, &project, PipelineChange::OpenPreview { run: run.number }).await?;
+    propose_change(
+        &deps.store,
+        &project,
+        PipelineChange::OpenPreview { run: run.number },
+    )
+    .await?;
     if !fork {
-        copy_secrets(deps, &SecretScope { project, environment: environment.clone() }).await?;
+        copy_secrets(
+            deps,
+            &SecretScope {
+                project,
+                environment: environment.clone(),
+            },
+        )
+        .await?;
     }
     Ok(environment)
 }
@@ -52,16 +69,31 @@ pub(crate) async fn read_project(
     let template = template_scope(&run.project);
     // Parsing requires `deploy` in the overlay's environment, but deploys nothing. This caller makes no other call.
     let reader = caller_in(&template, &[Permission::Deploy]);
-    let request = ReadFileRequest { source, project: template.project, environment: template.environment, files: Some(files) };
+    let request = ReadFileRequest {
+        source,
+        project: template.project,
+        environment: template.environment,
+        files: Some(files),
+    };
     let mut response = deps.api.read_project_file(reader, &request).await?;
-    response.warnings.extend(confine(&mut response.request.spec, &preview).map_err(conflict)?);
+    response
+        .warnings
+        .extend(confine(&mut response.request.spec, &preview).map_err(conflict)?);
     Ok(response)
 }
 
 fn target_of(run: &PipelineRun) -> Result<PreviewTarget, CallError> {
-    let environment =
-        run.preview_environment().ok_or_else(|| conflict(format!("pipeline run {} is not for a pull request", run.number)))?;
-    Ok(PreviewTarget { project: run.project.clone(), environment, fork: run.is_fork() })
+    let environment = run.preview_environment().ok_or_else(|| {
+        conflict(format!(
+            "pipeline run {} is not for a pull request",
+            run.number
+        ))
+    })?;
+    Ok(PreviewTarget {
+        project: run.project.clone(),
+        environment,
+        fork: run.is_fork(),
+    })
 }
 
 /// Copies the secrets of the environment `preview`. A value that a user has set in the preview itself stays until the
@@ -70,16 +102,39 @@ async fn copy_secrets(deps: &PipelineDeps, to: &SecretScope) -> Result<(), CallE
     let state = deps.store.state();
     let from = template_scope(&to.project);
     let caller = caller_in(to, &[Permission::Secrets]);
-    let key = |vault: &SecretScope, name: &str| SecretKey { scope: vault.clone(), name: name.to_owned() };
-    let originals: Vec<_> = state.secrets_in(&from).filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone()))).collect();
+    let key = |vault: &SecretScope, name: &str| SecretKey {
+        scope: vault.clone(),
+        name: name.to_owned(),
+    };
+    let originals: Vec<_> = state
+        .secrets_in(&from)
+        .filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone())))
+        .collect();
     for (name, original) in originals {
-        let copy = state.secrets.get(&key(to, &name)).and_then(|row| row.versions.last());
+        let copy = state
+            .secrets
+            .get(&key(to, &name))
+            .and_then(|row| row.versions.last());
         if copy.is_some_and(|copy| copy.created_at > original.created_at) {
             continue;
         }
         let value = deps.secrets.open(&state, &key(&from, &name), &original);
-        let value = value.map_err(|error| conflict(format!("failed to decrypt secret {name} of {from}: {error}")))?;
-        deps.api.set_secret(caller.clone(), &to.environment, &name, &SecretRequest { value, restart: false }).await?;
+        let value = value.map_err(|error| {
+            conflict(format!(
+                "failed to decrypt secret {name} of {from}: {error}"
+            ))
+        })?;
+        deps.api
+            .set_secret(
+                caller.clone(),
+                &to.environment,
+                &name,
+                &SecretRequest {
+                    value,
+                    restart: false,
+                },
+            )
+            .await?;
     }
     Ok(())
 }
@@ -101,12 +156,23 @@ impl PreviewTask {
         let number = preview.pull_request.number;
         let state = store.state();
         // The pass may have spent a while on other previews.
-        let Some(preview) = state.preview(&preview.project, number) else { return Ok(()) };
+        let Some(preview) = state.preview(&preview.project, number) else {
+            return Ok(());
+        };
         let git_ref = GitRef::PullRequest { number };
-        let has_run = |test: fn(&PipelineRun) -> bool| state.pipeline_runs(&scope.project).any(|run| run.git_ref == git_ref && test(run));
+        let has_run = |test: fn(&PipelineRun) -> bool| {
+            state
+                .pipeline_runs(&scope.project)
+                .any(|run| run.git_ref == git_ref && test(run))
+        };
         if preview.removing.is_none() {
             if preview.expires_at <= now && !has_run(PipelineRun::is_live) {
-                propose_change(store, &scope.project, PipelineChange::ExpirePreview { number }).await?;
+                propose_change(
+                    store,
+                    &scope.project,
+                    PipelineChange::ExpirePreview { number },
+                )
+                .await?;
             }
             return Ok(());
         }
@@ -115,10 +181,16 @@ impl PreviewTask {
             return Ok(());
         }
         let caller = caller_in(&scope, &[Permission::Remove, Permission::Volumes]);
-        let workloads: Vec<_> = state.workloads_in(&scope.project, &scope.environment).cloned().collect();
+        let workloads: Vec<_> = state
+            .workloads_in(&scope.project, &scope.environment)
+            .cloned()
+            .collect();
         for workload in &workloads {
             if !workload.removing {
-                self.deps.api.remove_workload(caller.clone(), &workload.key).await?;
+                self.deps
+                    .api
+                    .remove_workload(caller.clone(), &workload.key)
+                    .await?;
             }
         }
         if !workloads.is_empty() {
@@ -129,25 +201,36 @@ impl PreviewTask {
             // Wait for a node that is down, so that no files are left behind. A removed node will not return.
             let node_is_up = state.nodes.get(&volume.node).map(|node| node.up);
             if node_is_up != Some(false) {
-                self.deps.api.remove_volume(caller.clone(), &volume.key, node_is_up.is_some()).await?;
+                self.deps
+                    .api
+                    .remove_volume(caller.clone(), &volume.key, node_is_up.is_some())
+                    .await?;
             }
         }
         if !volumes.is_empty() {
             return Ok(());
         }
-        propose_change(store, &preview.project, PipelineChange::ForgetPreview { number }).await
+        propose_change(
+            store,
+            &preview.project,
+            PipelineChange::ForgetPreview { number },
+        )
+        .await
     }
 }
 
 impl LeaderTask for PreviewTask {
     const NAME: &'static str = "previews";
-    const WAKE: Wake = Wake::StateChange { coalesce: Duration::from_millis(200) };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: Duration::from_millis(200),
+    };
     const PERIOD: Duration = Duration::from_secs(5);
     const CANCEL_PASS_ON_SHUTDOWN: bool = true;
     type Job = ();
 
     async fn pass(&mut self, store: &Store) -> NextPass {
-        let previews: Vec<Arc<Preview>> = store.state().pipelines.previews.values().cloned().collect();
+        let previews: Vec<Arc<Preview>> =
+            store.state().pipelines.previews.values().cloned().collect();
         let mut next = NextPass::within(Self::PERIOD);
         for preview in previews {
             if let Err(error) = self.advance(&preview, store.env.clock.now()).await {
@@ -162,34 +245,74 @@ impl LeaderTask for PreviewTask {
 }
 
 fn volumes_in(state: &State, scope: &SecretScope) -> Vec<Arc<Volume>> {
-    state.volumes.values().filter(|row| row.key.project == scope.project && row.key.environment == scope.environment).cloned().collect()
+    state
+        .volumes
+        .values()
+        .filter(|row| row.key.project == scope.project && row.key.environment == scope.environment)
+        .cloned()
+        .collect()
 }
 
 /// Commits a change that must have an effect. Without one, its log entry would wake the task to propose it again at once.
-async fn propose_change(store: &Store, project: &Name, change: PipelineChange) -> Result<(), CallError> {
-    let transient = |message: String| CallError { status: StatusCode::SERVICE_UNAVAILABLE, message, retryable: true };
-    match store.propose_as_leader(Command::Pipeline { project: project.clone(), change }).await {
-        Ok(ApplyResult::Refused(error @ CommandError::Pipeline(PipelineError::PreviewRemoving(_)))) => Err(transient(error.to_string())),
+async fn propose_change(
+    store: &Store,
+    project: &Name,
+    change: PipelineChange,
+) -> Result<(), CallError> {
+    let transient = |message: String| CallError {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        message,
+        retryable: true,
+    };
+    match store
+        .propose_as_leader(Command::Pipeline {
+            project: project.clone(),
+            change,
+        })
+        .await
+    {
+        Ok(ApplyResult::Refused(
+            error @ CommandError::Pipeline(PipelineError::PreviewRemoving(_)),
+        )) => Err(transient(error.to_string())),
         Ok(ApplyResult::Refused(error)) => Err(conflict(error.to_string())),
-        Ok(ApplyResult::Unchanged { .. }) => Err(transient("the preview's runs do not allow the change yet".to_owned())),
+        Ok(ApplyResult::Unchanged { .. }) => Err(transient(
+            "the preview's runs do not allow the change yet".to_owned(),
+        )),
         Ok(ApplyResult::Done { .. } | ApplyResult::Deployed { .. }) => Ok(()),
         Err(error) => Err(transient(error.to_string())),
     }
 }
 
 fn conflict(message: String) -> CallError {
-    CallError { status: StatusCode::CONFLICT, message, retryable: false }
+    CallError {
+        status: StatusCode::CONFLICT,
+        message,
+        retryable: false,
+    }
 }
 
 fn caller_in(scope: &SecretScope, permissions: &[Permission]) -> Caller {
-    let scopes = vec![Scope::Environment(scope.project.clone(), scope.environment.clone())];
-    Caller::new(&scope.project, permissions.iter().copied().collect(), scopes)
+    let scopes = vec![Scope::Environment(
+        scope.project.clone(),
+        scope.environment.clone(),
+    )];
+    Caller::new(
+        &scope.project,
+        permissions.iter().copied().collect(),
+        scopes,
+    )
 }
 
 fn scope_of(preview: &Preview) -> SecretScope {
-    SecretScope { project: preview.project.clone(), environment: preview.environment.clone() }
+    SecretScope {
+        project: preview.project.clone(),
+        environment: preview.environment.clone(),
+    }
 }
 
 fn template_scope(project: &Name) -> SecretScope {
-    SecretScope { project: project.clone(), environment: Name::new(PREVIEW_TEMPLATE_ENVIRONMENT).expect("the literal is a valid name") }
+    SecretScope {
+        project: project.clone(),
+        environment: Name::new(PREVIEW_TEMPLATE_ENVIRONMENT).expect("the literal is a valid name"),
+    }
 }

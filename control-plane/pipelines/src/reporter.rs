@@ -12,7 +12,9 @@ use optimus_control_plane::git::{Git, GitError, Remote};
 use optimus_control_plane::leader::driver::{LeaderTask, NextPass, Wake};
 use optimus_control_plane::store::Store;
 use optimus_core::notifications::text::one_line;
-use optimus_core::state::{ApplyResult, Command, PIPELINE_TEXT_MAX, PipelineChange, PipelineRun, Repository, State};
+use optimus_core::state::{
+    ApplyResult, Command, PIPELINE_TEXT_MAX, PipelineChange, PipelineRun, Repository, State,
+};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::deps::PipelineDeps;
@@ -27,21 +29,31 @@ pub(crate) struct ReportTask {
 
 impl ReportTask {
     pub fn new(deps: PipelineDeps) -> Self {
-        ReportTask { git: Git::new(deps.allow_loopback), deps, jobs: HostJobs::default() }
+        ReportTask {
+            git: Git::new(deps.allow_loopback),
+            deps,
+            jobs: HostJobs::default(),
+        }
     }
 }
 
 impl LeaderTask for ReportTask {
     const NAME: &'static str = "commit statuses";
-    const WAKE: Wake = Wake::StateChange { coalesce: Duration::from_millis(200) };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: Duration::from_millis(200),
+    };
     const PERIOD: Duration = Duration::from_secs(5);
     type Job = JobEnd;
 
     async fn pass(&mut self, store: &Store) -> NextPass {
         let state = store.state();
-        let interval = |row: &Repository| (row.reports_statuses() && next_run(&state, row).is_some()).then_some(Duration::ZERO);
+        let interval = |row: &Repository| {
+            (row.reports_statuses() && next_run(&state, row).is_some()).then_some(Duration::ZERO)
+        };
         let job = |repository| report_next(self.deps.clone(), self.git.clone(), repository);
-        let next = self.jobs.start_due(&state, store.env.clock.monotonic(), interval, job);
+        let next = self
+            .jobs
+            .start_due(&state, store.env.clock.monotonic(), interval, job);
         NextPass::within(next.unwrap_or(Self::PERIOD).min(Self::PERIOD))
     }
 
@@ -60,26 +72,56 @@ impl LeaderTask for ReportTask {
 
 /// Returns the oldest run with an unsent status. In this order, the later of two runs of a commit determines its status.
 fn next_run<'s>(state: &'s State, repository: &Repository) -> Option<&'s Arc<PipelineRun>> {
-    state.pipeline_runs(&repository.project).find(|run| run.needs_report())
+    state
+        .pipeline_runs(&repository.project)
+        .find(|run| run.needs_report())
 }
 
 /// Sends one status and records the outcome. Returns false if it must be sent again.
 async fn report_next(deps: PipelineDeps, git: Git, repository: Arc<Repository>) -> bool {
     let state = deps.store.state();
-    let Some(run) = next_run(&state, &repository).cloned() else { return true };
+    let Some(run) = next_run(&state, &repository).cloned() else {
+        return true;
+    };
     let sent = send(&deps, &git, &state, &repository, &run).await;
-    let blocks_others = state.pipeline_runs(&run.project).any(|later| later.number > run.number && later.needs_report());
-    let is_settled = sent.as_ref().err().is_none_or(|error| !should_retry(error, blocks_others));
-    let error = sent.err().map(|error| one_line(&error.to_string(), PIPELINE_TEXT_MAX));
+    let blocks_others = state
+        .pipeline_runs(&run.project)
+        .any(|later| later.number > run.number && later.needs_report());
+    let is_settled = sent
+        .as_ref()
+        .err()
+        .is_none_or(|error| !should_retry(error, blocks_others));
+    let error = sent
+        .err()
+        .map(|error| one_line(&error.to_string(), PIPELINE_TEXT_MAX));
     if let Some(error) = &error {
-        if !is_settled && repository.report_failure.as_ref().is_some_and(|known| known.error == *error) {
+        if !is_settled
+            && repository
+                .report_failure
+                .as_ref()
+                .is_some_and(|known| known.error == *error)
+        {
             return false;
         }
         tracing::warn!(project = %run.project, run = run.number, error, "failed to send a commit status");
     }
-    let version = if is_settled { run.status_version } else { run.reported_version };
-    let change = PipelineChange::Reported { run: run.number, version, error };
-    let recorded = deps.store.propose_as_leader(Command::Pipeline { project: run.project.clone(), change }).await;
+    let version = if is_settled {
+        run.status_version
+    } else {
+        run.reported_version
+    };
+    let change = PipelineChange::Reported {
+        run: run.number,
+        version,
+        error,
+    };
+    let recorded = deps
+        .store
+        .propose_as_leader(Command::Pipeline {
+            project: run.project.clone(),
+            change,
+        })
+        .await;
     is_settled && matches!(recorded, Ok(ApplyResult::Done { .. }))
 }
 
@@ -93,17 +135,36 @@ fn should_retry(error: &GitError, blocks_others: bool) -> bool {
     }
 }
 
-async fn send(deps: &PipelineDeps, git: &Git, state: &State, repository: &Repository, run: &PipelineRun) -> Result<(), GitError> {
+async fn send(
+    deps: &PipelineDeps,
+    git: &Git,
+    state: &State,
+    repository: &Repository,
+    run: &PipelineRun,
+) -> Result<(), GitError> {
     let host = git.host_api(&Remote::open(&*deps.secrets, state, repository)?);
-    let (Some(host), Some(sha)) = (host, run.sha()) else { return Ok(()) };
+    let (Some(host), Some(sha)) = (host, run.sha()) else {
+        return Ok(());
+    };
     // An interrupted run can end after a later run of the same commit has sent its status.
     let is_replaced = |later: &Arc<PipelineRun>| {
-        later.number > run.number && later.reported_version > 0 && later.sha() == Some(sha) && context(later) == context(run)
+        later.number > run.number
+            && later.reported_version > 0
+            && later.sha() == Some(sha)
+            && context(later) == context(run)
     };
-    if matches!(run.status, PipelineStatus::Superseded | PipelineStatus::Cancelled) && state.pipeline_runs(&run.project).any(is_replaced) {
+    if matches!(
+        run.status,
+        PipelineStatus::Superseded | PipelineStatus::Cancelled
+    ) && state.pipeline_runs(&run.project).any(is_replaced)
+    {
         return Ok(());
     }
-    host.post_status(sha, &commit_status(repository.settings.cluster_url.as_deref(), run)).await
+    host.post_status(
+        sha,
+        &commit_status(repository.settings.cluster_url.as_deref(), run),
+    )
+    .await
 }
 
 /// Returns the name of a run's check. A commit has separate checks as a branch's head, a tag and a pull request, so that
@@ -119,27 +180,55 @@ fn context(run: &PipelineRun) -> String {
 
 /// Describes a run for the git host. Reasons are left out, because a public repository shows its statuses to everyone.
 fn commit_status(cluster_url: Option<&str>, run: &PipelineRun) -> CommitStatus {
-    let stage = run.stages.iter().find(|stage| stage.status != StageStatus::Succeeded);
+    let stage = run
+        .stages
+        .iter()
+        .find(|stage| stage.status != StageStatus::Succeeded);
     let name = stage.map_or("", |stage| stage.spec.name.as_str());
     let is_preview_ready = run.status == PipelineStatus::Succeeded && run.pull_request.is_some();
-    let preview_url = run.stages.iter().rev().find_map(|stage| stage.url.clone()).filter(|_| is_preview_ready);
+    let preview_url = run
+        .stages
+        .iter()
+        .rev()
+        .find_map(|stage| stage.url.clone())
+        .filter(|_| is_preview_ready);
     let (state, outcome) = match run.status {
         PipelineStatus::Queued => (CommitState::Pending, "is queued".to_owned()),
         PipelineStatus::Running => (CommitState::Running, format!("is running stage {name}")),
-        PipelineStatus::Waiting if stage.is_some_and(|stage| stage.spec.kind == StageKind::Approve) => {
+        PipelineStatus::Waiting
+            if stage.is_some_and(|stage| stage.spec.kind == StageKind::Approve) =>
+        {
             (CommitState::Pending, "is waiting for approval".to_owned())
         }
         PipelineStatus::Waiting => (CommitState::Pending, format!("is waiting in stage {name}")),
-        PipelineStatus::Succeeded => {
-            (CommitState::Success, preview_url.as_ref().map_or("succeeded".to_owned(), |url| format!("deployed the preview to {url}")))
-        }
+        PipelineStatus::Succeeded => (
+            CommitState::Success,
+            preview_url.as_ref().map_or("succeeded".to_owned(), |url| {
+                format!("deployed the preview to {url}")
+            }),
+        ),
         PipelineStatus::Failed => (CommitState::Failure, format!("failed in stage {name}")),
         PipelineStatus::Cancelled => (CommitState::Cancelled, "was cancelled".to_owned()),
-        PipelineStatus::Superseded => (CommitState::Cancelled, "was superseded by a later run".to_owned()),
+        PipelineStatus::Superseded => (
+            CommitState::Cancelled,
+            "was superseded by a later run".to_owned(),
+        ),
         PipelineStatus::Skipped => (CommitState::Success, "was skipped".to_owned()),
     };
-    let run_url = cluster_url.map(|base| format!("{}/pipelines/{}/{}", base.trim_end_matches('/'), run.project, run.number));
-    CommitStatus { context: context(run), state, description: format!("Run {} {outcome}", run.number), url: preview_url.or(run_url) }
+    let run_url = cluster_url.map(|base| {
+        format!(
+            "{}/pipelines/{}/{}",
+            base.trim_end_matches('/'),
+            run.project,
+            run.number
+        )
+    });
+    CommitStatus {
+        context: context(run),
+        state,
+        description: format!("Run {} {outcome}", run.number),
+        url: preview_url.or(run_url),
+    }
 }
 
 #[cfg(test)]
@@ -148,8 +237,15 @@ mod tests {
 
     #[test]
     fn only_an_outage_delays_later_statuses() {
-        let errors = [GitError::Unavailable, GitError::Denied, GitError::Invalid].map(|error| error(String::new()));
-        assert_eq!(errors.each_ref().map(|error| should_retry(error, true)), [true, false, false]);
-        assert_eq!(errors.each_ref().map(|error| should_retry(error, false)), [true, true, false]);
+        let errors = [GitError::Unavailable, GitError::Denied, GitError::Invalid]
+            .map(|error| error(String::new()));
+        assert_eq!(
+            errors.each_ref().map(|error| should_retry(error, true)),
+            [true, false, false]
+        );
+        assert_eq!(
+            errors.each_ref().map(|error| should_retry(error, false)),
+            [true, true, false]
+        );
     }
 }

@@ -43,14 +43,28 @@ pub(crate) struct RunTask {
 impl RunTask {
     pub fn new(deps: PipelineDeps) -> Self {
         let git = Git::new(deps.allow_loopback);
-        RunTask { deps, git, jobs: JoinSet::new(), working: BTreeMap::new() }
+        RunTask {
+            deps,
+            git,
+            jobs: JoinSet::new(),
+            working: BTreeMap::new(),
+        }
     }
 
     fn ensure_started(&mut self, work: Work) {
-        self.working.entry(work).or_insert_with_key(|work| match work.clone() {
-            Work::Run(project, number) => self.jobs.spawn(drive_run(self.deps.clone(), self.git.clone(), project, number)),
-            Work::RemoveJobs(project) => self.jobs.spawn(remove_jobs(self.deps.clone(), project)),
-        });
+        self.working
+            .entry(work)
+            .or_insert_with_key(|work| match work.clone() {
+                Work::Run(project, number) => self.jobs.spawn(drive_run(
+                    self.deps.clone(),
+                    self.git.clone(),
+                    project,
+                    number,
+                )),
+                Work::RemoveJobs(project) => {
+                    self.jobs.spawn(remove_jobs(self.deps.clone(), project))
+                }
+            });
     }
 }
 
@@ -66,7 +80,12 @@ impl LeaderTask for RunTask {
         for run in state.pipelines.runs.values().filter(|run| run.is_live()) {
             self.ensure_started(Work::Run(run.project.clone(), run.number));
         }
-        for project in state.pipelines.repositories.keys().filter(|project| !runs_with_expired_jobs(&state, project).is_empty()) {
+        for project in state
+            .pipelines
+            .repositories
+            .keys()
+            .filter(|project| !runs_with_expired_jobs(&state, project).is_empty())
+        {
             self.ensure_started(Work::RemoveJobs(project.clone()));
         }
         NextPass::within(Self::PERIOD)
@@ -101,12 +120,20 @@ async fn drive_run(deps: PipelineDeps, git: Git, project: Name, number: u64) {
     let mut failures = 0;
     loop {
         applied.mark_unchanged();
-        let Some(stage) = Stage::current(&deps, &project, number) else { return };
+        let Some(stage) = Stage::current(&deps, &project, number) else {
+            return;
+        };
         let result = Box::pin(stages::step(&stage, &git, failures)).await;
         drop(stage);
         if let Err(error) = result {
             tracing::debug!(%project, run = number, error, "a pipeline step will be retried");
-            clock.sleep(RETRY_DELAY.saturating_mul(2u32.saturating_pow(failures)).min(RETRY_DELAY_MAX)).await;
+            clock
+                .sleep(
+                    RETRY_DELAY
+                        .saturating_mul(2u32.saturating_pow(failures))
+                        .min(RETRY_DELAY_MAX),
+                )
+                .await;
             failures = failures.saturating_add(1);
             continue;
         }

@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use optimus_host::disk::HostDisk;
 use optimus_raft::runtime::{Hooks, scope};
-use optimus_raft::{Capture, Machine, MemoryNetwork, ProposeError, RaftConfig, RaftNode, Role, Tuning};
+use optimus_raft::{
+    Capture, Machine, MemoryNetwork, ProposeError, RaftConfig, RaftNode, Role, Tuning,
+};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
@@ -43,7 +45,11 @@ impl Machine for Numbers {
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let numbers = bytes.chunks(8).map(|c| c.try_into().map(u64::from_le_bytes).map_err(|_| "cut off".to_owned()));
+        let numbers = bytes.chunks(8).map(|c| {
+            c.try_into()
+                .map(u64::from_le_bytes)
+                .map_err(|_| "cut off".to_owned())
+        });
         *self.lock() = numbers.collect::<Result<_, _>>()?;
         Ok(())
     }
@@ -88,14 +94,26 @@ async fn start(id: u64, dir: &Path, network: &MemoryNetwork) -> Result<Server> {
         let machine = Numbers::default();
         let numbers = machine.0.clone();
         let disk = Arc::new(HostDisk::open(&dir)?);
-        let config = RaftConfig { node_id: id, disk, machine, tuning: Tuning::default(), network: network.transport(id) };
+        let config = RaftConfig {
+            node_id: id,
+            disk,
+            machine,
+            tuning: Tuning::default(),
+            network: network.transport(id),
+        };
         let tasks = Arc::new(Tasks::default());
         match scope(tasks.clone(), RaftNode::start(config)).await {
             Ok(node) => {
                 network.connect(&node);
-                return Ok(Server { node, tasks, numbers });
+                return Ok(Server {
+                    node,
+                    tasks,
+                    numbers,
+                });
             }
-            Err(e) if Instant::now() > deadline => return Err(e).context(format!("server {id} does not start")),
+            Err(e) if Instant::now() > deadline => {
+                return Err(e).context(format!("server {id} does not start"));
+            }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
@@ -107,7 +125,9 @@ fn with_servers<T>(servers: &Servers, f: impl FnOnce(&mut BTreeMap<u64, Server>)
 
 fn leader(servers: &Servers) -> Option<u64> {
     with_servers(servers, |s| {
-        s.iter().find(|(_, s)| *s.node.is_leader().borrow() && s.node.status().role == Role::Leader).map(|(id, _)| *id)
+        s.iter()
+            .find(|(_, s)| *s.node.is_leader().borrow() && s.node.status().role == Role::Leader)
+            .map(|(id, _)| *id)
     })
 }
 
@@ -140,9 +160,13 @@ async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
                     acknowledged.lock().push((Instant::now(), number));
                     break;
                 }
-                Err(ProposeError::NoLeader { leader: Some(leader) }) if leader != target => target = leader,
+                Err(ProposeError::NoLeader {
+                    leader: Some(leader),
+                }) if leader != target => target = leader,
                 Err(_) => {
-                    target = target % with_servers(&servers, |s| s.keys().max().copied().unwrap_or(1)) + 1;
+                    target = target
+                        % with_servers(&servers, |s| s.keys().max().copied().unwrap_or(1))
+                        + 1;
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
@@ -153,8 +177,16 @@ async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
 /// The longest pause between two acknowledgements since `from`.
 fn longest_gap(acknowledged: &AckLog, from: Instant) -> Duration {
     let times = acknowledged.lock();
-    let times: Vec<_> = times.iter().map(|(at, _)| *at).filter(|at| *at >= from).collect();
-    times.windows(2).map(|w| w[1] - w[0]).max().unwrap_or_default()
+    let times: Vec<_> = times
+        .iter()
+        .map(|(at, _)| *at)
+        .filter(|at| *at >= from)
+        .collect();
+    times
+        .windows(2)
+        .map(|w| w[1] - w[0])
+        .max()
+        .unwrap_or_default()
 }
 
 fn print_percentiles(what: &str, mut gaps: Vec<Duration>) {
@@ -165,7 +197,13 @@ fn print_percentiles(what: &str, mut gaps: Vec<Duration>) {
     let at = |share: f64| gaps[((gaps.len() - 1) as f64 * share) as usize].as_millis();
     let n = gaps.len();
     let worst = gaps[gaps.len() - 1].as_millis();
-    println!("{what:<10} n={n:<4} p10={:<5} median={:<5} p90={:<5} p99={:<5} worst={worst} ms", at(0.1), at(0.5), at(0.9), at(0.99));
+    println!(
+        "{what:<10} n={n:<4} p10={:<5} median={:<5} p90={:<5} p99={:<5} worst={worst} ms",
+        at(0.1),
+        at(0.5),
+        at(0.9),
+        at(0.99)
+    );
 }
 
 #[tokio::main]
@@ -176,19 +214,26 @@ async fn main() -> Result<()> {
     let transfers = number(20)?;
     let count = number(3)? as u64;
     let temporary = tempfile::tempdir()?;
-    let dir = args.next().map_or(temporary.path().to_owned(), PathBuf::from);
+    let dir = args
+        .next()
+        .map_or(temporary.path().to_owned(), PathBuf::from);
     let network = MemoryNetwork::new();
     let servers: Servers = Arc::default();
     for id in 1..=count {
         let server = start(id, &dir, &network).await?;
         with_servers(&servers, |s| s.insert(id, server));
     }
-    let first = with_servers(&servers, |s| s.get(&1).map(|s| s.node.clone())).context("server 1")?;
-    first.initialize((1..=count).map(|id| (id, format!("s{id}:1"))).collect()).await?;
+    let first =
+        with_servers(&servers, |s| s.get(&1).map(|s| s.node.clone())).context("server 1")?;
+    first
+        .initialize((1..=count).map(|id| (id, format!("s{id}:1"))).collect())
+        .await?;
     drop(first);
     wait_until("a leader", || leader(&servers).is_some()).await?;
     let acknowledged = AckLog::default();
-    let writers: Vec<_> = (0..WRITERS as u64).map(|w| tokio::spawn(write(w, servers.clone(), acknowledged.clone()))).collect();
+    let writers: Vec<_> = (0..WRITERS as u64)
+        .map(|w| tokio::spawn(write(w, servers.clone(), acknowledged.clone())))
+        .collect();
     let writes = || acknowledged.lock().len();
 
     let mut died = Vec::new();
@@ -200,13 +245,17 @@ async fn main() -> Result<()> {
         let from = Instant::now() - Duration::from_millis(20);
         let old = leader(&servers).context("a leader")?;
         if round < transfers {
-            let node = with_servers(&servers, |s| s.get(&old).map(|s| s.node.clone())).context("the leader")?;
+            let node = with_servers(&servers, |s| s.get(&old).map(|s| s.node.clone()))
+                .context("the leader")?;
             let result = node.transfer_leader(None).await;
             let now = writes();
             wait_until("writes go on", || writes() > now + 20).await?;
             match result {
                 Ok(_) => transferred.push(longest_gap(&acknowledged, from)),
-                Err(e) => println!("hand-over {round} from {old}: {e}, gap {:?}", longest_gap(&acknowledged, from)),
+                Err(e) => println!(
+                    "hand-over {round} from {old}: {e}, gap {:?}",
+                    longest_gap(&acknowledged, from)
+                ),
             }
             continue;
         }
@@ -223,27 +272,40 @@ async fn main() -> Result<()> {
         let caught_up = || {
             with_servers(&servers, |s| {
                 let applied: Vec<_> = s.values().map(|s| *s.node.applied().borrow()).collect();
-                applied.iter().max().zip(applied.iter().min()).is_some_and(|(a, b)| a - b < 50)
+                applied
+                    .iter()
+                    .max()
+                    .zip(applied.iter().min())
+                    .is_some_and(|(a, b)| a - b < 50)
             })
         };
         wait_until("it has caught up", caught_up).await?;
     }
     writers.iter().for_each(tokio::task::JoinHandle::abort);
-    let status = with_servers(&servers, |s| s.values().map(|s| s.node.status()).collect::<Vec<_>>());
+    let status = with_servers(&servers, |s| {
+        s.values().map(|s| s.node.status()).collect::<Vec<_>>()
+    });
     for s in &status {
-        println!("server {}: election timeout {} ms, append p99 {} ms", s.node_id, s.election_timeout_ms, s.append_p99_ms);
+        println!(
+            "server {}: election timeout {} ms, append p99 {} ms",
+            s.node_id, s.election_timeout_ms, s.append_p99_ms
+        );
     }
     print_percentiles("hand-over", transferred);
     print_percentiles("death", died);
 
     let acknowledged: Vec<u64> = acknowledged.lock().iter().map(|(_, n)| *n).collect();
     let final_leader = leader(&servers).context("a leader at the end")?;
-    let stored: std::collections::BTreeSet<u64> =
-        with_servers(&servers, |s| s.get(&final_leader).map(|s| s.numbers.lock().iter().copied().collect()))
-            .context("the leader's state")?;
+    let stored: std::collections::BTreeSet<u64> = with_servers(&servers, |s| {
+        s.get(&final_leader)
+            .map(|s| s.numbers.lock().iter().copied().collect())
+    })
+    .context("the leader's state")?;
     let lost = acknowledged.iter().filter(|n| !stored.contains(n)).count();
     println!("{} writes acknowledged, {lost} lost", acknowledged.len());
-    let nodes = with_servers(&servers, |s| s.values().map(|s| s.node.clone()).collect::<Vec<_>>());
+    let nodes = with_servers(&servers, |s| {
+        s.values().map(|s| s.node.clone()).collect::<Vec<_>>()
+    });
     for node in nodes {
         node.shutdown().await;
     }

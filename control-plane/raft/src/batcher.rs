@@ -42,13 +42,22 @@ impl<A> Proposal<A> {
 
 /// Encodes commands and checks that they fit one entry.
 pub(crate) fn encode<M: Machine>(commands: &[M::Command]) -> Result<Vec<Blob>, ProposeError> {
-    let encoded = commands.iter().map(|c| to_msgpack_named(c).map(|bytes| Blob(Bytes::copy_from_slice(&bytes))));
-    let encoded: Vec<Blob> = encoded.collect::<Result<_, _>>().map_err(|e| ProposeError::Encode(e.to_string()))?;
+    let encoded = commands
+        .iter()
+        .map(|c| to_msgpack_named(c).map(|bytes| Blob(Bytes::copy_from_slice(&bytes))));
+    let encoded: Vec<Blob> = encoded
+        .collect::<Result<_, _>>()
+        .map_err(|e| ProposeError::Encode(e.to_string()))?;
     let bytes = encoded.iter().map(|c| c.0.len()).sum();
     if encoded.len() > MAX_BATCH_COMMANDS || bytes > MAX_BATCH_BYTES {
         let max_commands = MAX_BATCH_COMMANDS;
         let max_bytes = MAX_BATCH_BYTES;
-        return Err(ProposeError::TooLarge { commands: encoded.len(), bytes, max_commands, max_bytes });
+        return Err(ProposeError::TooLarge {
+            commands: encoded.len(),
+            bytes,
+            max_commands,
+            max_bytes,
+        });
     }
     Ok(encoded)
 }
@@ -88,7 +97,12 @@ impl<M: Machine> Batcher<M> {
             unsent.push(proposal);
         }
         // After a leadership transfer, these proposals were never appended and can be redirected to the new leader.
-        let redirect = self.cannot_lead().flatten().map(|leader| ProposeError::NoLeader { leader: Some(leader) });
+        let redirect = self
+            .cannot_lead()
+            .flatten()
+            .map(|leader| ProposeError::NoLeader {
+                leader: Some(leader),
+            });
         fail_all(unsent, &redirect.unwrap_or(ProposeError::Stopped));
     }
 
@@ -102,7 +116,10 @@ impl<M: Machine> Batcher<M> {
         if let Some(leader) = self.cannot_lead() {
             return fail_all(batch, &ProposeError::NoLeader { leader });
         }
-        let commands: Vec<Blob> = batch.iter().flat_map(|p| p.commands.iter().cloned()).collect();
+        let commands: Vec<Blob> = batch
+            .iter()
+            .flat_map(|p| p.commands.iter().cloned())
+            .collect();
         let mut stop = self.stop.clone();
         let written = tokio::select! {
             biased;
@@ -117,14 +134,22 @@ impl<M: Machine> Batcher<M> {
             Some(Err(e)) => return fail_all(batch, &self.map_write_error(e)),
             Some(Ok(response)) => response,
         };
-        let responses = response.data.0.and_then(|any| any.downcast::<Vec<M::Response>>().ok());
+        let responses = response
+            .data
+            .0
+            .and_then(|any| any.downcast::<Vec<M::Response>>().ok());
         let expected: usize = batch.iter().map(|p| p.commands.len()).sum();
         match responses {
-            Some(responses) if responses.len() == expected => fan_out(response.log_id.index, batch, *responses),
+            Some(responses) if responses.len() == expected => {
+                fan_out(response.log_id.index, batch, *responses)
+            }
             // The state machine returns one response per command. Anything else is a bug that would give one client
             // another's response.
             _ => {
-                let reason = format!("the responses for log entry {} do not match its {expected} commands", response.log_id.index);
+                let reason = format!(
+                    "the responses for log entry {} do not match its {expected} commands",
+                    response.log_id.index
+                );
                 self.fatal.raise(reason.clone());
                 fail_all(batch, &ProposeError::Fatal(reason));
             }
@@ -141,21 +166,30 @@ impl<M: Machine> Batcher<M> {
         }
         let alone = m.membership_config.membership().voter_ids().eq([m.id]);
         let limit = self.clock.timeout_max() * 2;
-        let silent = m.millis_since_quorum_ack.is_some_and(|ms| Duration::from_millis(ms) > limit);
+        let silent = m
+            .millis_since_quorum_ack
+            .is_some_and(|ms| Duration::from_millis(ms) > limit);
         (silent && !alone).then_some(None)
     }
 
-    fn map_write_error(&self, e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>) -> ProposeError {
+    fn map_write_error(
+        &self,
+        e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>,
+    ) -> ProposeError {
         match e {
             // openraft returns this both before appending and after a new leader has truncated the entry from this log.
             // In the second case, another server may still hold the entry and win the next election.
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ProposeError::Unknown,
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => ProposeError::Fatal(e.to_string()),
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => {
+                ProposeError::Fatal(e.to_string())
+            }
             RaftError::Fatal(RaftFatal::Stopped) => match self.fatal.get() {
                 Some(reason) => ProposeError::Fatal(reason),
                 None => ProposeError::Stopped,
             },
-            RaftError::Fatal(e) => ProposeError::Fatal(self.fatal.get().unwrap_or_else(|| e.to_string())),
+            RaftError::Fatal(e) => {
+                ProposeError::Fatal(self.fatal.get().unwrap_or_else(|| e.to_string()))
+            }
         }
     }
 }
@@ -196,7 +230,13 @@ mod tests {
 
     fn proposal(commands: usize, size: usize) -> (Proposal<u64>, oneshot::Receiver<Outcome<u64>>) {
         let (reply, receiver) = oneshot::channel();
-        (Proposal { commands: vec![Blob(vec![0; size].into()); commands], reply }, receiver)
+        (
+            Proposal {
+                commands: vec![Blob(vec![0; size].into()); commands],
+                reply,
+            },
+            receiver,
+        )
     }
 
     proptest! {

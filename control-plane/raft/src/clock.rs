@@ -45,20 +45,29 @@ struct Buckets {
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self { counts: [0; BUCKETS], total: 0 }
+        Self {
+            counts: [0; BUCKETS],
+            total: 0,
+        }
     }
 }
 
 /// Returns a bucket's upper bound.
 fn upper_bound(bucket: usize) -> Duration {
     let whole = 16u64 << (bucket / 2);
-    Duration::from_micros(if bucket.is_multiple_of(2) { whole } else { whole + whole * 2 / 5 })
+    Duration::from_micros(if bucket.is_multiple_of(2) {
+        whole
+    } else {
+        whole + whole * 2 / 5
+    })
 }
 
 impl LatencyHistogram {
     /// Records one flush.
     pub(crate) fn record(&self, took: Duration) {
-        let bucket = (0..BUCKETS - 1).find(|b| took <= upper_bound(*b)).unwrap_or(BUCKETS - 1);
+        let bucket = (0..BUCKETS - 1)
+            .find(|b| took <= upper_bound(*b))
+            .unwrap_or(BUCKETS - 1);
         let mut b = self.0.lock();
         b.counts[bucket] += 1;
         b.total += 1;
@@ -140,7 +149,8 @@ impl ElectionClock {
     /// shrinks within a few hundred.
     pub(crate) fn advance(&self, elapsed: Duration, rtt: Duration) {
         let wanted = (self.latency.p99() * FLUSHES_PER_TIMEOUT).max(rtt * ROUND_TRIPS_PER_TIMEOUT);
-        let wanted = (wanted.as_micros() * u128::from(ONE) / self.min.as_micros().max(1)).min(u128::from(SCALE_MAX * ONE));
+        let wanted = (wanted.as_micros() * u128::from(ONE) / self.min.as_micros().max(1))
+            .min(u128::from(SCALE_MAX * ONE));
         let wanted = (wanted as u32).saturating_sub(ONE); // at most SCALE_MAX * ONE, by the previous line
         let mut s = self.state();
         s.now += elapsed.min(self.tick * MAX_TICKS_PER_ADVANCE);
@@ -201,7 +211,8 @@ impl ElectionClock {
     pub(crate) fn voted_recently(&self) -> bool {
         let lease = self.lease();
         let s = self.state();
-        s.voted_at.is_some_and(|at| s.now.saturating_sub(at) < lease)
+        s.voted_at
+            .is_some_and(|at| s.now.saturating_sub(at) < lease)
     }
 
     /// The leader lease: four fifths of the minimum timeout, to allow for tick granularity.
@@ -225,7 +236,9 @@ impl ElectionClock {
     /// Returns the time until an election is due. `random` is called if a new draw is needed.
     pub(crate) fn due_in(&self, random: impl FnOnce() -> u64) -> Duration {
         let mut s = self.state();
-        let draw = *s.draw.get_or_insert_with(|| (random() % u64::from(ONE)) as u32);
+        let draw = *s
+            .draw
+            .get_or_insert_with(|| (random() % u64::from(ONE)) as u32);
         let timeout = self.min + (self.max - self.min) * draw / ONE;
         let due = s.timer_start + timeout * (ONE + s.stretch) / ONE;
         due.max(s.not_before).saturating_sub(s.now)
@@ -235,7 +248,9 @@ impl ElectionClock {
     pub(crate) fn lease_holds(&self, leader: Vote) -> bool {
         let lease = self.lease();
         let s = self.state();
-        s.last_contact.is_some_and(|(by, at)| by.leader_id == leader.leader_id && s.now.saturating_sub(at) < lease)
+        s.last_contact.is_some_and(|(by, at)| {
+            by.leader_id == leader.leader_id && s.now.saturating_sub(at) < lease
+        })
     }
 
     /// The maximum election timeout at the current scale. A leader that has not reached a quorum for this long has
@@ -266,7 +281,15 @@ mod tests {
 
     fn clock() -> ElectionClock {
         let ms = Duration::from_millis;
-        ElectionClock::new(&Tuning { heartbeat: ms(50), election_min: ms(200), election_max: ms(400), ..Tuning::default() }, Arc::default())
+        ElectionClock::new(
+            &Tuning {
+                heartbeat: ms(50),
+                election_min: ms(200),
+                election_max: ms(400),
+                ..Tuning::default()
+            },
+            Arc::default(),
+        )
     }
 
     fn advance_ms(clock: &ElectionClock, ms: u64) {
@@ -287,7 +310,10 @@ mod tests {
             advance_ms(&clock, 150);
             clock.record_leader_contact(Vote::new_committed(3, 1));
             let due = clock.due_in(|| random);
-            assert_eq!(due, Duration::from_millis(200) + Duration::from_micros(200 * random));
+            assert_eq!(
+                due,
+                Duration::from_millis(200) + Duration::from_micros(200 * random)
+            );
             advance_ms(&clock, 400);
             assert_eq!(clock.due_in(|| 0), Duration::ZERO);
         }
@@ -336,10 +362,16 @@ mod tests {
         let mut before = clock.timeout_max();
         for _ in 0..100 {
             advance_ms(&clock, 25);
-            assert!(clock.timeout_max() >= before && clock.timeout_max() <= before * 2, "the timeout must grow gradually");
+            assert!(
+                clock.timeout_max() >= before && clock.timeout_max() <= before * 2,
+                "the timeout must grow gradually"
+            );
             before = clock.timeout_max();
         }
-        assert!((Duration::from_millis(1000)..Duration::from_millis(1500)).contains(&before), "{before:?}");
+        assert!(
+            (Duration::from_millis(1000)..Duration::from_millis(1500)).contains(&before),
+            "{before:?}"
+        );
         for _ in 0..200 {
             clock.latency.record(Duration::from_secs(30));
         }
@@ -360,7 +392,11 @@ mod tests {
         advance_ms_with_rtt(&clock, 1000, Duration::from_millis(5));
         assert_eq!(clock.call_ttl(), Duration::from_millis(100));
         advance_ms_with_rtt(&clock, 1000, Duration::from_millis(180));
-        assert!(clock.call_ttl() >= Duration::from_millis(180) * 3, "{:?}", clock.call_ttl());
+        assert!(
+            clock.call_ttl() >= Duration::from_millis(180) * 3,
+            "{:?}",
+            clock.call_ttl()
+        );
         advance_ms(&clock, 60_000);
         assert_eq!(clock.call_ttl(), Duration::from_millis(100));
     }
@@ -370,13 +406,23 @@ mod tests {
         let latency = LatencyHistogram::default();
         assert_eq!(latency.p99(), Duration::ZERO);
         for i in 1..=1000u64 {
-            latency.record(Duration::from_micros(if i % 50 == 0 { 80_000 } else { 2_000 }));
+            latency.record(Duration::from_micros(if i % 50 == 0 {
+                80_000
+            } else {
+                2_000
+            }));
         }
         let p99 = latency.p99();
-        assert!((Duration::from_millis(80)..Duration::from_millis(120)).contains(&p99), "{p99:?}");
+        assert!(
+            (Duration::from_millis(80)..Duration::from_millis(120)).contains(&p99),
+            "{p99:?}"
+        );
         let one = LatencyHistogram::default();
         one.record(Duration::from_secs(1));
         one.record(Duration::from_millis(1));
-        assert!(one.p99() < Duration::from_millis(2), "a single slow flush must not affect the p99");
+        assert!(
+            one.p99() < Duration::from_millis(2),
+            "a single slow flush must not affect the p99"
+        );
     }
 }

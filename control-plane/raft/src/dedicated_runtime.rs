@@ -19,12 +19,21 @@ impl DedicatedRuntime {
     /// # Errors
     /// Fails if the thread or the epoll instance cannot be created.
     pub fn new(name: &str) -> std::io::Result<Self> {
-        Ok(Self(Some(Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?)))
+        Ok(Self(Some(
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name(name)
+                .enable_all()
+                .build()?,
+        )))
     }
 
     /// Returns a handle for spawning tasks on this runtime.
     pub fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("the runtime is only taken on drop").handle()
+        self.0
+            .as_ref()
+            .expect("the runtime is only taken on drop")
+            .handle()
     }
 
     /// Enters the runtime. Sockets, timers and tasks created while the guard is alive belong to it.
@@ -36,7 +45,10 @@ impl DedicatedRuntime {
     ///
     /// # Panics
     /// Panics if `task` panics.
-    pub async fn run<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> T {
+    pub async fn run<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         run_on(self.handle(), task).await
     }
 }
@@ -54,7 +66,10 @@ impl Drop for DedicatedRuntime {
 ///
 /// # Panics
 /// Panics if `task` panics or the runtime has shut down.
-pub async fn run_on<T: Send + 'static>(runtime: &Handle, task: impl Future<Output = T> + Send + 'static) -> T {
+pub async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    task: impl Future<Output = T> + Send + 'static,
+) -> T {
     match tokio_util::task::AbortOnDropHandle::new(runtime.spawn(task)).await {
         Ok(output) => output,
         Err(error) => match error.try_into_panic() {
@@ -71,9 +86,17 @@ mod tests {
     #[tokio::test]
     async fn tasks_run_on_their_own_thread_and_end_with_it() {
         let runtime = DedicatedRuntime::new("dedicated-test").expect("a runtime");
-        let name = runtime.run(async { std::thread::current().name().map(str::to_owned) }).await;
+        let name = runtime
+            .run(async { std::thread::current().name().map(str::to_owned) })
+            .await;
         assert_eq!(name.as_deref(), Some("dedicated-test"));
-        let inner = runtime.run(async { tokio::spawn(async { std::thread::current().id() }).await.expect("a task") }).await;
+        let inner = runtime
+            .run(async {
+                tokio::spawn(async { std::thread::current().id() })
+                    .await
+                    .expect("a task")
+            })
+            .await;
         assert_ne!(inner, std::thread::current().id());
         let (kept, ended) = tokio::sync::oneshot::channel::<()>();
         runtime.handle().spawn(async move {

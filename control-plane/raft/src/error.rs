@@ -52,7 +52,9 @@ pub enum StoreError {
         file: String,
     },
     /// The store belongs to another server.
-    #[error("{file} belongs to server {owner}, this is server {asked}; give each server its own directory and never reuse a server id")]
+    #[error(
+        "{file} belongs to server {owner}, this is server {asked}; give each server its own directory and never reuse a server id"
+    )]
     WrongOwner {
         /// Path relative to the data directory.
         file: String,
@@ -71,7 +73,9 @@ pub enum StoreError {
         file: String,
     },
     /// A restore or recovery into this store did not finish.
-    #[error("a restore into this directory did not finish ({file} is still there): remove the directory and restore again")]
+    #[error(
+        "a restore into this directory did not finish ({file} is still there): remove the directory and restore again"
+    )]
     HalfSeeded {
         /// The marker file that was left behind.
         file: String,
@@ -88,28 +92,59 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    pub(crate) fn io(operation: &'static str, file: &str, source: impl std::error::Error + Send + Sync + 'static) -> Self {
+    pub(crate) fn io(
+        operation: &'static str,
+        file: &str,
+        source: impl std::error::Error + Send + Sync + 'static,
+    ) -> Self {
         let cause: &dyn std::any::Any = &source;
         let kind = match cause.downcast_ref::<redb::Error>() {
             Some(redb::Error::Io(e)) => Some(e.kind()),
             _ => cause.downcast_ref::<io::Error>().map(io::Error::kind),
         };
-        if matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) {
-            return Self::Full { operation, file: file.to_owned() };
+        if matches!(
+            kind,
+            Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        ) {
+            return Self::Full {
+                operation,
+                file: file.to_owned(),
+            };
         }
-        Self::Io { operation, file: file.to_owned(), source: Arc::new(source) }
+        Self::Io {
+            operation,
+            file: file.to_owned(),
+            source: Arc::new(source),
+        }
     }
 
-    pub(crate) fn damaged(file: &str, table: &'static str, key: impl ToString, damage: Damage) -> Self {
-        Self::Damaged { file: file.to_owned(), table, key: key.to_string(), reason: damage.to_string() }
+    pub(crate) fn damaged(
+        file: &str,
+        table: &'static str,
+        key: impl ToString,
+        damage: Damage,
+    ) -> Self {
+        Self::Damaged {
+            file: file.to_owned(),
+            table,
+            key: key.to_string(),
+            reason: damage.to_string(),
+        }
     }
 
     /// Converts a redb error, distinguishing corruption from I/O failure.
-    pub(crate) fn redb(operation: &'static str, file: &str, source: impl Into<redb::Error>) -> Self {
+    pub(crate) fn redb(
+        operation: &'static str,
+        file: &str,
+        source: impl Into<redb::Error>,
+    ) -> Self {
         match source.into() {
-            redb::Error::Corrupted(reason) => {
-                Self::Damaged { file: file.to_owned(), table: "(pages)", key: "(unknown)".to_owned(), reason }
-            }
+            redb::Error::Corrupted(reason) => Self::Damaged {
+                file: file.to_owned(),
+                table: "(pages)",
+                key: "(unknown)".to_owned(),
+                reason,
+            },
             other => Self::io(operation, file, other),
         }
     }
@@ -177,7 +212,9 @@ pub enum ProposeError {
         server: u64,
     },
     /// The command does not fit one log entry; nothing was appended.
-    #[error("proposal of {commands} commands and {bytes} bytes exceeds the limit of {max_commands} commands and {max_bytes} bytes")]
+    #[error(
+        "proposal of {commands} commands and {bytes} bytes exceeds the limit of {max_commands} commands and {max_bytes} bytes"
+    )]
     TooLarge {
         /// Commands in the proposal.
         commands: usize,
@@ -207,7 +244,9 @@ pub enum ProposeError {
     #[error("the leader refused the proposal: {0}")]
     Refused(String),
     /// The command was committed at `index`, but its response does not decode, because the leader runs a newer version.
-    #[error("the proposal was committed as entry {index}, but its response could not be decoded: {reason}")]
+    #[error(
+        "the proposal was committed as entry {index}, but its response could not be decoded: {reason}"
+    )]
     Answer {
         /// Log index of the committed entry.
         index: u64,
@@ -284,7 +323,9 @@ pub enum TransferError {
     #[error("there is no other voting server")]
     NoOther,
     /// The target did not catch up with the log in time.
-    #[error("server {target} is too far behind to become leader: it has the log up to entry {held} of {last}")]
+    #[error(
+        "server {target} is too far behind to become leader: it has the log up to entry {held} of {last}"
+    )]
     Behind {
         /// The intended new leader.
         target: u64,

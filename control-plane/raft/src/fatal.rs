@@ -38,7 +38,11 @@ impl FatalSignal {
 
     /// Runs a task that cannot be restarted, and raises the signal if it panics.
     pub(crate) async fn guard(self, name: &'static str, task: impl Future<Output = ()>) {
-        if AssertUnwindSafe(Box::pin(task)).catch_unwind().await.is_err() {
+        if AssertUnwindSafe(Box::pin(task))
+            .catch_unwind()
+            .await
+            .is_err()
+        {
             self.raise(format!("the {name} task panicked"));
         }
     }
@@ -46,7 +50,12 @@ impl FatalSignal {
     /// Resolves with the reason once raised; never resolves otherwise.
     pub(crate) async fn wait(&self) -> String {
         let mut receiver = self.0.subscribe();
-        let raised = receiver.wait_for(Option::is_some).await.map(|reason| reason.clone()).ok().flatten();
+        let raised = receiver
+            .wait_for(Option::is_some)
+            .await
+            .map(|reason| reason.clone())
+            .ok()
+            .flatten();
         match raised {
             Some(reason) => reason,
             // The sender lives in `self`, so the channel cannot close while we wait.
@@ -64,7 +73,10 @@ mod tests {
         let fatal = FatalSignal::new();
         fatal.clone().guard("batcher", async {}).await;
         assert_eq!(fatal.get(), None);
-        fatal.clone().guard("batcher", async { panic!("on purpose") }).await;
+        fatal
+            .clone()
+            .guard("batcher", async { panic!("on purpose") })
+            .await;
         assert_eq!(fatal.get().as_deref(), Some("the batcher task panicked"));
     }
 }

@@ -62,14 +62,18 @@ impl<M: Machine> Proposer<M> {
     pub(crate) fn admit(&self, command: &M::Command) -> Result<(), ProposeError> {
         match self.admission.get() {
             Some(admission) if !admission.accepts_proposal(command, self.locator.is_leader()) => {
-                Err(ProposeError::DiskFull { server: self.locator.id })
+                Err(ProposeError::DiskFull {
+                    server: self.locator.id,
+                })
             }
             _ => Ok(()),
         }
     }
 
     fn stopped(&self) -> ProposeError {
-        self.fatal.get().map_or(ProposeError::Stopped, ProposeError::Fatal)
+        self.fatal
+            .get()
+            .map_or(ProposeError::Stopped, ProposeError::Fatal)
     }
 
     /// Proposes on this server only, without retries.
@@ -77,18 +81,31 @@ impl<M: Machine> Proposer<M> {
         self.send(&self.local_queue, commands).await
     }
 
-    async fn send(&self, queue: &mpsc::Sender<Proposal<M::Response>>, commands: Vec<Blob>) -> Outcome<M::Response> {
+    async fn send(
+        &self,
+        queue: &mpsc::Sender<Proposal<M::Response>>,
+        commands: Vec<Blob>,
+    ) -> Outcome<M::Response> {
         let (reply, response) = oneshot::channel();
-        queue.try_send(Proposal { commands, reply }).map_err(|e| match e {
-            mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
-            mpsc::error::TrySendError::Closed(_) => self.stopped(),
-        })?;
+        queue
+            .try_send(Proposal { commands, reply })
+            .map_err(|e| match e {
+                mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
+                mpsc::error::TrySendError::Closed(_) => self.stopped(),
+            })?;
         response.await.unwrap_or_else(|_| Err(self.stopped()))
     }
 
     /// Proposes through the current leader, retrying until the timeout as long as that is safe.
-    pub(crate) async fn propose(&self, commands: Vec<Blob>, retry_safe: bool) -> Result<Committed<M::Response>, ProposeError> {
-        let mut budget = RetryBudget::new(&self.tuning, self.tuning.request_timeout * PROPOSAL_TIMEOUT_FACTOR);
+    pub(crate) async fn propose(
+        &self,
+        commands: Vec<Blob>,
+        retry_safe: bool,
+    ) -> Result<Committed<M::Response>, ProposeError> {
+        let mut budget = RetryBudget::new(
+            &self.tuning,
+            self.tuning.request_timeout * PROPOSAL_TIMEOUT_FACTOR,
+        );
         let mut unknown = None;
         loop {
             if self.local_queue.is_closed() || self.fatal.get().is_some() {
@@ -104,18 +121,26 @@ impl<M: Machine> Proposer<M> {
                 None => Err(ProposeError::NoLeader { leader: None }),
                 Some(queue) => {
                     let sent = self.send(queue, commands.clone());
-                    Runtime::timeout(budget.remaining(), sent).await.unwrap_or(Err(ProposeError::Timeout))
+                    Runtime::timeout(budget.remaining(), sent)
+                        .await
+                        .unwrap_or(Err(ProposeError::Timeout))
                 }
             };
             let error = match outcome {
-                Ok((index, responses)) => return Ok((index, responses, leader != Some(self.locator.id))),
+                Ok((index, responses)) => {
+                    return Ok((index, responses, leader != Some(self.locator.id)));
+                }
                 Err(error) => error,
             };
             match error {
                 ProposeError::NoLeader { .. } => {}
-                ProposeError::Timeout | ProposeError::Unknown if retry_safe => unknown = Some(error.clone()),
+                ProposeError::Timeout | ProposeError::Unknown if retry_safe => {
+                    unknown = Some(error.clone())
+                }
                 ProposeError::Refused(reason) if reason == DISK_FULL => {
-                    return Err(unknown.unwrap_or(ProposeError::DiskFull { server: leader.unwrap_or(self.locator.id) }));
+                    return Err(unknown.unwrap_or(ProposeError::DiskFull {
+                        server: leader.unwrap_or(self.locator.id),
+                    }));
                 }
                 _ => return Err(error),
             }
@@ -133,44 +158,67 @@ impl<M: Machine> Proposer<M> {
         check_bounds(&groups).map_err(PeerError::Refused)?;
         if !self.locator.is_leader() {
             let leader = self.locator.leader();
-            return Ok(forwarded::encode_outcomes(groups.iter().map(|_| ForwardOutcome::NotLeader { leader }).collect()));
+            return Ok(forwarded::encode_outcomes(
+                groups
+                    .iter()
+                    .map(|_| ForwardOutcome::NotLeader { leader })
+                    .collect(),
+            ));
         }
         Counters::add(&self.counters.received, groups.len());
         // Queue all groups before awaiting any, so that they share an entry.
-        let waiting: Vec<_> = groups.into_iter().map(|commands| self.enqueue(commands)).collect();
+        let waiting: Vec<_> = groups
+            .into_iter()
+            .map(|commands| self.enqueue(commands))
+            .collect();
         let mut outcomes = Vec::with_capacity(waiting.len());
         for group in waiting {
             outcomes.push(match group {
                 Err(refused) => refused,
-                Ok(response) => self.encode_outcome(response.await.unwrap_or_else(|_| Err(self.stopped()))),
+                Ok(response) => {
+                    self.encode_outcome(response.await.unwrap_or_else(|_| Err(self.stopped())))
+                }
             });
         }
         Ok(forwarded::encode_outcomes(outcomes))
     }
 
     /// Queues one group of commands, or returns the reason for rejecting it.
-    fn enqueue(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Response>>, ForwardOutcome> {
+    fn enqueue(
+        &self,
+        commands: Vec<Blob>,
+    ) -> Result<oneshot::Receiver<Outcome<M::Response>>, ForwardOutcome> {
         // A command in the log that this binary cannot decode would stop every server.
         for command in &commands {
             let decoded = M::decode_command(&command.0);
-            let command = decoded.map_err(|e| ForwardOutcome::Refused(format!("failed to decode the forwarded command: {e}")))?;
-            self.admit(&command).map_err(|_| ForwardOutcome::Refused(DISK_FULL.to_owned()))?;
+            let command = decoded.map_err(|e| {
+                ForwardOutcome::Refused(format!("failed to decode the forwarded command: {e}"))
+            })?;
+            self.admit(&command)
+                .map_err(|_| ForwardOutcome::Refused(DISK_FULL.to_owned()))?;
         }
         let (reply, response) = oneshot::channel();
         match self.local_queue.try_send(Proposal { commands, reply }) {
             Ok(()) => Ok(response),
             Err(mpsc::error::TrySendError::Full(_)) => Err(ForwardOutcome::Overloaded),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(ForwardOutcome::NotLeader { leader: None }),
+            Err(mpsc::error::TrySendError::Closed(_)) => {
+                Err(ForwardOutcome::NotLeader { leader: None })
+            }
         }
     }
 
     fn encode_outcome(&self, outcome: Outcome<M::Response>) -> ForwardOutcome {
         match outcome {
             Ok((index, responses)) => {
-                let responses: Result<Vec<Blob>, _> =
-                    responses.iter().map(|a| to_msgpack_named(a).map(|b| Blob(Bytes::copy_from_slice(&b)))).collect();
+                let responses: Result<Vec<Blob>, _> = responses
+                    .iter()
+                    .map(|a| to_msgpack_named(a).map(|b| Blob(Bytes::copy_from_slice(&b))))
+                    .collect();
                 match responses {
-                    Ok(responses) => ForwardOutcome::Done { index, answers: responses },
+                    Ok(responses) => ForwardOutcome::Done {
+                        index,
+                        answers: responses,
+                    },
                     Err(e) => {
                         tracing::error!(index, error = %e, "failed to encode the response to a forwarded proposal");
                         ForwardOutcome::Unknown
@@ -225,7 +273,10 @@ impl<M: Machine> Forwarder<M> {
             // Skip proposals whose proposer has given up.
             waiting.retain(|p| !p.reply.is_closed());
             if !waiting.is_empty() && in_flight.len() < MAX_IN_FLIGHT {
-                in_flight.push(self.client.forward_batch::<M>(batcher::next_batch(&mut waiting)));
+                in_flight.push(
+                    self.client
+                        .forward_batch::<M>(batcher::next_batch(&mut waiting)),
+                );
                 continue;
             }
             tokio::select! {
@@ -252,8 +303,17 @@ pub(crate) struct ForwardClient {
 }
 
 impl ForwardClient {
-    pub(crate) fn new(compass: LeaderLocator, tuning: Arc<Tuning>, counters: Arc<Counters>) -> Self {
-        Self { locator: compass, tuning, counters, hint: AtomicU64::new(0) }
+    pub(crate) fn new(
+        compass: LeaderLocator,
+        tuning: Arc<Tuning>,
+        counters: Arc<Counters>,
+    ) -> Self {
+        Self {
+            locator: compass,
+            tuning,
+            counters,
+            hint: AtomicU64::new(0),
+        }
     }
 
     /// Sends one batch to the leader and gives each proposer its outcome.
@@ -261,26 +321,46 @@ impl ForwardClient {
         let known_leader = self.locator.leader();
         let hint = Some(self.hint.swap(0, Ordering::Relaxed)).filter(|id| *id != 0);
         let Some(peer) = hint.or(known_leader).and_then(|id| self.locator.peer(id)) else {
-            return batcher::fail_all(batch, &ProposeError::NoLeader { leader: known_leader });
+            return batcher::fail_all(
+                batch,
+                &ProposeError::NoLeader {
+                    leader: known_leader,
+                },
+            );
         };
         Counters::add(&self.counters.forwards, 1);
         Counters::add(&self.counters.forwarded, batch.len());
-        let body = forwarded::encode_propose(peer.id, batch.iter().map(|p| p.commands.clone()).collect());
+        let body =
+            forwarded::encode_propose(peer.id, batch.iter().map(|p| p.commands.clone()).collect());
         let asked = peer.id;
         let grace = grace(&self.tuning);
-        let response = self.locator.call(peer, PeerRpc::Propose, body, self.tuning.request_timeout, grace).await;
+        let response = self
+            .locator
+            .call(
+                peer,
+                PeerRpc::Propose,
+                body,
+                self.tuning.request_timeout,
+                grace,
+            )
+            .await;
         let error = match response {
-            Ok(body) => match forwarded::decode_outcomes(&body).filter(|groups| groups.len() == batch.len()) {
+            Ok(body) => match forwarded::decode_outcomes(&body)
+                .filter(|groups| groups.len() == batch.len())
+            {
                 Some(groups) => {
                     for (proposal, forwarded_outcome) in batch.into_iter().zip(groups) {
                         // Heartbeats still point to the wrong server, so try the one that it names, once.
-                        if let ForwardOutcome::NotLeader { leader: Some(leader) } = &forwarded_outcome
+                        if let ForwardOutcome::NotLeader {
+                            leader: Some(leader),
+                        } = &forwarded_outcome
                             && ![asked, self.locator.id].contains(leader)
                             && known_leader == Some(asked)
                         {
                             self.hint.store(*leader, Ordering::Relaxed);
                         }
-                        let outcome = decode_outcome::<M>(forwarded_outcome, proposal.commands.len());
+                        let outcome =
+                            decode_outcome::<M>(forwarded_outcome, proposal.commands.len());
                         let _ = proposal.reply.send(outcome); // the proposer may have gone away
                     }
                     return;
@@ -290,10 +370,14 @@ impl ForwardClient {
                     ProposeError::Unknown
                 }
             },
-            Err(PeerError::NotSent(_)) => ProposeError::NoLeader { leader: known_leader },
+            Err(PeerError::NotSent(_)) => ProposeError::NoLeader {
+                leader: known_leader,
+            },
             Err(PeerError::Timeout) => ProposeError::Timeout,
             // A refusal is ambiguous too, because it may only mean that the response could not be sent.
-            Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => ProposeError::Unknown,
+            Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => {
+                ProposeError::Unknown
+            }
         };
         tracing::debug!(peer = asked, %error, "failed to forward proposals");
         batcher::fail_all(batch, &error);
@@ -308,13 +392,24 @@ pub(crate) fn grace(tuning: &Tuning) -> Duration {
 
 fn decode_outcome<M: Machine>(outcome: ForwardOutcome, expected: usize) -> Outcome<M::Response> {
     match outcome {
-        ForwardOutcome::Done { index, answers: responses } => {
+        ForwardOutcome::Done {
+            index,
+            answers: responses,
+        } => {
             let invalid_response = |reason: String| ProposeError::Answer { index, reason };
             if responses.len() != expected {
-                return Err(invalid_response(format!("received {} responses for {expected} commands", responses.len())));
+                return Err(invalid_response(format!(
+                    "received {} responses for {expected} commands",
+                    responses.len()
+                )));
             }
-            let responses = responses.iter().map(|a| M::decode_response(&a.0)).collect::<Result<_, _>>();
-            responses.map(|responses| (index, responses)).map_err(|e| invalid_response(e.to_string()))
+            let responses = responses
+                .iter()
+                .map(|a| M::decode_response(&a.0))
+                .collect::<Result<_, _>>();
+            responses
+                .map(|responses| (index, responses))
+                .map_err(|e| invalid_response(e.to_string()))
         }
         ForwardOutcome::NotLeader { leader } => Err(ProposeError::NoLeader { leader }),
         ForwardOutcome::Overloaded => Err(ProposeError::Overloaded),

@@ -48,7 +48,9 @@ pub use self::batcher::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS};
 pub use self::error::{AdminError, ProposeError, ReadError, StartError, StoreError, TransferError};
 pub use self::machine::{Capture, Machine};
 pub use self::memory_network::MemoryNetwork;
-pub use self::network::{InvalidAppend, NoPeers, Peer, PeerError, PeerHandler, PeerRpc, PeerTransport, check_append};
+pub use self::network::{
+    InvalidAppend, NoPeers, Peer, PeerError, PeerHandler, PeerRpc, PeerTransport, check_append,
+};
 pub use self::node::{RaftConfig, RaftNode};
 pub use self::offline::{LogEntry, SalvageError, Salvaged, Seed, owner, salvage, seed};
 pub use self::route::Traffic;

@@ -12,7 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::network::{Peer, PeerError, PeerRpc, PeerTransport};
 use crate::{Machine, RaftNode};
 
-type Handler = Arc<dyn Fn(u64, PeerRpc, Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> + Send + Sync>;
+type Handler =
+    Arc<dyn Fn(u64, PeerRpc, Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> + Send + Sync>;
 
 #[derive(Default)]
 struct NetworkState {
@@ -43,7 +44,10 @@ impl MemoryNetwork {
 
     /// The transport of server `id`.
     pub fn transport(&self, id: u64) -> Arc<dyn PeerTransport> {
-        Arc::new(MemoryTransport { from: id, network: self.clone() })
+        Arc::new(MemoryTransport {
+            from: id,
+            network: self.clone(),
+        })
     }
 
     /// Makes `node` reachable by the others.
@@ -87,7 +91,13 @@ struct MemoryTransport {
 }
 
 impl PeerTransport for MemoryTransport {
-    fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, _ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn call(
+        &self,
+        to: Peer,
+        kind: PeerRpc,
+        body: Bytes,
+        _ttl: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let from = self.from;
         let network = self.network.clone();
         Box::pin(async move {
@@ -99,13 +109,19 @@ impl PeerTransport for MemoryTransport {
             let Some(handler) = network.lock().nodes.get(&to.id).cloned() else {
                 return not_sent(format!("server {} is down", to.id));
             };
-            if [from, to.id].iter().any(|id| network.lock().frozen.contains(id)) {
+            if [from, to.id]
+                .iter()
+                .any(|id| network.lock().frozen.contains(id))
+            {
                 return std::future::pending().await;
             }
             let response = handler(from, kind, body).await?;
             // The reverse link may be cut even though the request arrived.
             if is_cut(to.id, from) {
-                return Err(PeerError::Unreachable(format!("the link from {} to {from} is cut", to.id)));
+                return Err(PeerError::Unreachable(format!(
+                    "the link from {} to {from} is cut",
+                    to.id
+                )));
             }
             Ok(response)
         })

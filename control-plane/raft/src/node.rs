@@ -25,7 +25,8 @@ use crate::forward::{ForwardClient, Forwarder, Proposer};
 use crate::log_store::{LogReader, LogStore, WriterHandle};
 use crate::machine::Machine;
 use crate::network::{
-    AppendPipeline, Contacts, PeerError, PeerHandler, PeerNetwork, PeerRpc, PeerTransport, Reply, Request, SnapshotThrottle, check_append,
+    AppendPipeline, Contacts, PeerError, PeerHandler, PeerNetwork, PeerRpc, PeerTransport, Reply,
+    Request, SnapshotThrottle, check_append,
 };
 use crate::offline::{self, LogEntry};
 use crate::read_index::{ReadBatcher, Reader};
@@ -63,7 +64,9 @@ pub struct RaftNode<M: Machine> {
 
 impl<M: Machine> Clone for RaftNode<M> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
+        Self {
+            inner: self.inner.clone(),
+        }
     }
 }
 
@@ -108,40 +111,74 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`StartError`]. For a damaged store, the error names the file, the record and the remedy.
     pub async fn start(config: RaftConfig<M>) -> Result<Self, StartError> {
-        let RaftConfig { node_id, disk, machine, tuning, network } = config;
+        let RaftConfig {
+            node_id,
+            disk,
+            machine,
+            tuning,
+            network,
+        } = config;
         let settings = Arc::new(tuning.to_openraft_config()?);
         let tuning = Arc::new(tuning);
         let fatal = FatalSignal::new();
 
         let snapshot_disk = disk.clone();
         offline::refuse_half_seeded(&*disk)?;
-        let (snapshots, newest) = tuning.io.run(move || SnapshotStore::open(snapshot_disk)).await?;
+        let (snapshots, newest) = tuning
+            .io
+            .run(move || SnapshotStore::open(snapshot_disk))
+            .await?;
         let snapshots = Arc::new(snapshots);
-        let receiver = Arc::new(SnapshotReceiver::new(snapshots.disk(), fatal.clone(), tuning.io));
-        let (mut log, writer) = LogStore::open(disk, node_id, snapshots.gate(), fatal.clone(), tuning.io).await?;
+        let receiver = Arc::new(SnapshotReceiver::new(
+            snapshots.disk(),
+            fatal.clone(),
+            tuning.io,
+        ));
+        let (mut log, writer) =
+            LogStore::open(disk, node_id, snapshots.gate(), fatal.clone(), tuning.io).await?;
         let clock = Arc::new(ElectionClock::new(&tuning, log.flushes()));
         let log_reader = log.reader();
 
-        let append_pipeline = Arc::new(AppendPipeline::new(node_id, network.clone(), clock.clone()));
+        let append_pipeline =
+            Arc::new(AppendPipeline::new(node_id, network.clone(), clock.clone()));
         log.set_pipeline(append_pipeline.clone());
 
         let at_start = newest.as_ref().and_then(|s| snapshot_summary(&s.meta));
         log.report_opened(at_start);
         let purged = log.bounds().0.map(|id| id.index);
-        let snapshot_index = newest.as_ref().and_then(|s| s.meta.last_log_id).map(|id| id.index);
+        let snapshot_index = newest
+            .as_ref()
+            .and_then(|s| s.meta.last_log_id)
+            .map(|id| id.index);
         if let Some(purged) = purged.filter(|p| snapshot_index.is_none_or(|r| r < *p)) {
             writer.stop().await;
-            return Err(StartError::SnapshotMissing { purged, snapshot: snapshot_index.unwrap_or(0) });
+            return Err(StartError::SnapshotMissing {
+                purged,
+                snapshot: snapshot_index.unwrap_or(0),
+            });
         }
 
         let applied = watch::Sender::new(0);
         let applied_rx = applied.subscribe();
-        let snapshot_id = newest.as_ref().map(|s| s.meta.snapshot_id.clone()).unwrap_or_default();
-        let machine = match StateMachine::new(machine, newest, snapshots, applied, fatal.clone(), tuning.io) {
+        let snapshot_id = newest
+            .as_ref()
+            .map(|s| s.meta.snapshot_id.clone())
+            .unwrap_or_default();
+        let machine = match StateMachine::new(
+            machine,
+            newest,
+            snapshots,
+            applied,
+            fatal.clone(),
+            tuning.io,
+        ) {
             Ok(machine) => machine,
             Err(reason) => {
                 writer.stop().await;
-                return Err(StartError::Restore { id: snapshot_id, reason });
+                return Err(StartError::Restore {
+                    id: snapshot_id,
+                    reason,
+                });
             }
         };
         let contacts = Contacts::default();
@@ -165,7 +202,9 @@ impl<M: Machine> RaftNode<M> {
             Ok(raft) => raft,
             Err(e) => {
                 writer.stop().await;
-                return Err(StartError::Raft(fatal.get().unwrap_or_else(|| e.to_string())));
+                return Err(StartError::Raft(
+                    fatal.get().unwrap_or_else(|| e.to_string()),
+                ));
             }
         };
 
@@ -183,12 +222,21 @@ impl<M: Machine> RaftNode<M> {
         };
         let batcher = Runtime::spawn(fatal.clone().guard("batcher", batcher.run()));
 
-        let leader_locator = LeaderLocator { id: node_id, raft: raft.clone(), transport: network.clone() };
+        let leader_locator = LeaderLocator {
+            id: node_id,
+            raft: raft.clone(),
+            transport: network.clone(),
+        };
         let jitter = Arc::new(Jitter::new());
         let counters = Arc::new(Counters::default());
         let (forward_tx, queue) = mpsc::channel(tuning.queue);
-        let forward_client = ForwardClient::new(leader_locator.clone(), tuning.clone(), counters.clone());
-        let forwarder = Forwarder::<M> { client: forward_client, queue, stop: stopping.clone() };
+        let forward_client =
+            ForwardClient::new(leader_locator.clone(), tuning.clone(), counters.clone());
+        let forwarder = Forwarder::<M> {
+            client: forward_client,
+            queue,
+            stop: stopping.clone(),
+        };
         let forwarder = Runtime::spawn(fatal.clone().guard("forwarder", forwarder.run()));
         let (read_tx, read_rx) = mpsc::channel(tuning.queue);
         let read_batcher = ReadBatcher {
@@ -199,7 +247,8 @@ impl<M: Machine> RaftNode<M> {
             fatal: fatal.clone(),
             counters: counters.clone(),
         };
-        let read_batcher = Runtime::spawn(fatal.clone().guard("rounds of reads", read_batcher.run()));
+        let read_batcher =
+            Runtime::spawn(fatal.clone().guard("rounds of reads", read_batcher.run()));
         let proposer = Proposer {
             locator: leader_locator.clone(),
             admission: std::sync::OnceLock::new(),
@@ -210,16 +259,53 @@ impl<M: Machine> RaftNode<M> {
             jitter: jitter.clone(),
             counters: counters.clone(),
         };
-        let reader = Reader { locator: leader_locator, queue: read_tx, fatal: fatal.clone(), jitter, counters };
+        let reader = Reader {
+            locator: leader_locator,
+            queue: read_tx,
+            fatal: fatal.clone(),
+            jitter,
+            counters,
+        };
 
         let (is_leader_tx, is_leader_rx) = watch::channel(false);
-        let metrics_watcher = watch_metrics(raft.clone(), clock.clone(), is_leader_tx, stopping.clone(), fatal.clone());
-        let guard = watch_core(raft.clone(), busy, receiver.clone(), applied_rx.clone(), stopping.clone(), fatal.clone());
-        let watcher = Runtime::spawn(fatal.clone().guard("watcher", async { _ = tokio::join!(metrics_watcher, guard) }));
-        let elector = Arc::new(Elector::new(node_id, raft.clone(), log_reader.clone(), clock, network.clone(), is_leader_rx.clone()));
-        let elections = Runtime::spawn(fatal.clone().guard("elections", elector.clone().run(stopping)));
-        let tasks =
-            vec![("elections", elections), ("forwarder", forwarder), ("rounds", read_batcher), ("batcher", batcher), ("watcher", watcher)];
+        let metrics_watcher = watch_metrics(
+            raft.clone(),
+            clock.clone(),
+            is_leader_tx,
+            stopping.clone(),
+            fatal.clone(),
+        );
+        let guard = watch_core(
+            raft.clone(),
+            busy,
+            receiver.clone(),
+            applied_rx.clone(),
+            stopping.clone(),
+            fatal.clone(),
+        );
+        let watcher = Runtime::spawn(fatal.clone().guard("watcher", async {
+            _ = tokio::join!(metrics_watcher, guard)
+        }));
+        let elector = Arc::new(Elector::new(
+            node_id,
+            raft.clone(),
+            log_reader.clone(),
+            clock,
+            network.clone(),
+            is_leader_rx.clone(),
+        ));
+        let elections = Runtime::spawn(
+            fatal
+                .clone()
+                .guard("elections", elector.clone().run(stopping)),
+        );
+        let tasks = vec![
+            ("elections", elections),
+            ("forwarder", forwarder),
+            ("rounds", read_batcher),
+            ("batcher", batcher),
+            ("watcher", watcher),
+        ];
         let membership = tokio::sync::Mutex::new(());
         let inner = Inner {
             id: node_id,
@@ -243,11 +329,17 @@ impl<M: Machine> RaftNode<M> {
             elector,
             gate,
         };
-        let node = Self { inner: Arc::new(inner) };
+        let node = Self {
+            inner: Arc::new(inner),
+        };
 
         // A sole voter cannot lose, so waiting for an election timeout would only delay startup. The metrics do not
         // show the membership yet, so `is_sole_voter` reads openraft's own state.
-        let elected = if node.is_sole_voter().await { node.inner.raft.trigger().elect().await } else { Ok(()) };
+        let elected = if node.is_sole_voter().await {
+            node.inner.raft.trigger().elect().await
+        } else {
+            Ok(())
+        };
         if let Err(e) = elected {
             node.shutdown().await;
             return Err(StartError::Raft(node.fatal_reason_or(e.to_string())));
@@ -270,7 +362,8 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`AdminError`].
     pub async fn initialize_single(&self, addr: &str) -> Result<(), AdminError> {
-        self.initialize(BTreeMap::from([(self.inner.id, addr.to_owned())])).await
+        self.initialize(BTreeMap::from([(self.inner.id, addr.to_owned())]))
+            .await
     }
 
     /// Initializes a cluster of `members` (id to address). Call it on one of them. Idempotent.
@@ -279,15 +372,31 @@ impl<M: Machine> RaftNode<M> {
     /// [`AdminError::Refused`] if this server is not among the members.
     pub async fn initialize(&self, members: BTreeMap<u64, String>) -> Result<(), AdminError> {
         // Check first, because openraft logs an error when it is initialized twice.
-        if matches!(self.inner.tuning.with_timeout(self.inner.raft.is_initialized()).await, Some(Ok(true))) {
+        if matches!(
+            self.inner
+                .tuning
+                .with_timeout(self.inner.raft.is_initialized())
+                .await,
+            Some(Ok(true))
+        ) {
             return Ok(());
         }
-        let members: BTreeMap<u64, BasicNode> = members.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect();
-        match self.inner.tuning.with_timeout(self.inner.raft.initialize(members)).await {
+        let members: BTreeMap<u64, BasicNode> = members
+            .into_iter()
+            .map(|(id, addr)| (id, BasicNode { addr }))
+            .collect();
+        match self
+            .inner
+            .tuning
+            .with_timeout(self.inner.raft.initialize(members))
+            .await
+        {
             None => Err(AdminError::Timeout),
             Some(Ok(())) | Some(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => Ok(()),
             Some(Err(RaftError::APIError(e))) => Err(AdminError::Refused(e.to_string())),
-            Some(Err(RaftError::Fatal(e))) => Err(AdminError::Fatal(self.fatal_reason_or(e.to_string()))),
+            Some(Err(RaftError::Fatal(e))) => {
+                Err(AdminError::Fatal(self.fatal_reason_or(e.to_string())))
+            }
         }
     }
 
@@ -307,14 +416,20 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`ProposeError::TooLarge`] above [`MAX_BATCH_COMMANDS`](crate::MAX_BATCH_COMMANDS) or
     /// [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES); otherwise as for [`propose`](Self::propose).
-    pub async fn propose_many(&self, commands: Vec<M::Command>) -> Result<(u64, Vec<M::Response>), ProposeError> {
-        commands.iter().try_for_each(|command| self.inner.proposer.admit(command))?;
+    pub async fn propose_many(
+        &self,
+        commands: Vec<M::Command>,
+    ) -> Result<(u64, Vec<M::Response>), ProposeError> {
+        commands
+            .iter()
+            .try_for_each(|command| self.inner.proposer.admit(command))?;
         let retry_safe = commands.iter().all(M::retry_safe);
         let encoded = batcher::encode::<M>(&commands)?;
         if encoded.is_empty() {
             return Ok((*self.inner.applied.borrow(), Vec::new()));
         }
-        let (index, responses, was_forwarded) = self.inner.proposer.propose(encoded, retry_safe).await?;
+        let (index, responses, was_forwarded) =
+            self.inner.proposer.propose(encoded, retry_safe).await?;
         // Wait for the local apply, so that the caller can read its own write here. The entry is committed either way.
         if was_forwarded && let Err(error) = self.wait_applied(index).await {
             tracing::warn!(index, %error, "responding to a proposal before this server has applied it");
@@ -326,7 +441,10 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// [`ProposeError::NoLeader`] immediately if this server is not the leader.
-    pub async fn propose_local(&self, command: M::Command) -> Result<(u64, M::Response), ProposeError> {
+    pub async fn propose_local(
+        &self,
+        command: M::Command,
+    ) -> Result<(u64, M::Response), ProposeError> {
         self.inner.proposer.admit(&command)?;
         let encoded = batcher::encode::<M>(&[command])?;
         single(self.inner.proposer.propose_local(encoded).await?)
@@ -354,7 +472,9 @@ impl<M: Machine> RaftNode<M> {
         // startup there is no leader and the last acknowledged writes may not be applied yet.
         let is_leader = m.running_state.is_ok() && m.current_leader == Some(m.id);
         // Writes acknowledged in earlier terms precede this term's first entry.
-        let caught_up = m.last_applied.is_some_and(|id| id.leader_id.term == m.current_term);
+        let caught_up = m
+            .last_applied
+            .is_some_and(|id| id.leader_id.term == m.current_term);
         let alone = m.membership_config.membership().voter_ids().eq([m.id]);
         is_leader && caught_up && alone && !self.inner.voters_changed.load(Ordering::Acquire)
     }
@@ -385,7 +505,11 @@ impl<M: Machine> RaftNode<M> {
                 _ = stop.wait_for(|s| *s) => Err(ReadError::Stopped),
             }
         };
-        self.inner.tuning.with_timeout(wait).await.unwrap_or(Err(ReadError::Timeout))
+        self.inner
+            .tuning
+            .with_timeout(wait)
+            .await
+            .unwrap_or(Err(ReadError::Timeout))
     }
 
     /// Reads the applied, unpurged entries of `from..=upto` in order: about `max_bytes` of them, and at least one. If
@@ -393,13 +517,23 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// See [`StoreError`]. A damaged log also stops the server.
-    pub async fn read_entries(&self, from: u64, upto: u64, max_bytes: usize) -> Result<Vec<LogEntry>, StoreError> {
+    pub async fn read_entries(
+        &self,
+        from: u64,
+        upto: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, StoreError> {
         let upto = upto.min(*self.inner.applied.borrow());
         if from > upto {
             return Ok(Vec::new());
         }
         let log = self.inner.log.clone();
-        let entries = self.inner.tuning.io.run(move || log.read(from, upto, max_bytes)).await?;
+        let entries = self
+            .inner
+            .tuning
+            .io
+            .run(move || log.read(from, upto, max_bytes))
+            .await?;
         Ok(entries.into_iter().map(LogEntry::from).collect())
     }
 
@@ -410,9 +544,23 @@ impl<M: Machine> RaftNode<M> {
 
     /// Returns this node's status.
     pub fn status(&self) -> Status {
-        let Inner { raft, contacts, elector, fatal, staleness: staleness_tracker, applied, .. } = &*self.inner;
+        let Inner {
+            raft,
+            contacts,
+            elector,
+            fatal,
+            staleness: staleness_tracker,
+            applied,
+            ..
+        } = &*self.inner;
         let heard_ms = staleness_tracker.age_ms(*applied.borrow());
-        Status::new(&raft.metrics().borrow(), heard_ms, contacts.ages_ms(), &elector.clock, fatal.get())
+        Status::new(
+            &raft.metrics().borrow(),
+            heard_ms,
+            contacts.ages_ms(),
+            &elector.clock,
+            fatal.get(),
+        )
     }
 
     /// Returns the counters for traffic between this server and the leader.
@@ -437,10 +585,17 @@ impl<M: Machine> RaftNode<M> {
     }
 
     /// Runs an essential task that cannot be restarted. If it exits before `end` is cancelled, the server must stop.
-    pub async fn run_essential(&self, name: &'static str, end: CancellationToken, task: impl Future<Output = ()>) {
+    pub async fn run_essential(
+        &self,
+        name: &'static str,
+        end: CancellationToken,
+        task: impl Future<Output = ()>,
+    ) {
         self.inner.fatal.clone().guard(name, task).await;
         if !end.is_cancelled() {
-            self.inner.fatal.raise(format!("the {name} task exited unexpectedly"));
+            self.inner
+                .fatal
+                .raise(format!("the {name} task exited unexpectedly"));
         }
     }
 
@@ -449,7 +604,12 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`AdminError::Fatal`] when the node has stopped.
     pub async fn trigger_snapshot(&self) -> Result<(), AdminError> {
-        self.inner.raft.trigger().snapshot().await.map_err(|e| AdminError::Fatal(self.fatal_reason_or(e.to_string())))
+        self.inner
+            .raft
+            .trigger()
+            .snapshot()
+            .await
+            .map_err(|e| AdminError::Fatal(self.fatal_reason_or(e.to_string())))
     }
 
     /// Adds a learner and waits until it is reachable and no longer thousands of entries behind. Returns the log index.
@@ -457,8 +617,11 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`AdminError::Timeout`] if that takes too long. The server stays a learner; call again to keep waiting.
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<u64, AdminError> {
-        let node = BasicNode { addr: addr.to_owned() };
-        self.run_membership_change(self.inner.raft.add_learner(id, node, true)).await
+        let node = BasicNode {
+            addr: addr.to_owned(),
+        };
+        self.run_membership_change(self.inner.raft.add_learner(id, node, true))
+            .await
     }
 
     /// Adds a learner without waiting for it to catch up. Returns the log index.
@@ -466,8 +629,11 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`AdminError`].
     pub async fn start_learner(&self, id: u64, addr: &str) -> Result<u64, AdminError> {
-        let node = BasicNode { addr: addr.to_owned() };
-        self.run_membership_change(self.inner.raft.add_learner(id, node, false)).await
+        let node = BasicNode {
+            addr: addr.to_owned(),
+        };
+        self.run_membership_change(self.inner.raft.add_learner(id, node, false))
+            .await
     }
 
     /// Removes a learner from the cluster. Returns the log index.
@@ -475,14 +641,23 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`AdminError`].
     pub async fn remove_learner(&self, id: u64) -> Result<u64, AdminError> {
-        self.run_membership_change(self.inner.raft.change_membership(openraft::ChangeMembers::RemoveNodes(BTreeSet::from([id])), true))
-            .await
+        self.run_membership_change(self.inner.raft.change_membership(
+            openraft::ChangeMembers::RemoveNodes(BTreeSet::from([id])),
+            true,
+        ))
+        .await
     }
 
     /// Whether this server is the only voter, in which case it becomes the leader as soon as its vote is durable.
     pub async fn is_sole_voter(&self) -> bool {
         let id = self.inner.id;
-        let alone = self.inner.raft.with_raft_state(move |s| s.membership_state.effective().membership().voter_ids().eq([id]));
+        let alone = self.inner.raft.with_raft_state(move |s| {
+            s.membership_state
+                .effective()
+                .membership()
+                .voter_ids()
+                .eq([id])
+        });
         alone.await.unwrap_or(false)
     }
 
@@ -498,7 +673,8 @@ impl<M: Machine> RaftNode<M> {
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<u64, AdminError> {
         self.inner.voters_changed.store(true, Ordering::Release);
         let keep = voters.contains(&self.inner.id);
-        self.run_membership_change(self.inner.raft.change_membership(voters, keep)).await
+        self.run_membership_change(self.inner.raft.change_membership(voters, keep))
+            .await
     }
 
     async fn run_membership_change(
@@ -517,9 +693,17 @@ impl<M: Machine> RaftNode<M> {
         match self.inner.tuning.with_timeout(change).await {
             None => Err(AdminError::Timeout),
             Some(Ok(response)) => Ok(response.log_id.index),
-            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(f)))) => Err(AdminError::NoLeader { leader: f.leader_id }),
-            Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(e)))) => Err(AdminError::Refused(e.to_string())),
-            Some(Err(RaftError::Fatal(e))) => Err(AdminError::Fatal(self.fatal_reason_or(e.to_string()))),
+            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(f)))) => {
+                Err(AdminError::NoLeader {
+                    leader: f.leader_id,
+                })
+            }
+            Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(e)))) => {
+                Err(AdminError::Refused(e.to_string()))
+            }
+            Some(Err(RaftError::Fatal(e))) => {
+                Err(AdminError::Fatal(self.fatal_reason_or(e.to_string())))
+            }
         }
     }
 
@@ -542,9 +726,16 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// [`PeerError::NotSent`] if no leader is known or this server is the leader.
-    pub async fn call_leader(&self, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
+    pub async fn call_leader(
+        &self,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: std::time::Duration,
+    ) -> Result<Bytes, PeerError> {
         let leader = self.inner.reader.locator.leader();
-        let leader = leader.ok_or_else(|| PeerError::NotSent("no other server is known to be the leader".to_owned()))?;
+        let leader = leader.ok_or_else(|| {
+            PeerError::NotSent("no other server is known to be the leader".to_owned())
+        })?;
         self.call_peer(leader, kind, body, ttl).await
     }
 
@@ -552,11 +743,19 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// [`PeerError::NotSent`] if `server` is not another member.
-    pub async fn call_peer(&self, server: u64, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
+    pub async fn call_peer(
+        &self,
+        server: u64,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: std::time::Duration,
+    ) -> Result<Bytes, PeerError> {
         let peer = self.inner.reader.locator.peer(server);
         let peer = peer.ok_or_else(|| PeerError::NotSent(format!("unknown server {server}")))?;
         let call = self.inner.transport.call(peer, kind, body, ttl);
-        Runtime::timeout(ttl, call).await.map_err(|_| PeerError::Timeout)?
+        Runtime::timeout(ttl, call)
+            .await
+            .map_err(|_| PeerError::Timeout)?
     }
 
     /// Handles a request from server `from`, which the transport has authenticated.
@@ -564,46 +763,76 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`PeerError::Refused`] if the request is malformed, is addressed to another server, is sent in another server's
     /// name or would leave a gap in the log. [`PeerError::Stopped`] if this node has stopped.
-    pub async fn handle_peer_rpc(&self, from: u64, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
+    pub async fn handle_peer_rpc(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> Result<Bytes, PeerError> {
         if let Some(reason) = self.inner.fatal.get() {
             return Err(PeerError::Stopped(reason));
         }
         match kind {
             PeerRpc::Leases | PeerRpc::Admin | PeerRpc::Artifact => {
-                let handler = self.inner.handler.get().ok_or_else(|| PeerError::Refused("this server is still starting".to_owned()))?;
+                let handler = self.inner.handler.get().ok_or_else(|| {
+                    PeerError::Refused("this server is still starting".to_owned())
+                })?;
                 return handler.handle(from, kind, body).await;
             }
             PeerRpc::Propose => return self.inner.proposer.serve(from, &body).await,
             PeerRpc::ReadIndex => return self.inner.reader.serve(from, &body).await,
-            PeerRpc::Transfer => return self.inner.elector.handle(self.inner.id, from, &body).await,
+            PeerRpc::Transfer => {
+                return self.inner.elector.handle(self.inner.id, from, &body).await;
+            }
             PeerRpc::Append | PeerRpc::Vote | PeerRpc::Snapshot => {}
         }
         let raft = &self.inner.raft;
         let stopped = |e: String| PeerError::Stopped(e);
         let request = Request::decode(self.inner.id, from, kind, &body)?;
-        let _heard = request.leader().and_then(|leader| self.inner.elector.on_leader_message(leader));
+        let _heard = request
+            .leader()
+            .and_then(|leader| self.inner.elector.on_leader_message(leader));
         match request {
             Request::Append(request) => {
                 // G3, the receiver's side.
-                check_append(&request).map_err(|refusal| PeerError::Refused(refusal.to_string()))?;
-                if !request.entries.is_empty() && self.inner.proposer.admission.get().is_some_and(|disk| !disk.accepts_entries()) {
+                check_append(&request)
+                    .map_err(|refusal| PeerError::Refused(refusal.to_string()))?;
+                if !request.entries.is_empty()
+                    && self
+                        .inner
+                        .proposer
+                        .admission
+                        .get()
+                        .is_some_and(|disk| !disk.accepts_entries())
+                {
                     return Err(PeerError::Refused(DISK_FULL.to_owned()));
                 }
                 let at = Instant::now();
                 let committed = request.leader_commit.map_or(0, |id| id.index);
-                let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
+                let response = raft
+                    .append_entries(request)
+                    .await
+                    .map_err(|e| stopped(e.to_string()))?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    self.inner.staleness.record_commit(at, committed, *self.inner.applied.borrow());
+                    self.inner
+                        .staleness
+                        .record_commit(at, committed, *self.inner.applied.borrow());
                 }
                 Ok(Reply::encode_append(&response))
             }
             Request::Vote(request) => {
-                let response = self.inner.elector.vote(request).await.map_err(|e| stopped(e.to_string()))?;
+                let response = self
+                    .inner
+                    .elector
+                    .vote(request)
+                    .await
+                    .map_err(|e| stopped(e.to_string()))?;
                 Ok(Reply::encode_vote(&response))
             }
             Request::Snapshot { vote, part } => {
                 let receiver = self.inner.receiver.lock().clone();
-                let receiver = receiver.ok_or_else(|| stopped("the server is shutting down".to_owned()))?;
+                let receiver =
+                    receiver.ok_or_else(|| stopped("the server is shutting down".to_owned()))?;
                 receiver.receive_chunk(raft, vote, part).await
             }
         }
@@ -618,8 +847,23 @@ impl<M: Machine> RaftNode<M> {
         if let Some(reason) = self.inner.fatal.get() {
             return Err(TransferError::Fatal(reason));
         }
-        let Inner { id, raft, elector, gate, membership, .. } = &*self.inner;
-        LeadershipTransfer { id: *id, raft, elector, gate, membership }.run(to).await
+        let Inner {
+            id,
+            raft,
+            elector,
+            gate,
+            membership,
+            ..
+        } = &*self.inner;
+        LeadershipTransfer {
+            id: *id,
+            raft,
+            elector,
+            gate,
+            membership,
+        }
+        .run(to)
+        .await
     }
 
     /// Shuts down in the reverse order of startup. A leader first transfers leadership (for at most a second). Then
@@ -638,8 +882,13 @@ impl<M: Machine> RaftNode<M> {
         if self.inner.fatal.get().is_none() {
             return self.join_all(tasks).await;
         }
-        if Runtime::timeout(FAILED_SHUTDOWN_TIMEOUT, self.join_all(tasks)).await.is_err() {
-            tracing::error!("timed out waiting for raft tasks to stop after a failure; abandoning them");
+        if Runtime::timeout(FAILED_SHUTDOWN_TIMEOUT, self.join_all(tasks))
+            .await
+            .is_err()
+        {
+            tracing::error!(
+                "timed out waiting for raft tasks to stop after a failure; abandoning them"
+            );
         }
     }
 
@@ -660,7 +909,9 @@ impl<M: Machine> RaftNode<M> {
 fn single<A>((index, mut responses): (u64, Vec<A>)) -> Result<(u64, A), ProposeError> {
     match responses.pop() {
         Some(response) => Ok((index, response)),
-        None => Err(ProposeError::Fatal("a command returned no response".to_owned())),
+        None => Err(ProposeError::Fatal(
+            "a command returned no response".to_owned(),
+        )),
     }
 }
 
@@ -674,7 +925,9 @@ async fn watch_core(
     fatal: FatalSignal,
 ) {
     let probe = || async {
-        let committed = raft.with_raft_state(|state| state.committed.map_or(0, |id| id.index)).await;
+        let committed = raft
+            .with_raft_state(|state| state.committed.map_or(0, |id| id.index))
+            .await;
         committed.map_err(|e| e.to_string())
     };
     watchdog::watch(probe, busy, applied, || receiver.tick(), stop, fatal).await;
@@ -707,7 +960,10 @@ async fn watch_metrics(
         let ack_age = metrics.borrow_and_update().millis_since_quorum_ack;
         let (elected, alone) = {
             let m = server.borrow_and_update();
-            (m.current_leader == Some(m.id), m.membership_config.membership().voter_ids().eq([m.id]))
+            (
+                m.current_leader == Some(m.id),
+                m.membership_config.membership().voter_ids().eq([m.id]),
+            )
         };
         elected_at = elected.then(|| elected_at.unwrap_or(now));
         // The last confirmation keeps ageing when openraft publishes nothing, because its core may be waiting for the
@@ -735,7 +991,12 @@ async fn watch_metrics(
 
 /// A Raft node handles its peers' requests itself.
 impl<M: Machine> PeerHandler for RaftNode<M> {
-    fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn handle(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let node = self.clone();
         Box::pin(async move { node.handle_peer_rpc(from, kind, body).await })
     }

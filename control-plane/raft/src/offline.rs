@@ -39,7 +39,11 @@ impl From<Entry> for LogEntry {
             EntryPayload::Normal(batch) => batch.0.iter().map(|b| b.0.clone()).collect(),
             EntryPayload::Blank | EntryPayload::Membership(_) => Vec::new(),
         };
-        Self { term: entry.log_id.leader_id.term, index: entry.log_id.index, commands }
+        Self {
+            term: entry.log_id.leader_id.term,
+            index: entry.log_id.index,
+            commands,
+        }
     }
 }
 
@@ -63,17 +67,31 @@ pub struct Seed {
 /// # Errors
 /// [`StoreError::NotEmpty`] if a store already exists, or a disk error.
 pub fn seed(disk: Arc<dyn Disk>, seed: &Seed) -> Result<(), StoreError> {
-    let Seed { node_id, addr, term, index, content } = seed;
-    let names = disk.list().map_err(|e| StoreError::io("list", "the store", e))?;
+    let Seed {
+        node_id,
+        addr,
+        term,
+        index,
+        content,
+    } = seed;
+    let names = disk
+        .list()
+        .map_err(|e| StoreError::io("list", "the store", e))?;
     if let Some(file) = names.into_iter().next() {
         return Err(StoreError::NotEmpty { file });
     }
-    let marked = disk.open(SEEDING_MARKER).and_then(|f| f.sync_data()).and_then(|()| disk.sync_dir());
+    let marked = disk
+        .open(SEEDING_MARKER)
+        .and_then(|f| f.sync_data())
+        .and_then(|()| disk.sync_dir());
     marked.map_err(|e| StoreError::io("create", SEEDING_MARKER, e))?;
 
     let last = LogId::new(CommittedLeaderId::new(*term, *node_id), *index);
     let node = openraft::BasicNode { addr: addr.clone() };
-    let members = Membership::new(vec![BTreeSet::from([*node_id])], BTreeMap::from([(*node_id, node)]));
+    let members = Membership::new(
+        vec![BTreeSet::from([*node_id])],
+        BTreeMap::from([(*node_id, node)]),
+    );
     let meta = SnapshotMeta {
         last_log_id: Some(last),
         last_membership: StoredMembership::new(Some(last), members),
@@ -83,14 +101,18 @@ pub fn seed(disk: Arc<dyn Disk>, seed: &Seed) -> Result<(), StoreError> {
     snapshots.save(&meta, content)?;
     // Store the vote of the last entry, so that the server campaigns in the next term, as after any restart.
     OfflineLog::create(&*disk, *node_id, Vote::new(*term, *node_id), last)?;
-    disk.remove(SEEDING_MARKER).and_then(|()| disk.sync_dir()).map_err(|e| StoreError::io("remove", SEEDING_MARKER, e))
+    disk.remove(SEEDING_MARKER)
+        .and_then(|()| disk.sync_dir())
+        .map_err(|e| StoreError::io("remove", SEEDING_MARKER, e))
 }
 
 /// Refuses a store whose seeding was interrupted.
 pub(crate) fn refuse_half_seeded(disk: &dyn Disk) -> Result<(), StoreError> {
     match disk.exists(SEEDING_MARKER) {
         Ok(false) => Ok(()),
-        Ok(true) => Err(StoreError::HalfSeeded { file: SEEDING_MARKER.to_owned() }),
+        Ok(true) => Err(StoreError::HalfSeeded {
+            file: SEEDING_MARKER.to_owned(),
+        }),
         Err(e) => Err(StoreError::io("look for", SEEDING_MARKER, e)),
     }
 }
@@ -136,7 +158,9 @@ pub enum SalvageError {
     #[error("failed to read the raft store")]
     Store(#[from] StoreError),
     /// Entries between the snapshot and the log are missing.
-    #[error("the log begins after {purged}, but the latest snapshot ends at {snapshot}: the entries in between are missing")]
+    #[error(
+        "the log begins after {purged}, but the latest snapshot ends at {snapshot}: the entries in between are missing"
+    )]
     Gap {
         /// Last purged index.
         purged: u64,
@@ -152,7 +176,9 @@ pub enum SalvageError {
         reason: String,
     },
     /// A command cannot be read.
-    #[error("failed to decode command {n} of log entry {index}: {reason}; use the version of optimus that the servers ran")]
+    #[error(
+        "failed to decode command {n} of log entry {index}: {reason}; use the version of optimus that the servers ran"
+    )]
     Command {
         /// Index of the entry.
         index: u64,
@@ -174,29 +200,48 @@ pub enum SalvageError {
 ///
 /// # Errors
 /// See [`SalvageError`]. The store's contents are never changed.
-pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvaged<M>, SalvageError> {
+pub fn salvage<M: Machine>(
+    disk: Arc<dyn Disk>,
+    mut machine: M,
+) -> Result<Salvaged<M>, SalvageError> {
     refuse_half_seeded(&*disk)?;
     let store = OfflineLog::open(&*disk)?;
     let (_, newest) = SnapshotStore::open(disk)?;
     let mut last = None;
     let mut membership = Membership::default();
     if let Some(loaded) = newest {
-        let refused = |reason| SalvageError::Snapshot { id: loaded.meta.snapshot_id.clone(), reason };
+        let refused = |reason| SalvageError::Snapshot {
+            id: loaded.meta.snapshot_id.clone(),
+            reason,
+        };
         machine.restore(&loaded.content).map_err(refused)?;
         last = loaded.meta.last_log_id;
         membership = loaded.meta.last_membership.membership().clone();
     }
     let snapshot_index = last.map_or(0, |id: LogId| id.index);
-    if let Some(purged) = store.opened.purged.filter(|p| last.is_none_or(|l| l.index < p.index)) {
-        return Err(SalvageError::Gap { purged: purged.index, snapshot: snapshot_index });
+    if let Some(purged) = store
+        .opened
+        .purged
+        .filter(|p| last.is_none_or(|l| l.index < p.index))
+    {
+        return Err(SalvageError::Gap {
+            purged: purged.index,
+            snapshot: snapshot_index,
+        });
     }
     let end = store.opened.last.map_or(0, |id| id.index);
     let mut next = last.map_or(0, |id| id.index + 1);
     while next <= end {
         let entries = store.read(next..=end, READ_BYTES)?;
-        let (Some(first), Some(newest)) = (entries.first(), entries.last().map(|e| e.log_id)) else { break };
+        let (Some(first), Some(newest)) = (entries.first(), entries.last().map(|e| e.log_id))
+        else {
+            break;
+        };
         if first.log_id.index != next {
-            return Err(SalvageError::Gap { purged: first.log_id.index - 1, snapshot: snapshot_index });
+            return Err(SalvageError::Gap {
+                purged: first.log_id.index - 1,
+                snapshot: snapshot_index,
+            });
         }
         for entry in entries {
             apply(&mut machine, &entry)?;
@@ -218,18 +263,31 @@ pub fn salvage<M: Machine>(disk: Arc<dyn Disk>, mut machine: M) -> Result<Salvag
         node_id: store.owner,
         term: vote_term.max(last.leader_id.term),
         last: (last.leader_id.term, last.index),
-        committed: store.opened.committed.map_or(0, |id| id.index).max(snapshot_index),
+        committed: store
+            .opened
+            .committed
+            .map_or(0, |id| id.index)
+            .max(snapshot_index),
         lost: store.lost,
         voters: membership.get_joint_config().clone(),
-        members: membership.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
+        members: membership
+            .nodes()
+            .map(|(id, node)| (*id, node.addr.clone()))
+            .collect(),
     })
 }
 
 fn apply<M: Machine>(machine: &mut M, entry: &Entry) -> Result<(), SalvageError> {
-    let EntryPayload::Normal(batch) = &entry.payload else { return Ok(()) };
+    let EntryPayload::Normal(batch) = &entry.payload else {
+        return Ok(());
+    };
     let index = entry.log_id.index;
     for (n, bytes) in batch.0.iter().enumerate() {
-        let command = M::decode_command(&bytes.0).map_err(|e| SalvageError::Command { index, n, reason: e.to_string() })?;
+        let command = M::decode_command(&bytes.0).map_err(|e| SalvageError::Command {
+            index,
+            n,
+            reason: e.to_string(),
+        })?;
         machine.apply(index, command);
     }
     Ok(())

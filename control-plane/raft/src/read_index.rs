@@ -48,15 +48,22 @@ impl Reader {
 
     async fn enqueue(&self, here: bool) -> Result<u64, ReadError> {
         let (reply, response) = oneshot::channel();
-        self.queue.try_send(PendingRead { local_only: here, reply }).map_err(|e| match e {
-            mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
-            mpsc::error::TrySendError::Closed(_) => self.stopped(),
-        })?;
+        self.queue
+            .try_send(PendingRead {
+                local_only: here,
+                reply,
+            })
+            .map_err(|e| match e {
+                mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
+                mpsc::error::TrySendError::Closed(_) => self.stopped(),
+            })?;
         response.await.unwrap_or_else(|_| Err(self.stopped()))
     }
 
     fn stopped(&self) -> ReadError {
-        self.fatal.get().map_or(ReadError::Stopped, ReadError::Fatal)
+        self.fatal
+            .get()
+            .map_or(ReadError::Stopped, ReadError::Fatal)
     }
 
     /// Returns the read index from the current leader, retrying until the budget runs out.
@@ -64,9 +71,13 @@ impl Reader {
         loop {
             let leader = self.locator.leader();
             let result = match leader {
-                None if self.queue.is_closed() || self.fatal.get().is_some() => return Err(self.stopped()),
+                None if self.queue.is_closed() || self.fatal.get().is_some() => {
+                    return Err(self.stopped());
+                }
                 None => Err(ReadError::NoLeader { leader: None }),
-                Some(_) => Runtime::timeout(budget.remaining(), self.enqueue(false)).await.unwrap_or(Err(ReadError::Timeout)),
+                Some(_) => Runtime::timeout(budget.remaining(), self.enqueue(false))
+                    .await
+                    .unwrap_or(Err(ReadError::Timeout)),
             };
             let error = match result {
                 Err(error @ (ReadError::NoLeader { .. } | ReadError::Timeout)) => error,
@@ -85,8 +96,12 @@ impl Reader {
         let response = match self.local_index().await {
             Ok(index) => ReadIndexResponse::Index(index),
             Err(ReadError::NoLeader { leader }) => ReadIndexResponse::NotLeader { leader },
-            Err(ReadError::Stopped | ReadError::Fatal(_)) => return Err(PeerError::Stopped("the server is stopping".to_owned())),
-            Err(ReadError::Overloaded | ReadError::Timeout) => ReadIndexResponse::NotLeader { leader: None },
+            Err(ReadError::Stopped | ReadError::Fatal(_)) => {
+                return Err(PeerError::Stopped("the server is stopping".to_owned()));
+            }
+            Err(ReadError::Overloaded | ReadError::Timeout) => {
+                ReadIndexResponse::NotLeader { leader: None }
+            }
         };
         Ok(forwarded::encode_read_index_response(response))
     }
@@ -144,11 +159,21 @@ impl ReadBatcher {
         if is_injected("stale-read") {
             return Ok(0);
         }
-        match self.tuning.with_timeout(self.locator.raft.get_read_log_id()).await {
+        match self
+            .tuning
+            .with_timeout(self.locator.raft.get_read_log_id())
+            .await
+        {
             None => Err(ReadError::Timeout),
             Some(Ok((read, _))) => Ok(read.map_or(0, |id| id.index)),
-            Some(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(f)))) => Err(ReadError::NoLeader { leader: f.leader_id }),
-            Some(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => Err(ReadError::NoLeader { leader: None }),
+            Some(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(f)))) => {
+                Err(ReadError::NoLeader {
+                    leader: f.leader_id,
+                })
+            }
+            Some(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {
+                Err(ReadError::NoLeader { leader: None })
+            }
             Some(Err(RaftError::Fatal(e))) => Err(match self.fatal.get() {
                 Some(reason) => ReadError::Fatal(reason),
                 None if matches!(e, openraft::error::Fatal::Stopped) => ReadError::Stopped,
@@ -158,12 +183,25 @@ impl ReadBatcher {
     }
 
     async fn request_from_leader(&self, leader: u64) -> Result<u64, ReadError> {
-        let Some(peer) = self.locator.peer(leader) else { return Err(ReadError::NoLeader { leader: None }) };
+        let Some(peer) = self.locator.peer(leader) else {
+            return Err(ReadError::NoLeader { leader: None });
+        };
         let body = forwarded::encode_read_index(leader);
-        let response = self.locator.call(peer, PeerRpc::ReadIndex, body, self.tuning.request_timeout, grace(&self.tuning)).await;
+        let response = self
+            .locator
+            .call(
+                peer,
+                PeerRpc::ReadIndex,
+                body,
+                self.tuning.request_timeout,
+                grace(&self.tuning),
+            )
+            .await;
         match response.map(|body| forwarded::decode_read_index_response(&body)) {
             Ok(Some(ReadIndexResponse::Index(index))) => Ok(index),
-            Ok(Some(ReadIndexResponse::NotLeader { leader })) => Err(ReadError::NoLeader { leader }),
+            Ok(Some(ReadIndexResponse::NotLeader { leader })) => {
+                Err(ReadError::NoLeader { leader })
+            }
             Err(PeerError::Timeout) => Err(ReadError::Timeout),
             Ok(None) | Err(_) => Err(ReadError::NoLeader { leader: None }),
         }

@@ -79,8 +79,11 @@ pub(crate) fn has_magic(bytes: &[u8]) -> bool {
 
 /// Returns the declared length of the envelope at the start of `bytes`, including its header.
 pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
-    let header = bytes.first_chunk::<HEADER_LEN>().filter(|h| has_magic(*h))?;
-    (u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize).checked_add(HEADER_LEN)
+    let header = bytes
+        .first_chunk::<HEADER_LEN>()
+        .filter(|h| has_magic(*h))?;
+    (u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize)
+        .checked_add(HEADER_LEN)
 }
 
 /// Verifies the envelope and returns the version and the payload.
@@ -88,13 +91,18 @@ pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
 /// # Errors
 /// Returns the [`Damage`]. Never panics, whatever the bytes.
 pub(crate) fn open(kind: Kind, position: u64, bytes: &[u8]) -> Result<(u16, &[u8]), Damage> {
-    let Some((header, payload)) = bytes.split_at_checked(HEADER_LEN) else { return Err(Damage::Short(bytes.len())) };
+    let Some((header, payload)) = bytes.split_at_checked(HEADER_LEN) else {
+        return Err(Damage::Short(bytes.len()));
+    };
     if &header[..4] != MAGIC {
         return Err(Damage::Magic);
     }
     let declared = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
     if declared != payload.len() {
-        return Err(Damage::Length { said: declared, has: payload.len() });
+        return Err(Damage::Length {
+            said: declared,
+            has: payload.len(),
+        });
     }
     let crc = u32::from_le_bytes([header[12], header[13], header[14], header[15]]);
     if crc != checksum(&header[4..12], position, payload) {
@@ -105,7 +113,10 @@ pub(crate) fn open(kind: Kind, position: u64, bytes: &[u8]) -> Result<(u16, &[u8
         return Err(Damage::Format(header[4]));
     }
     if header[5] != kind as u8 {
-        return Err(Damage::Kind { found: header[5], expected: kind as u8 });
+        return Err(Damage::Kind {
+            found: header[5],
+            expected: kind as u8,
+        });
     }
     Ok((u16::from_le_bytes([header[6], header[7]]), payload))
 }
@@ -144,8 +155,15 @@ mod tests {
         let sealed = seal(Kind::Vote, 1, 0, b"abc");
         assert_eq!(
             sealed,
-            [b'O', b'P', b'T', b'R', 1, 2, 1, 0, 3, 0, 0, 0, sealed[12], sealed[13], sealed[14], sealed[15], b'a', b'b', b'c']
+            [
+                b'O', b'P', b'T', b'R', 1, 2, 1, 0, 3, 0, 0, 0, sealed[12], sealed[13], sealed[14],
+                sealed[15], b'a', b'b', b'c'
+            ]
         );
-        assert_eq!(u32::from_le_bytes([sealed[12], sealed[13], sealed[14], sealed[15]]), 1_417_681_758, "computed with zlib");
+        assert_eq!(
+            u32::from_le_bytes([sealed[12], sealed[13], sealed[14], sealed[15]]),
+            1_417_681_758,
+            "computed with zlib"
+        );
     }
 }

@@ -61,7 +61,14 @@ impl Counters {
 
     pub(crate) fn snapshot(&self) -> Traffic {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let Self { forwarded, forwards, received: taken, read_rounds, reads, retries } = self;
+        let Self {
+            forwarded,
+            forwards,
+            received: taken,
+            read_rounds,
+            reads,
+            retries,
+        } = self;
         Traffic {
             forwarded: load(forwarded),
             forwards: load(forwards),
@@ -100,7 +107,10 @@ impl Staleness {
     fn advance(&self, applied: u64) -> MutexGuard<'_, CommitMarks> {
         let mut marks = self.0.lock();
         if let Some((at, _)) = marks.next.filter(|(_, committed)| *committed <= applied) {
-            *marks = CommitMarks { caught_up: Some(at), next: None };
+            *marks = CommitMarks {
+                caught_up: Some(at),
+                next: None,
+            };
         }
         marks
     }
@@ -127,20 +137,38 @@ impl LeaderLocator {
     pub(crate) fn peer(&self, id: u64) -> Option<Peer> {
         let metrics = self.raft.server_metrics();
         let m = metrics.borrow();
-        let node = m.membership_config.membership().get_node(&id).filter(|_| id != self.id)?;
-        Some(Peer { id, addr: node.addr.clone() })
+        let node = m
+            .membership_config
+            .membership()
+            .get_node(&id)
+            .filter(|_| id != self.id)?;
+        Some(Peer {
+            id,
+            addr: node.addr.clone(),
+        })
     }
 
     /// Resolves once the leader differs from `before`, including when there is none.
     pub(crate) async fn leader_changed(&self, before: Option<u64>) {
         let mut metrics = self.raft.server_metrics();
-        if metrics.wait_for(|m| m.current_leader != before).await.is_err() {
+        if metrics
+            .wait_for(|m| m.current_leader != before)
+            .await
+            .is_err()
+        {
             std::future::pending::<()>().await; // openraft has stopped; the stop signal ends the waiters
         }
     }
 
     /// Calls `peer`, giving up `grace` after a leader change, because a partitioned former leader never responds.
-    pub(crate) async fn call(&self, peer: Peer, kind: PeerRpc, body: Bytes, ttl: Duration, grace: Duration) -> Result<Bytes, PeerError> {
+    pub(crate) async fn call(
+        &self,
+        peer: Peer,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<Bytes, PeerError> {
         let initial_leader = self.leader();
         let call = self.transport.call(peer, kind, body, ttl);
         let leader_moved = async {
@@ -195,13 +223,23 @@ impl RetryBudget {
 
     pub(crate) fn remaining(&self) -> Duration {
         let now = Instant::now();
-        if now >= self.deadline { Duration::ZERO } else { self.deadline - now }
+        if now >= self.deadline {
+            Duration::ZERO
+        } else {
+            self.deadline - now
+        }
     }
 
     /// Waits before the next attempt, returning early if `leader` changes. Returns false when it is time to give up.
-    pub(crate) async fn backoff(&mut self, locator: &LeaderLocator, jitter: &Jitter, leader: Option<u64>) -> bool {
+    pub(crate) async fn backoff(
+        &mut self,
+        locator: &LeaderLocator,
+        jitter: &Jitter,
+        leader: Option<u64>,
+    ) -> bool {
         let now = Instant::now();
-        let until = (*self.leader_deadline.get_or_insert(now + self.leader_wait)).min(self.deadline);
+        let until =
+            (*self.leader_deadline.get_or_insert(now + self.leader_wait)).min(self.deadline);
         if now >= until {
             return false;
         }
@@ -230,7 +268,11 @@ mod tests {
         assert_eq!(staleness.age_ms(9), None);
         tokio::time::advance(7 * second).await;
         staleness.record_commit(Instant::now(), 20, 9);
-        assert_eq!(staleness.age_ms(10), Some(7000), "entries committed in the meantime are not applied yet");
+        assert_eq!(
+            staleness.age_ms(10),
+            Some(7000),
+            "entries committed in the meantime are not applied yet"
+        );
         staleness.record_commit(Instant::now(), 20, 12);
         assert_eq!(staleness.age_ms(19), Some(7000));
         assert_eq!(staleness.age_ms(20), Some(0));

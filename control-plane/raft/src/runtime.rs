@@ -52,7 +52,11 @@ pub struct EntrySummary {
 
 impl From<LogId> for EntrySummary {
     fn from(id: LogId) -> Self {
-        Self { index: id.index, leader: (id.leader_id.term, id.leader_id.node_id), voters: None }
+        Self {
+            index: id.index,
+            leader: (id.leader_id.term, id.leader_id.node_id),
+            voters: None,
+        }
     }
 }
 
@@ -123,7 +127,9 @@ pub(crate) fn emit_store_event(event: impl FnOnce() -> StoreEvent) {
 
 /// Sleeps for the disk delay that the scope's hooks specify.
 pub(crate) async fn disk_delay() {
-    let delay = HOOKS.try_with(|hooks| hooks.disk_delay()).unwrap_or_default();
+    let delay = HOOKS
+        .try_with(|hooks| hooks.disk_delay())
+        .unwrap_or_default();
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
     }
@@ -213,7 +219,10 @@ impl AsyncRuntime for Runtime {
     {
         match HOOKS.try_with(Arc::clone) {
             Ok(hooks) => {
-                let task = Gated { hooks: hooks.clone(), task: Box::pin(HOOKS.scope(hooks.clone(), future)) };
+                let task = Gated {
+                    hooks: hooks.clone(),
+                    task: Box::pin(HOOKS.scope(hooks.clone(), future)),
+                };
                 let task = tokio::spawn(task);
                 hooks.spawned(task.abort_handle());
                 task
@@ -230,11 +239,17 @@ impl AsyncRuntime for Runtime {
         tokio::time::sleep_until(deadline)
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         tokio::time::timeout(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         tokio::time::timeout_at(deadline, future)
     }
 

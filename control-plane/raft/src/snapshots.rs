@@ -85,9 +85,18 @@ impl OpenSnapshot {
         };
         if length != start.saturating_add(head.length) {
             let declared = usize::try_from(head.length).unwrap_or(usize::MAX);
-            return Err(damaged(Damage::Length { said: declared, has: length.saturating_sub(start) as usize }));
+            return Err(damaged(Damage::Length {
+                said: declared,
+                has: length.saturating_sub(start) as usize,
+            }));
         }
-        Ok(Self { name: name.to_owned(), file, head, content_offset: start, checked: AtomicBool::new(false) })
+        Ok(Self {
+            name: name.to_owned(),
+            file,
+            head,
+            content_offset: start,
+            checked: AtomicBool::new(false),
+        })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -100,7 +109,11 @@ impl OpenSnapshot {
 
     pub(crate) fn meta(&self) -> SnapshotMeta {
         let head = self.head.clone();
-        SnapshotMeta { last_log_id: head.last.map(Into::into), last_membership: head.membership.into(), snapshot_id: head.id }
+        SnapshotMeta {
+            last_log_id: head.last.map(Into::into),
+            last_membership: head.membership.into(),
+            snapshot_id: head.id,
+        }
     }
 
     /// Length of the header in bytes.
@@ -116,7 +129,9 @@ impl OpenSnapshot {
     /// Reads up to `length` bytes of the file at `offset`.
     pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Bytes, StoreError> {
         let mut bytes = vec![0; length.min(self.file_len().saturating_sub(offset) as usize)];
-        self.file.read_at(offset, &mut bytes).map_err(|e| StoreError::io("read", &self.name, e))?;
+        self.file
+            .read_at(offset, &mut bytes)
+            .map_err(|e| StoreError::io("read", &self.name, e))?;
         Ok(bytes.into())
     }
 
@@ -132,7 +147,10 @@ impl OpenSnapshot {
     pub(crate) fn load(&self) -> Result<LoadedSnapshot, StoreError> {
         let mut content = Vec::with_capacity(self.head.length as usize);
         self.read_verified(|chunk| content.extend_from_slice(chunk))?;
-        Ok(LoadedSnapshot { meta: self.meta(), content: content.into() })
+        Ok(LoadedSnapshot {
+            meta: self.meta(),
+            content: content.into(),
+        })
     }
 
     fn read_verified(&self, mut visit: impl FnMut(&[u8])) -> Result<(), StoreError> {
@@ -145,7 +163,12 @@ impl OpenSnapshot {
             at += chunk.len() as u64;
         }
         if hash.finalize().as_bytes() != &self.head.hash {
-            return Err(StoreError::damaged(&self.name, "(snapshot)", index_of(&self.name), Damage::Checksum));
+            return Err(StoreError::damaged(
+                &self.name,
+                "(snapshot)",
+                index_of(&self.name),
+                Damage::Checksum,
+            ));
         }
         self.checked.store(true, Ordering::Relaxed);
         Ok(())
@@ -165,7 +188,10 @@ pub(crate) struct SnapshotStore {
 
 /// Parses `snapshot-<20 digits>-<6 digits>` into a key that sorts by index, then by number.
 fn parse(name: &str) -> Option<(u64, u64)> {
-    let (index, number) = name.strip_suffix(SUFFIX)?.strip_prefix("snapshot-")?.split_once('-')?;
+    let (index, number) = name
+        .strip_suffix(SUFFIX)?
+        .strip_prefix("snapshot-")?
+        .split_once('-')?;
     Some((index.parse().ok()?, number.parse().ok()?))
 }
 
@@ -184,14 +210,34 @@ impl SnapshotStore {
     /// # Errors
     /// Fails if the newest snapshot is damaged. An older one does not help, because the log after it has been purged.
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<LoadedSnapshot>), StoreError> {
-        let store = Self { disk, durable: watch::Sender::new(None), newest: Mutex::new(None), rename_lock: Mutex::new(()) };
-        let names = store.disk.list().map_err(|e| StoreError::io("list", "snapshots", e))?;
-        let unfinished = |n: &str| (n.starts_with("snapshot-") && n.ends_with(TEMPORARY)) || n == RECEIVING;
+        let store = Self {
+            disk,
+            durable: watch::Sender::new(None),
+            newest: Mutex::new(None),
+            rename_lock: Mutex::new(()),
+        };
+        let names = store
+            .disk
+            .list()
+            .map_err(|e| StoreError::io("list", "snapshots", e))?;
+        let unfinished =
+            |n: &str| (n.starts_with("snapshot-") && n.ends_with(TEMPORARY)) || n == RECEIVING;
         for name in names.iter().filter(|n| unfinished(n)) {
-            store.disk.remove(name).map_err(|e| StoreError::io("remove", name, e))?;
+            store
+                .disk
+                .remove(name)
+                .map_err(|e| StoreError::io("remove", name, e))?;
         }
-        let newest = store.newest()?.map(|snapshot| snapshot.load()).transpose()?;
-        store.durable.send_replace(newest.as_ref().and_then(|s| s.meta.last_log_id).map(|id| id.index));
+        let newest = store
+            .newest()?
+            .map(|snapshot| snapshot.load())
+            .transpose()?;
+        store.durable.send_replace(
+            newest
+                .as_ref()
+                .and_then(|s| s.meta.last_log_id)
+                .map(|id| id.index),
+        );
         store.prune()?;
         Ok((store, newest))
     }
@@ -207,7 +253,10 @@ impl SnapshotStore {
 
     /// Names of finished snapshots, oldest first.
     fn names(&self) -> Result<Vec<String>, StoreError> {
-        let mut names = self.disk.list().map_err(|e| StoreError::io("list", "snapshots", e))?;
+        let mut names = self
+            .disk
+            .list()
+            .map_err(|e| StoreError::io("list", "snapshots", e))?;
         names.retain(|n| parse(n).is_some());
         names.sort_by_key(|n| parse(n));
         Ok(names)
@@ -215,17 +264,26 @@ impl SnapshotStore {
 
     /// Returns a handle to the newest snapshot. It reads at most the header, so it may be called on the apply path.
     pub(crate) fn newest(&self) -> Result<Option<Arc<OpenSnapshot>>, StoreError> {
-        let Some(name) = self.names()?.pop() else { return Ok(None) };
+        let Some(name) = self.names()?.pop() else {
+            return Ok(None);
+        };
         let mut newest = self.newest.lock();
         match &*newest {
             Some(cached) if cached.name == name => Ok(Some(cached.clone())),
-            _ => Ok(Some(newest.insert(Arc::new(OpenSnapshot::open(&*self.disk, &name)?)).clone())),
+            _ => Ok(Some(
+                newest
+                    .insert(Arc::new(OpenSnapshot::open(&*self.disk, &name)?))
+                    .clone(),
+            )),
         }
     }
 
     /// Writes a snapshot durably, and allows the entries that it covers to be purged.
     pub(crate) fn save(&self, meta: &SnapshotMeta, content: &[u8]) -> Result<(), StoreError> {
-        let temporary = format!("snapshot-{:020}{TEMPORARY}", meta.last_log_id.map_or(0, |id| id.index));
+        let temporary = format!(
+            "snapshot-{:020}{TEMPORARY}",
+            meta.last_log_id.map_or(0, |id| id.index)
+        );
         let written = self.write(&temporary, meta, content);
         if matches!(written, Err(StoreError::Full { .. })) {
             // The log needs the space more. The file may not even exist, and the next start removes a leftover.
@@ -236,7 +294,12 @@ impl SnapshotStore {
     }
 
     /// Writes and flushes a snapshot under a temporary name.
-    fn write(&self, temporary: &str, meta: &SnapshotMeta, content: &[u8]) -> Result<(), StoreError> {
+    fn write(
+        &self,
+        temporary: &str,
+        meta: &SnapshotMeta,
+        content: &[u8],
+    ) -> Result<(), StoreError> {
         let fail = |operation, e| StoreError::io(operation, temporary, e);
         let file = self.disk.open(temporary).map_err(|e| fail("create", e))?;
         file.set_len(0).map_err(|e| fail("empty", e))?;
@@ -269,16 +332,33 @@ impl SnapshotStore {
     fn publish(&self, from: &str, meta: &SnapshotMeta) -> Result<(), StoreError> {
         let _one = self.rename_lock.lock();
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let next_number = self.names()?.iter().filter_map(|n| parse(n)).filter(|p| p.0 == index).map(|p| p.1 + 1).max();
-        let name = format!("snapshot-{index:020}-{:06}{SUFFIX}", next_number.unwrap_or(0));
+        let next_number = self
+            .names()?
+            .iter()
+            .filter_map(|n| parse(n))
+            .filter(|p| p.0 == index)
+            .map(|p| p.1 + 1)
+            .max();
+        let name = format!(
+            "snapshot-{index:020}-{:06}{SUFFIX}",
+            next_number.unwrap_or(0)
+        );
         failpoint::hit("snapshot.before_rename");
-        self.disk.rename(from, &name).map_err(|e| StoreError::io("rename", from, e))?;
+        self.disk
+            .rename(from, &name)
+            .map_err(|e| StoreError::io("rename", from, e))?;
         failpoint::hit("snapshot.after_rename");
-        self.disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", &name, e))?;
+        self.disk
+            .sync_dir()
+            .map_err(|e| StoreError::io("flush the directory of", &name, e))?;
         failpoint::hit("snapshot.durable");
-        self.durable.send_modify(|current| *current = (*current).max(meta.last_log_id.map(|id| id.index)));
+        self.durable
+            .send_modify(|current| *current = (*current).max(meta.last_log_id.map(|id| id.index)));
         if let Some(last) = snapshot_summary(meta) {
-            emit_store_event(|| StoreEvent::Snapshot { last, installed: from == RECEIVING });
+            emit_store_event(|| StoreEvent::Snapshot {
+                last,
+                installed: from == RECEIVING,
+            });
         }
         self.prune()
     }
@@ -287,10 +367,14 @@ impl SnapshotStore {
         let names = self.names()?;
         let surplus = names.len().saturating_sub(KEEP);
         for name in &names[..surplus] {
-            self.disk.remove(name).map_err(|e| StoreError::io("remove", name, e))?;
+            self.disk
+                .remove(name)
+                .map_err(|e| StoreError::io("remove", name, e))?;
         }
         if surplus > 0 {
-            self.disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", "snapshots", e))?;
+            self.disk
+                .sync_dir()
+                .map_err(|e| StoreError::io("flush the directory of", "snapshots", e))?;
         }
         Ok(())
     }
@@ -310,16 +394,26 @@ pub(crate) fn seal_head(meta: &SnapshotMeta, content: &[u8]) -> Vec<u8> {
 
 /// Decodes the header at the start of `bytes`, and returns it with its length.
 fn split_head(bytes: &[u8]) -> Result<(SnapshotHeadV1, u64), Damage> {
-    let length = bytes.get(8..12).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes).ok_or(Damage::Short(bytes.len()))?;
+    let length = bytes
+        .get(8..12)
+        .and_then(|b| b.try_into().ok())
+        .map(u32::from_le_bytes)
+        .ok_or(Damage::Short(bytes.len()))?;
     let end = record::HEADER_LEN.saturating_add(length as usize);
-    let record = bytes.get(..end).ok_or(Damage::Length { said: length as usize, has: bytes.len() })?;
+    let record = bytes.get(..end).ok_or(Damage::Length {
+        said: length as usize,
+        has: bytes.len(),
+    })?;
     Ok((decode(Kind::Snapshot, 0, record)?, end as u64))
 }
 
 /// Summarizes a snapshot by its last entry and its membership.
 pub(crate) fn snapshot_summary(meta: &SnapshotMeta) -> Option<EntrySummary> {
     let voters = Some(meta.last_membership.membership().get_joint_config().clone());
-    meta.last_log_id.map(|id| EntrySummary { voters, ..id.into() })
+    meta.last_log_id.map(|id| EntrySummary {
+        voters,
+        ..id.into()
+    })
 }
 
 #[cfg(test)]
@@ -332,7 +426,11 @@ mod tests {
 
     fn meta(index: u64) -> SnapshotMeta {
         let last = LogId::new(openraft::CommittedLeaderId::new(1, 1), index);
-        SnapshotMeta { last_log_id: Some(last), last_membership: Default::default(), snapshot_id: format!("s{index}") }
+        SnapshotMeta {
+            last_log_id: Some(last),
+            last_membership: Default::default(),
+            snapshot_id: format!("s{index}"),
+        }
     }
 
     fn open(disk: &MemDisk) -> (SnapshotStore, Option<LoadedSnapshot>) {
@@ -345,13 +443,18 @@ mod tests {
         let (store, none) = open(&disk);
         assert!(none.is_none() && store.gate().borrow().is_none());
         for index in [5, 9, 9, 12] {
-            store.save(&meta(index), format!("state {index}").as_bytes()).unwrap();
+            store
+                .save(&meta(index), format!("state {index}").as_bytes())
+                .unwrap();
             assert_eq!(*store.gate().borrow(), Some(index));
         }
         assert_eq!(disk.list().unwrap().len(), KEEP);
         let (store, newest) = open(&disk);
         let newest = newest.unwrap();
-        assert_eq!((newest.meta, &newest.content[..]), (meta(12), &b"state 12"[..]));
+        assert_eq!(
+            (newest.meta, &newest.content[..]),
+            (meta(12), &b"state 12"[..])
+        );
         assert_eq!(*store.gate().borrow(), Some(12));
     }
 
@@ -365,16 +468,27 @@ mod tests {
             open(&disk).0.save(&meta(9), &[7; 5000]).unwrap();
             disk.changes() - before
         };
-        assert!(steps >= 6, "create, empty, two writes, two syncs and a rename");
+        assert!(
+            steps >= 6,
+            "create, empty, two writes, two syncs and a rename"
+        );
         for step in 0..=steps {
             for seed in 0..8 {
                 let disk = first.fork();
                 disk.power_off_after(step);
-                let saved = SnapshotStore::open(Arc::new(disk.clone())).and_then(|(s, _)| s.save(&meta(9), &[7; 5000]));
-                disk.crash(if seed == 0 { Crash::LoseAll } else { Crash::Scattered { seed } });
+                let saved = SnapshotStore::open(Arc::new(disk.clone()))
+                    .and_then(|(s, _)| s.save(&meta(9), &[7; 5000]));
+                disk.crash(if seed == 0 {
+                    Crash::LoseAll
+                } else {
+                    Crash::Scattered { seed }
+                });
                 let (_, newest) = open(&disk);
                 let index = newest.unwrap().meta.last_log_id.unwrap().index;
-                assert!(index == 9 || (index == 5 && saved.is_err()), "step {step} seed {seed}: {index} after {saved:?}");
+                assert!(
+                    index == 9 || (index == 5 && saved.is_err()),
+                    "step {step} seed {seed}: {index} after {saved:?}"
+                );
                 assert!(disk.list().unwrap().iter().all(|n| n.ends_with(SUFFIX)));
             }
         }
@@ -389,9 +503,14 @@ mod tests {
         for at in 0..length {
             let copy = disk.fork();
             copy.corrupt(&name, at, 0x41).unwrap();
-            let Err(e) = SnapshotStore::open(Arc::new(copy)) else { panic!("byte {at} was accepted") };
+            let Err(e) = SnapshotStore::open(Arc::new(copy)) else {
+                panic!("byte {at} was accepted")
+            };
             let text = e.to_string();
-            assert!(text.contains(&name) && text.contains("replace this server"), "{text}");
+            assert!(
+                text.contains(&name) && text.contains("replace this server"),
+                "{text}"
+            );
         }
         let cut = disk.fork();
         cut.open(&name).unwrap().set_len(length - 1).unwrap();

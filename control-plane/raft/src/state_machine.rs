@@ -8,7 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use openraft::{
+    AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder,
+    StorageIOError,
+};
 use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
 use parking_lot::Mutex;
@@ -52,9 +55,20 @@ impl<M: Machine> StateMachine<M> {
         fatal: FatalSignal,
         io: IoMode,
     ) -> Result<Self, String> {
-        let mut this = Self { machine, last: None, membership: StoredMembership::default(), snapshots, applied, fatal, io, built: 0 };
+        let mut this = Self {
+            machine,
+            last: None,
+            membership: StoredMembership::default(),
+            snapshots,
+            applied,
+            fatal,
+            io,
+            built: 0,
+        };
         if let Some(loaded) = newest {
-            catch_panic("restore a snapshot", || this.machine.restore(&loaded.content))?;
+            catch_panic("restore a snapshot", || {
+                this.machine.restore(&loaded.content)
+            })?;
             this.restored(&loaded.meta);
         }
         Ok(this)
@@ -62,7 +76,11 @@ impl<M: Machine> StateMachine<M> {
 
     fn restored(&mut self, meta: &SnapshotMeta) {
         self.last = meta.last_log_id;
-        if let Some(last) = self.last.as_mut().filter(|_| is_injected("skip-after-snapshot")) {
+        if let Some(last) = self
+            .last
+            .as_mut()
+            .filter(|_| is_injected("skip-after-snapshot"))
+        {
             last.index += 1;
         }
         self.membership = meta.last_membership.clone();
@@ -98,9 +116,18 @@ impl<M: Machine> StateMachine<M> {
             commands.pop();
         }
         // openraft 0.9.25 does not notice a panic here until the next command, and the proposer would wait forever.
-        let applied = catch_panic("apply a command", || Ok(commands.into_iter().map(|c| self.machine.apply(id.index, c)).collect()));
+        let applied = catch_panic("apply a command", || {
+            Ok(commands
+                .into_iter()
+                .map(|c| self.machine.apply(id.index, c))
+                .collect())
+        });
         let responses: Vec<M::Response> = applied.map_err(|reason| {
-            self.fail(ErrorSubject::Apply(id), ErrorVerb::Write, format!("log entry {} was not applied: {reason}", id.index))
+            self.fail(
+                ErrorSubject::Apply(id),
+                ErrorVerb::Write,
+                format!("log entry {} was not applied: {reason}", id.index),
+            )
         })?;
         Ok(BatchResponses(Some(Box::new(responses))))
     }
@@ -114,14 +141,25 @@ impl<M: Machine> StateMachine<M> {
 /// Runs the machine's code and turns a panic into a fatal error, because the state may be half updated.
 fn catch_panic<T>(action: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(format!("the state machine panicked while trying to {action}: {}", message.unwrap_or("no message")))
+        let message = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
+        Err(format!(
+            "the state machine panicked while trying to {action}: {}",
+            message.unwrap_or("no message")
+        ))
     })
 }
 
 fn snapshot_error(fatal: &FatalSignal, verb: ErrorVerb, e: &StoreError) -> StorageError {
     fatal.raise(e.chain());
-    StorageIOError::new(ErrorSubject::Snapshot(None), verb, openraft::AnyError::error(e.chain())).into()
+    StorageIOError::new(
+        ErrorSubject::Snapshot(None),
+        verb,
+        openraft::AnyError::error(e.chain()),
+    )
+    .into()
 }
 
 impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
@@ -160,9 +198,14 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.built += 1;
-        let at = self.last.map_or_else(|| "start".to_owned(), |id| id.to_string());
-        let meta =
-            SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone(), snapshot_id: format!("{at}-{}", self.built) };
+        let at = self
+            .last
+            .map_or_else(|| "start".to_owned(), |id| id.to_string());
+        let meta = SnapshotMeta {
+            last_log_id: self.last,
+            last_membership: self.membership.clone(),
+            snapshot_id: format!("{at}-{}", self.built),
+        };
         SnapshotBuilder {
             meta,
             capture: Mutex::new(Some(self.machine.snapshot())),
@@ -176,26 +219,51 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         Ok(Box::default())
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SnapshotFile>) -> Result<(), StorageError> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Box<SnapshotFile>,
+    ) -> Result<(), StorageError> {
         if self.last > meta.last_log_id {
             // Installing it would roll back commands that were already applied and acknowledged.
             tracing::warn!(snapshot = %meta, "ignored a snapshot older than the applied state");
             return Ok(());
         }
         let Some(file) = snapshot.0 else {
-            return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Read, format!("snapshot {} has no file", meta.snapshot_id)));
+            return Err(self.fail(
+                ErrorSubject::Snapshot(None),
+                ErrorVerb::Read,
+                format!("snapshot {} has no file", meta.snapshot_id),
+            ));
         };
         let received = file.name() == RECEIVING;
-        let loaded = self.io.run(move || file.load()).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
+        let loaded = self
+            .io
+            .run(move || file.load())
+            .await
+            .map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
         // Restore before saving, so that a snapshot the machine refuses never becomes the one that a restart loads.
-        if let Err(reason) = catch_panic("restore a snapshot", || self.machine.restore(&loaded.content)) {
-            let reason = format!("the state machine rejected snapshot {}: {reason}", meta.snapshot_id);
+        if let Err(reason) = catch_panic("restore a snapshot", || {
+            self.machine.restore(&loaded.content)
+        }) {
+            let reason = format!(
+                "the state machine rejected snapshot {}: {reason}",
+                meta.snapshot_id
+            );
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Write, reason));
         }
         let snapshots = self.snapshots.clone();
         let owned_meta = meta.clone();
-        let saved =
-            self.io.run(move || if received { snapshots.adopt(&owned_meta) } else { snapshots.save(&owned_meta, &loaded.content) }).await;
+        let saved = self
+            .io
+            .run(move || {
+                if received {
+                    snapshots.adopt(&owned_meta)
+                } else {
+                    snapshots.save(&owned_meta, &loaded.content)
+                }
+            })
+            .await;
         saved.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
         // Publish only after saving, so that a restart cannot lose state that readers have seen.
         self.restored(meta);
@@ -211,7 +279,10 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
 }
 
 fn to_snapshot(file: Arc<OpenSnapshot>) -> Snapshot<Types> {
-    Snapshot { meta: file.meta(), snapshot: Box::new(SnapshotFile(Some(file))) }
+    Snapshot {
+        meta: file.meta(),
+        snapshot: Box::new(SnapshotFile(Some(file))),
+    }
 }
 
 /// Writes out a captured state while newer entries are being applied.
@@ -228,12 +299,26 @@ impl SnapshotBuilder {
     /// Saves the snapshot and returns the newest one. On a full disk it waits for space, which is safe because the log is
     /// not purged meanwhile. openraft would treat an error as fatal.
     async fn write(&self, capture: Capture) -> Result<Option<Arc<OpenSnapshot>>, StoreError> {
-        let content = Arc::new(self.io.run(move || catch_panic("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)).await?);
+        let content = Arc::new(
+            self.io
+                .run(move || {
+                    catch_panic("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)
+                })
+                .await?,
+        );
         loop {
             let snapshots = self.snapshots.clone();
             let meta = self.meta.clone();
             let content = content.clone();
-            match self.io.run(move || snapshots.save(&meta, &content).and_then(|()| snapshots.newest())).await {
+            match self
+                .io
+                .run(move || {
+                    snapshots
+                        .save(&meta, &content)
+                        .and_then(|()| snapshots.newest())
+                })
+                .await
+            {
                 Err(StoreError::Full { .. }) if self.fatal.get().is_none() => {
                     tracing::warn!(retry_in = ?FULL_DISK_RETRY_INTERVAL, "not enough disk space for a snapshot");
                     Runtime::sleep(FULL_DISK_RETRY_INTERVAL).await;
@@ -251,8 +336,14 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             let e = StoreError::Stopped("a snapshot builder was used twice".to_owned());
             return Err(snapshot_error(&self.fatal, ErrorVerb::Write, &e));
         };
-        let newest = self.write(capture).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
+        let newest = self
+            .write(capture)
+            .await
+            .map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Write, &e))?;
         // openraft uses only the built snapshot's id. The file may be a newer one that was received meanwhile.
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(SnapshotFile(newest)) })
+        Ok(Snapshot {
+            meta: self.meta.clone(),
+            snapshot: Box::new(SnapshotFile(newest)),
+        })
     }
 }

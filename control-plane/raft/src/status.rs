@@ -97,7 +97,11 @@ impl Status {
         let index = |id: &openraft::LogId<u64>| id.index;
         Self {
             node_id: m.id,
-            role: if m.running_state.is_err() { Role::Stopped } else { role },
+            role: if m.running_state.is_err() {
+                Role::Stopped
+            } else {
+                role
+            },
             term: m.current_term,
             leader: m.current_leader,
             last_log: m.last_log_index,
@@ -107,8 +111,16 @@ impl Status {
             voters: membership.voter_ids().collect(),
             changing: membership.get_joint_config().len() > 1,
             members_since: m.membership_config.log_id().as_ref().map(index),
-            members: membership.nodes().map(|(id, n)| (*id, n.addr.clone())).collect(),
-            replicated: m.replication.iter().flatten().map(|(id, at)| (*id, at.as_ref().map(index))).collect(),
+            members: membership
+                .nodes()
+                .map(|(id, n)| (*id, n.addr.clone()))
+                .collect(),
+            replicated: m
+                .replication
+                .iter()
+                .flatten()
+                .map(|(id, at)| (*id, at.as_ref().map(index)))
+                .collect(),
             quorum_age_ms: m.millis_since_quorum_ack,
             election_timeout_ms: ms(clock.timeout_max()),
             append_p99_ms: ms(clock.latency.p99()),
@@ -121,6 +133,8 @@ impl Status {
     /// Whether this server's applied log shows that it is not a voter. A server that was removed in a single step never
     /// learns this.
     pub fn is_voteless(&self) -> bool {
-        self.members_since.is_some() && self.members_since <= self.applied && !self.voters.contains(&self.node_id)
+        self.members_since.is_some()
+            && self.members_since <= self.applied
+            && !self.voters.contains(&self.node_id)
     }
 }

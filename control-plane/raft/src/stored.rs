@@ -35,9 +35,15 @@ pub(crate) fn encode<T: Serialize>(kind: Kind, position: u64, value: &T) -> Vec<
 }
 
 /// Opens and decodes a sealed record.
-pub(crate) fn decode<T: DeserializeOwned>(kind: Kind, position: u64, bytes: &[u8]) -> Result<T, Damage> {
+pub(crate) fn decode<T: DeserializeOwned>(
+    kind: Kind,
+    position: u64,
+    bytes: &[u8],
+) -> Result<T, Damage> {
     match record::open(kind, position, bytes)? {
-        (V1, payload) => codec::from_msgpack_lenient(payload).map_err(|e| Damage::Content(e.to_string())),
+        (V1, payload) => {
+            codec::from_msgpack_lenient(payload).map_err(|e| Damage::Content(e.to_string()))
+        }
         (version, _) => Err(Damage::Version(version)),
     }
 }
@@ -51,7 +57,11 @@ pub(crate) struct LogIdV1 {
 
 impl From<LogId> for LogIdV1 {
     fn from(id: LogId) -> Self {
-        Self { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+        Self {
+            term: id.leader_id.term,
+            node: id.leader_id.node_id,
+            index: id.index,
+        }
     }
 }
 
@@ -70,13 +80,21 @@ pub(crate) struct VoteV1 {
 
 impl From<Vote> for VoteV1 {
     fn from(v: Vote) -> Self {
-        Self { term: v.leader_id.term, node: v.leader_id.node_id, committed: v.committed }
+        Self {
+            term: v.leader_id.term,
+            node: v.leader_id.node_id,
+            committed: v.committed,
+        }
     }
 }
 
 impl From<VoteV1> for Vote {
     fn from(v: VoteV1) -> Self {
-        if v.committed { Vote::new_committed(v.term, v.node) } else { Vote::new(v.term, v.node) }
+        if v.committed {
+            Vote::new_committed(v.term, v.node)
+        } else {
+            Vote::new(v.term, v.node)
+        }
     }
 }
 
@@ -131,13 +149,20 @@ pub(crate) struct MembershipV1 {
 
 impl From<&Membership> for MembershipV1 {
     fn from(m: &Membership) -> Self {
-        Self { voters: m.get_joint_config().clone(), addrs: m.nodes().map(|(id, n)| (*id, n.addr.clone())).collect() }
+        Self {
+            voters: m.get_joint_config().clone(),
+            addrs: m.nodes().map(|(id, n)| (*id, n.addr.clone())).collect(),
+        }
     }
 }
 
 impl From<MembershipV1> for Membership {
     fn from(m: MembershipV1) -> Self {
-        let nodes: BTreeMap<u64, BasicNode> = m.addrs.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect();
+        let nodes: BTreeMap<u64, BasicNode> = m
+            .addrs
+            .into_iter()
+            .map(|(id, addr)| (id, BasicNode { addr }))
+            .collect();
         Membership::new(m.voters, nodes)
     }
 }
@@ -165,7 +190,10 @@ pub(crate) struct StoredMembershipV1 {
 
 impl From<&StoredMembership> for StoredMembershipV1 {
     fn from(m: &StoredMembership) -> Self {
-        Self { at: m.log_id().map(Into::into), membership: m.membership().into() }
+        Self {
+            at: m.log_id().map(Into::into),
+            membership: m.membership().into(),
+        }
     }
 }
 

@@ -32,7 +32,11 @@ impl IoMode {
             }
             Self::Threads => {
                 let done = tokio::task::spawn_blocking(work).await;
-                done.unwrap_or_else(|e| Err(StoreError::Stopped(format!("disk I/O task did not finish: {e}"))))
+                done.unwrap_or_else(|e| {
+                    Err(StoreError::Stopped(format!(
+                        "disk I/O task did not finish: {e}"
+                    )))
+                })
             }
         }
     }
@@ -106,12 +110,16 @@ impl Tuning {
     pub(crate) fn to_openraft_config(&self) -> Result<Config, StartError> {
         let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         if self.queue == 0 || self.snapshot_every == 0 {
-            return Err(StartError::Settings("`queue` and `snapshot_every` must be at least 1".to_owned()));
+            return Err(StartError::Settings(
+                "`queue` and `snapshot_every` must be at least 1".to_owned(),
+            ));
         }
         if self.heartbeat * 2 > self.election_min {
             let heartbeat = self.heartbeat;
             let election_min = self.election_min;
-            return Err(StartError::Settings(format!("`heartbeat` {heartbeat:?} must be at most half of `election_min` {election_min:?}")));
+            return Err(StartError::Settings(format!(
+                "`heartbeat` {heartbeat:?} must be at most half of `election_min` {election_min:?}"
+            )));
         }
         if self.heartbeat.is_zero() || self.election_min >= self.election_max {
             let min = self.election_min;
@@ -136,7 +144,9 @@ impl Tuning {
             max_payload_entries: 256,
             ..Config::default()
         };
-        config.validate().map_err(|e| StartError::Settings(e.to_string()))
+        config
+            .validate()
+            .map_err(|e| StartError::Settings(e.to_string()))
     }
 
     /// Runs `work` with the request timeout. Returns `None` if it expires.

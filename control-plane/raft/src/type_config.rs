@@ -32,7 +32,10 @@ impl From<&Entry> for EntryV1 {
             EntryPayload::Normal(batch) => BodyV1::Commands(batch.0.clone()),
             EntryPayload::Membership(m) => BodyV1::Membership(m.into()),
         };
-        Self { id: e.log_id.into(), body }
+        Self {
+            id: e.log_id.into(),
+            body,
+        }
     }
 }
 
@@ -43,7 +46,10 @@ impl From<EntryV1> for Entry {
             BodyV1::Commands(commands) => EntryPayload::Normal(Batch(commands)),
             BodyV1::Membership(m) => EntryPayload::Membership(m.into()),
         };
-        Entry { log_id: e.id.into(), payload }
+        Entry {
+            log_id: e.id.into(),
+            payload,
+        }
     }
 }
 
@@ -51,7 +57,10 @@ impl From<EntryV1> for Entry {
 pub(crate) fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, Damage> {
     let entry: EntryV1 = decode(Kind::Entry, index, bytes)?;
     if entry.id.index != index {
-        return Err(Damage::Content(format!("entry has mismatched index {}", entry.id.index)));
+        return Err(Damage::Content(format!(
+            "entry has mismatched index {}",
+            entry.id.index
+        )));
     }
     Ok(entry.into())
 }
@@ -62,6 +71,9 @@ impl From<&Entry> for EntrySummary {
             EntryPayload::Membership(m) => Some(m.get_joint_config().clone()),
             _ => None,
         };
-        Self { voters, ..entry.log_id.into() }
+        Self {
+            voters,
+            ..entry.log_id.into()
+        }
     }
 }

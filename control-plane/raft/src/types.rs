@@ -62,12 +62,16 @@ impl fmt::Debug for BatchResponses {
 
 impl Serialize for BatchResponses {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-        Err(serde::ser::Error::custom("batch responses cannot be serialized"))
+        Err(serde::ser::Error::custom(
+            "batch responses cannot be serialized",
+        ))
     }
 }
 
 impl<'de> Deserialize<'de> for BatchResponses {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(serde::de::Error::custom("batch responses cannot be deserialized"))
+        Err(serde::de::Error::custom(
+            "batch responses cannot be deserialized",
+        ))
     }
 }

@@ -69,7 +69,9 @@ pub(crate) async fn watch<A, E>(
         let applied_index = *applied.borrow();
         match committed {
             Err(reason) => return fatal.raise(format!("the raft core has stopped: {reason}")),
-            Ok(committed) if committed > applied_index && applied_index == last_applied => stalled_ticks += 1,
+            Ok(committed) if committed > applied_index && applied_index == last_applied => {
+                stalled_ticks += 1
+            }
             Ok(_) => stalled_ticks = 0,
         }
         last_applied = applied_index;
@@ -107,7 +109,14 @@ mod tests {
             }
         };
         let on_tick = || async { ticks.set(ticks.get() + 1) };
-        let watching = watch(probe, || busy(second()), applied, on_tick, stopping, fatal.clone());
+        let watching = watch(
+            probe,
+            || busy(second()),
+            applied,
+            on_tick,
+            stopping,
+            fatal.clone(),
+        );
         let _ = tokio::time::timeout(Duration::from_secs(1000), watching).await;
         assert!(ticks.get() > 0);
         (second(), fatal.get())
@@ -115,22 +124,62 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn live_core_and_slow_flush_are_not_fatal() {
-        assert_eq!(run_watchdog(|_| Some(Ok(7)), |_| false, 7).await, (1000, None));
+        assert_eq!(
+            run_watchdog(|_| Some(Ok(7)), |_| false, 7).await,
+            (1000, None)
+        );
         // One flush takes 30 seconds.
-        assert_eq!(run_watchdog(|s| (!(10..40).contains(&s)).then_some(Ok(7)), |s| (10..40).contains(&s), 7).await, (1000, None));
+        assert_eq!(
+            run_watchdog(
+                |s| (!(10..40).contains(&s)).then_some(Ok(7)),
+                |s| (10..40).contains(&s),
+                7
+            )
+            .await,
+            (1000, None)
+        );
         // Unexplained pauses of four seconds.
-        assert_eq!(run_watchdog(|s| (s % 10 > 4).then_some(Ok(7)), |_| false, 7).await, (1000, None));
+        assert_eq!(
+            run_watchdog(|s| (s % 10 > 4).then_some(Ok(7)), |_| false, 7).await,
+            (1000, None)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn stuck_or_dead_core_disk_or_state_machine_is_fatal() {
         let (at, reason) = run_watchdog(|s| (s < 10).then_some(Ok(7)), |_| false, 7).await;
-        assert!((15..=16).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("is not waiting for the disk")), "{at} {reason:?}");
+        assert!(
+            (15..=16).contains(&at)
+                && reason
+                    .as_ref()
+                    .is_some_and(|r| r.contains("is not waiting for the disk")),
+            "{at} {reason:?}"
+        );
         let (at, reason) = run_watchdog(|s| (s < 10).then_some(Ok(7)), |_| true, 7).await;
-        assert!((70..=71).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("flush")), "{at} {reason:?}");
-        let (at, reason) = run_watchdog(|s| Some(if s < 10 { Ok(7) } else { Err("panicked".to_owned()) }), |_| true, 7).await;
-        assert!(at == 10 && reason.as_ref().is_some_and(|r| r.contains("panicked")), "{at} {reason:?}");
+        assert!(
+            (70..=71).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("flush")),
+            "{at} {reason:?}"
+        );
+        let (at, reason) = run_watchdog(
+            |s| {
+                Some(if s < 10 {
+                    Ok(7)
+                } else {
+                    Err("panicked".to_owned())
+                })
+            },
+            |_| true,
+            7,
+        )
+        .await;
+        assert!(
+            at == 10 && reason.as_ref().is_some_and(|r| r.contains("panicked")),
+            "{at} {reason:?}"
+        );
         let (at, reason) = run_watchdog(|_| Some(Ok(8)), |_| false, 7).await;
-        assert!((300..=302).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("log entry 7")), "{at} {reason:?}");
+        assert!(
+            (300..=302).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("log entry 7")),
+            "{at} {reason:?}"
+        );
     }
 }

@@ -54,19 +54,36 @@ pub(crate) fn certificate_names(config: &ServerConfig) -> Vec<String> {
     let mut names = config.allow_hosts.clone();
     names.push(config.api_listen.ip().to_string());
     for address in &config.advertise {
-        names.push(address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).trim_matches(['[', ']']).to_owned());
+        names.push(
+            address
+                .rsplit_once(':')
+                .map_or(address.as_str(), |(host, _)| host)
+                .trim_matches(['[', ']'])
+                .to_owned(),
+        );
     }
     names
 }
 
 /// Builds the facts that this server registers. `listening` holds its bound UDP and API addresses, once they are known.
-pub(crate) fn server_facts(config: &ServerConfig, listening: Option<(SocketAddr, SocketAddr)>) -> ServerFacts {
+pub(crate) fn server_facts(
+    config: &ServerConfig,
+    listening: Option<(SocketAddr, SocketAddr)>,
+) -> ServerFacts {
     let (agents, api) = listening.unwrap_or((config.agent_listen, config.api_listen));
-    let address = config.advertise.first().cloned().unwrap_or_else(|| agents.to_string());
-    let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+    let address = config
+        .advertise
+        .first()
+        .cloned()
+        .unwrap_or_else(|| agents.to_string());
+    let host = address
+        .rsplit_once(':')
+        .map_or(address.as_str(), |(host, _)| host);
     ServerFacts {
         name: host_name().unwrap_or_else(|| "unknown".to_owned()),
-        api: api_address(host, agents.ip(), api, |ip| UdpSocket::bind((ip, 0)).is_ok()),
+        api: api_address(host, agents.ip(), api, |ip| {
+            UdpSocket::bind((ip, 0)).is_ok()
+        }),
         address,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: LEVEL,
@@ -75,15 +92,26 @@ pub(crate) fn server_facts(config: &ServerConfig, listening: Option<(SocketAddr,
 
 /// Returns the address to register for the API: the advertised `host` if that leads to the API's socket, and otherwise
 /// the bound address. `is_local` returns whether this machine has an IP address.
-fn api_address(host: &str, agents: IpAddr, api: SocketAddr, is_local: impl Fn(IpAddr) -> bool) -> String {
+fn api_address(
+    host: &str,
+    agents: IpAddr,
+    api: SocketAddr,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> String {
     let advertised = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
     let leads_to_api = match api.ip() {
-        ip if ip.is_unspecified() => ip.is_ipv6() || !advertised.is_some_and(|advertised| advertised.is_ipv6()),
+        ip if ip.is_unspecified() => {
+            ip.is_ipv6() || !advertised.is_some_and(|advertised| advertised.is_ipv6())
+        }
         ip if ip == agents => true,
         // A name or a NAT address is assumed to lead to the interface that the operator chose for the API.
         ip => agents.is_unspecified() && !ip.is_loopback() && !advertised.is_some_and(is_local),
     };
-    if leads_to_api { format!("{host}:{}", api.port()) } else { api.to_string() }
+    if leads_to_api {
+        format!("{host}:{}", api.port())
+    } else {
+        api.to_string()
+    }
 }
 
 #[cfg(test)]
@@ -96,16 +124,35 @@ mod tests {
         for (host, agents, api, expected) in [
             ("10.0.0.5", "0.0.0.0", "0.0.0.0:7600", "10.0.0.5:7600"),
             ("10.0.0.5", "0.0.0.0", "127.0.0.1:7600", "127.0.0.1:7600"),
-            ("s1.example.com", "0.0.0.0", "127.0.0.1:7600", "127.0.0.1:7600"),
+            (
+                "s1.example.com",
+                "0.0.0.0",
+                "127.0.0.1:7600",
+                "127.0.0.1:7600",
+            ),
             ("10.0.0.5", "10.0.0.5", "10.1.0.5:7600", "10.1.0.5:7600"),
             ("10.0.0.5", "0.0.0.0", "10.1.0.5:7600", "10.1.0.5:7600"),
             ("203.0.113.5", "0.0.0.0", "10.0.0.5:443", "203.0.113.5:443"),
-            ("s1.example.com", "10.0.0.5", "10.0.0.5:7600", "s1.example.com:7600"),
+            (
+                "s1.example.com",
+                "10.0.0.5",
+                "10.0.0.5:7600",
+                "s1.example.com:7600",
+            ),
             ("[2001:db8::5]", "::", "[::]:7600", "[2001:db8::5]:7600"),
             ("[2001:db8::5]", "::", "0.0.0.0:7600", "0.0.0.0:7600"),
         ] {
             let is_local = |ip: IpAddr| ip.to_string().starts_with("10.");
-            assert_eq!(api_address(host, agents.parse().unwrap(), api.parse().unwrap(), is_local), expected, "{host} {agents} {api}");
+            assert_eq!(
+                api_address(
+                    host,
+                    agents.parse().unwrap(),
+                    api.parse().unwrap(),
+                    is_local
+                ),
+                expected,
+                "{host} {agents} {api}"
+            );
         }
     }
 }

@@ -45,31 +45,49 @@ impl RunningConsensus {
     pub async fn start(config: &ServerConfig, env: &Env) -> Result<Self, StartError> {
         let disk_guard = DiskGuard::open(&config.data_dir).map_err(step("reserve disk space"))?;
         let (record, token_addresses) = load_record_or_join(config, env).await?;
-        let disk: Arc<dyn Disk> = disk_guard.protect(HostDisk::open(config.data_dir.join("raft")).map_err(step("open the log store"))?);
+        let disk: Arc<dyn Disk> = disk_guard.protect(
+            HostDisk::open(config.data_dir.join("raft")).map_err(step("open the log store"))?,
+        );
         let owner = optimus_raft::owner(&*disk).map_err(step("open the log store"))?;
         // A restored or recovered store starts a new timeline, so an existing record belongs to the old one.
         let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
         let (machine, consensus) = RaftConsensus::machine();
         let peers = Arc::new(PeerLink::default());
-        let runtime = DedicatedRuntime::new("consensus").map_err(step("start the consensus thread"))?;
+        let runtime =
+            DedicatedRuntime::new("consensus").map_err(step("start the consensus thread"))?;
         let starting = RaftNode::start(RaftConfig {
-            node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(BOOTSTRAP_SERVER_ID),
+            node_id: owner
+                .or(record.as_ref().map(|r| r.server))
+                .unwrap_or(BOOTSTRAP_SERVER_ID),
             disk,
             machine,
             tuning: Tuning::default(),
             network: peers.clone(),
         });
-        let raft = Box::pin(runtime.run(starting)).await.map_err(step("start consensus"))?;
+        let raft = Box::pin(runtime.run(starting))
+            .await
+            .map_err(step("start consensus"))?;
         raft.set_admission(Arc::new(disk_guard.clone()));
         let store = Store::new(Arc::new(consensus(raft.clone())), env.clone());
-        Ok(RunningConsensus { raft, store, disk_guard, record, peers, token_addresses, runtime })
+        Ok(RunningConsensus {
+            raft,
+            store,
+            disk_guard,
+            record,
+            peers,
+            token_addresses,
+            runtime,
+        })
     }
 
     /// Creates the cluster if there is none, and returns whether this server is its only voter. A sole voter waits
     /// until it is the leader. A server with peers starts serving without waiting for a leader.
     pub async fn initialize(&self, config: &ServerConfig) -> Result<bool, StartError> {
         if self.record.is_none() {
-            self.raft.initialize_single(&config.agent_listen.to_string()).await.map_err(step("create the cluster"))?;
+            self.raft
+                .initialize_single(&config.agent_listen.to_string())
+                .await
+                .map_err(step("create the cluster"))?;
         }
         let sole_voter = self.raft.is_sole_voter().await;
         if sole_voter {
@@ -80,14 +98,24 @@ impl RunningConsensus {
 }
 
 /// Returns this server's record, and the addresses in a join token that it no longer needs.
-async fn load_record_or_join(config: &ServerConfig, env: &Env) -> Result<(Option<IdentityRecord>, Vec<String>), StartError> {
+async fn load_record_or_join(
+    config: &ServerConfig,
+    env: &Env,
+) -> Result<(Option<IdentityRecord>, Vec<String>), StartError> {
     let dir = &config.data_dir;
-    match (IdentityRecord::load(dir).map_err(step("read this server's identity"))?, &config.join) {
+    match (
+        IdentityRecord::load(dir).map_err(step("read this server's identity"))?,
+        &config.join,
+    ) {
         (None, Some(token)) => {
-            let record = joining::join(token, &server_facts(config, None), dir, env).await.map_err(step("join the cluster"))?;
+            let record = joining::join(token, &server_facts(config, None), dir, env)
+                .await
+                .map_err(step("join the cluster"))?;
             Ok((Some(record), Vec::new()))
         }
-        (Some(record), Some(token)) => leftover_token::check(token, &record, dir).map(|addresses| (Some(record), addresses)),
+        (Some(record), Some(token)) => {
+            leftover_token::check(token, &record, dir).map(|addresses| (Some(record), addresses))
+        }
         (record, None) => Ok((record, Vec::new())),
     }
 }
@@ -105,7 +133,11 @@ async fn wait_for_leadership(raft: &RaftNode<CoreMachine>) -> Result<(), StartEr
     };
     match tokio::time::timeout(ELECTION_TIMEOUT, wait).await {
         Ok(result) => result.map_err(step("become leader"))?,
-        Err(_) => return Err(step("become leader")("timed out waiting for the vote to be stored")),
+        Err(_) => {
+            return Err(step("become leader")(
+                "timed out waiting for the vote to be stored",
+            ));
+        }
     }
     // Everything committed earlier must be applied before anything reads the state.
     raft.linearizable().await.map_err(step("become leader"))?;

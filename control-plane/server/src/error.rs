@@ -10,7 +10,12 @@ pub struct StartError {
 }
 
 /// Returns a function that wraps an error as the failure of `step`.
-pub(crate) fn step<E: Into<Box<dyn std::error::Error + Send + Sync>>>(step: impl Into<String>) -> impl FnOnce(E) -> StartError {
+pub(crate) fn step<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+    step: impl Into<String>,
+) -> impl FnOnce(E) -> StartError {
     let step = step.into();
-    move |source| StartError { step, source: source.into() }
+    move |source| StartError {
+        step,
+        source: source.into(),
+    }
 }

@@ -27,27 +27,42 @@ pub(crate) struct HttpEndpoint {
 
 impl HttpEndpoint {
     /// Prepares TLS for `listener` and binds the root user's socket. `name` is this server's name.
-    pub fn new(config: &ServerConfig, listener: TcpListener, identity: &Identity, name: &str) -> Result<Self, StartError> {
+    pub fn new(
+        config: &ServerConfig,
+        listener: TcpListener,
+        identity: &Identity,
+        name: &str,
+    ) -> Result<Self, StartError> {
         let certificate = match &config.http.certificate {
             Some((certificate, key)) => {
                 let opened = CustomCertificate::open(certificate, key, identity.api_certificate());
-                Some(Arc::new(opened.map_err(step("load the custom API certificate"))?))
+                Some(Arc::new(
+                    opened.map_err(step("load the custom API certificate"))?,
+                ))
             }
             None => None,
         };
-        let resolver = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
+        let resolver = certificate.clone().map_or_else(
+            || identity.api_certificate(),
+            |own| own as Arc<dyn ResolvesServerCert>,
+        );
         // A full disk, or a file system without socket support, must not keep the server from starting.
         let root = RootSocket::bind(&config.data_dir, name)
             .inspect_err(|error| tracing::warn!(%error, "failed to create the local root socket in the data directory"));
         let config = ApiConfig {
             listeners: vec![listener],
             root: root.ok(),
-            tls: identity.api_tls(resolver).map_err(step("prepare TLS for the API"))?,
+            tls: identity
+                .api_tls(resolver)
+                .map_err(step("prepare TLS for the API"))?,
             allowed_hosts: config.allow_hosts.clone(),
             trusted_proxies: config.http.trusted_proxies.clone(),
             limits: config.http.limits.unwrap_or_default(),
         };
-        Ok(HttpEndpoint { config, certificate })
+        Ok(HttpEndpoint {
+            config,
+            certificate,
+        })
     }
 
     /// Starts serving, and returns the dependencies of the pipeline tasks. If the API cannot start, it returns `None` and
@@ -76,7 +91,9 @@ async fn reload_certificate(certificate: Arc<CustomCertificate>, shutdown: Cance
         match certificate.refresh() {
             Ok(false) => {}
             Ok(true) => tracing::info!("reloaded the API certificate"),
-            Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to reload the API certificate; keeping the old one"),
+            Err(error) => {
+                tracing::error!(error = %ErrorChain(&error), "failed to reload the API certificate; keeping the old one")
+            }
         }
     }
 }

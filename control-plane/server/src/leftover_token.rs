@@ -21,7 +21,11 @@ enum Issuer {
 }
 
 fn issuer(pinned_ca: &[u8; 32], cluster: &Cluster) -> Issuer {
-    if cluster.roots().iter().any(|root| tls::sha256(root) == *pinned_ca) {
+    if cluster
+        .roots()
+        .iter()
+        .any(|root| tls::sha256(root) == *pinned_ca)
+    {
         Issuer::ThisCluster
     } else if cluster.authorities.signing == 0 {
         Issuer::OtherCluster
@@ -31,21 +35,37 @@ fn issuer(pinned_ca: &[u8; 32], cluster: &Cluster) -> Issuer {
 }
 
 /// Refuses a token of another cluster. Returns the server addresses in a token of this cluster, even an expired one.
-pub(crate) fn check(token: &str, record: &IdentityRecord, data_dir: &Path) -> Result<Vec<String>, StartError> {
+pub(crate) fn check(
+    token: &str,
+    record: &IdentityRecord,
+    data_dir: &Path,
+) -> Result<Vec<String>, StartError> {
     let server = record.server;
     let cluster = record.cluster.id;
     let dir = data_dir.display();
     let member = format!("this server is already server {server} of cluster {cluster}");
-    let token = JoinToken::decode(token).map_err(|error| step(STEP)(format!("{error}; {member}, so it also starts without a token")))?;
-    let next_step = format!("to stay in this cluster, remove the token; to join the token's cluster, move {dir} away and start again");
+    let token = JoinToken::decode(token).map_err(|error| {
+        step(STEP)(format!(
+            "{error}; {member}, so it also starts without a token"
+        ))
+    })?;
+    let next_step = format!(
+        "to stay in this cluster, remove the token; to join the token's cluster, move {dir} away and start again"
+    );
     match issuer(&token.ca_sha256, &record.cluster) {
         Issuer::ThisCluster => {
-            tracing::info!("{member}, so only the addresses in the join token are used; to join as a new server, move {dir} away");
+            tracing::info!(
+                "{member}, so only the addresses in the join token are used; to join as a new server, move {dir} away"
+            );
             Ok(token.servers)
         }
-        Issuer::OtherCluster => Err(step(STEP)(format!("{member}, but the token is for another cluster; {next_step}"))),
+        Issuer::OtherCluster => Err(step(STEP)(format!(
+            "{member}, but the token is for another cluster; {next_step}"
+        ))),
         Issuer::Unknown => {
-            tracing::warn!("the join token is not used: {member}, and the token is for another cluster or a retired CA; {next_step}");
+            tracing::warn!(
+                "the join token is not used: {member}, and the token is for another cluster or a retired CA; {next_step}"
+            );
             Ok(Vec::new())
         }
     }
@@ -72,9 +92,15 @@ mod tests {
         };
         let first_ca = tls::sha256(&[1]);
         let second_ca = tls::sha256(&[2]);
-        assert_eq!([issuer(&first_ca, &cluster), issuer(&second_ca, &cluster)], [Issuer::ThisCluster, Issuer::OtherCluster]);
+        assert_eq!(
+            [issuer(&first_ca, &cluster), issuer(&second_ca, &cluster)],
+            [Issuer::ThisCluster, Issuer::OtherCluster]
+        );
         cluster.ca_certificate = vec![2];
         cluster.authorities.signing = 1;
-        assert_eq!([issuer(&first_ca, &cluster), issuer(&second_ca, &cluster)], [Issuer::Unknown, Issuer::ThisCluster]);
+        assert_eq!(
+            [issuer(&first_ca, &cluster), issuer(&second_ca, &cluster)],
+            [Issuer::Unknown, Issuer::ThisCluster]
+        );
     }
 }

@@ -64,8 +64,10 @@ impl Server {
     }
 
     async fn assemble(config: ServerConfig, env: Env) -> Result<Server, StartError> {
-        optimus_host::files::create_private_dir(&config.data_dir).map_err(step("create the data directory"))?;
-        let lock = DataDirLock::acquire(&config.data_dir).map_err(step("lock the data directory"))?;
+        optimus_host::files::create_private_dir(&config.data_dir)
+            .map_err(step("create the data directory"))?;
+        let lock =
+            DataDirLock::acquire(&config.data_dir).map_err(step("lock the data directory"))?;
         let mut consensus = Box::pin(RunningConsensus::start(&config, &env)).await?;
         let (services, http) = match Box::pin(Services::open(&config, &mut consensus)).await {
             Ok(opened) => opened,
@@ -76,12 +78,22 @@ impl Server {
         };
         let left = watch::Sender::new(None);
         let mut tasks = services.spawn(&config, http, left.clone());
-        let deps = (consensus.disk_guard.clone(), consensus.raft.clone(), env.clock.clone());
-        tasks.spawn_supervised("disk", deps, |(guard, raft, clock), end| guard.run(raft, clock, end));
+        let deps = (
+            consensus.disk_guard.clone(),
+            consensus.raft.clone(),
+            env.clock.clone(),
+        );
+        tasks.spawn_supervised("disk", deps, |(guard, raft, clock), end| {
+            guard.run(raft, clock, end)
+        });
         if config.http.local_ingress {
             local_ingress::configure(&consensus.store).await;
         }
-        let Network { gateway, peer_transport, peer_server } = services.network;
+        let Network {
+            gateway,
+            peer_transport,
+            peer_server,
+        } = services.network;
         Ok(Server {
             store: consensus.store,
             identity: services.identity,

@@ -12,7 +12,9 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Sets the domains that are unset. Nothing else depends on them, so a failure is only logged.
 pub(crate) async fn configure(store: &Store) {
     let result = tokio::time::timeout(WAIT_MAX, set_domains(store)).await;
-    if let Err(error) = result.unwrap_or_else(|_| Err("timed out waiting for the cluster version to be raised".to_owned())) {
+    if let Err(error) = result.unwrap_or_else(|_| {
+        Err("timed out waiting for the cluster version to be raised".to_owned())
+    }) {
         tracing::warn!(
             error,
             "failed to set the localhost domains; run `optimus domains set --base-domain localhost --api-domain localhost`"
@@ -24,14 +26,23 @@ async fn set_domains(store: &Store) -> Result<(), String> {
     let mut applied = store.applied();
     loop {
         let state = store.read().await.map_err(|error| error.to_string())?;
-        let Some(command) = missing_domains(&state) else { return Ok(()) };
+        let Some(command) = missing_domains(&state) else {
+            return Ok(());
+        };
         if state.supports_command(&command) {
-            return match store.propose(command).await.map_err(|error| error.to_string())? {
+            return match store
+                .propose(command)
+                .await
+                .map_err(|error| error.to_string())?
+            {
                 ApplyResult::Refused(refusal) => Err(refusal.to_string()),
                 _ => Ok(()),
             };
         }
-        applied.changed().await.map_err(|_| "the server is stopping".to_owned())?;
+        applied
+            .changed()
+            .await
+            .map_err(|_| "the server is stopping".to_owned())?;
     }
 }
 
@@ -41,5 +52,6 @@ fn missing_domains(state: &State) -> Option<Command> {
     for domain in [&mut settings.base_domain, &mut settings.api_domain] {
         domain.get_or_insert_with(|| LOCAL_DOMAIN.to_owned());
     }
-    (settings != state.ingress.settings).then_some(Command::Ingress(IngressChange::SetSettings(settings)))
+    (settings != state.ingress.settings)
+        .then_some(Command::Ingress(IngressChange::SetSettings(settings)))
 }

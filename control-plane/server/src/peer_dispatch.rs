@@ -25,21 +25,31 @@ pub(crate) struct PeerDispatcher {
 }
 
 impl PeerHandler for PeerDispatcher {
-    fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn handle(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         match kind {
             PeerRpc::Leases => self.leases.handle(from, kind, body),
             PeerRpc::Artifact => {
                 let files = self.artifacts.clone();
                 Box::pin(async move {
-                    let read = tokio::task::spawn_blocking(move || artifacts::serve_chunk(&files, &body)).await;
-                    read.unwrap_or_else(|_| Err(PeerError::Stopped("this server is stopping".to_owned())))
+                    let read =
+                        tokio::task::spawn_blocking(move || artifacts::serve_chunk(&files, &body))
+                            .await;
+                    read.unwrap_or_else(|_| {
+                        Err(PeerError::Stopped("this server is stopping".to_owned()))
+                    })
                 })
             }
             PeerRpc::Admin => {
                 if let Some(response) = admin::handle_clock_request(&body, self.env.clock.now()) {
                     return Box::pin(async { Ok(response) });
                 }
-                if let Some(response) = admin::handle_rates_request(from, &body, &self.rate_limits) {
+                if let Some(response) = admin::handle_rates_request(from, &body, &self.rate_limits)
+                {
                     return Box::pin(async { Ok(response) });
                 }
                 if let Some(response) = admin::handle_address_request(from, &body, &self.hints) {
@@ -54,7 +64,11 @@ impl PeerHandler for PeerDispatcher {
                     }
                 })
             }
-            other => Box::pin(async move { Err(PeerError::Refused(format!("{other:?} requests are not supported by this server"))) }),
+            other => Box::pin(async move {
+                Err(PeerError::Refused(format!(
+                    "{other:?} requests are not supported by this server"
+                )))
+            }),
         }
     }
 }

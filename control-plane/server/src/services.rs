@@ -78,21 +78,27 @@ struct Recovery {
 
 impl Services {
     /// Opens every service and binds the ports.
-    pub async fn open(config: &ServerConfig, consensus: &mut RunningConsensus) -> Result<(Self, HttpEndpoint), StartError> {
+    pub async fn open(
+        config: &ServerConfig,
+        consensus: &mut RunningConsensus,
+    ) -> Result<(Self, HttpEndpoint), StartError> {
         let sole_voter = consensus.initialize(config).await?;
         let raft = consensus.raft.clone();
         let store = consensus.store.clone();
         let dir = &config.data_dir;
         let (identity, created_cluster) = open_identity(config, consensus).await?;
         let admin_token =
-            admin_token::load_or_create(&dir.join(admin_token::TOKEN_FILE), &*store.env.entropy).map_err(step("load the admin token"))?;
+            admin_token::load_or_create(&dir.join(admin_token::TOKEN_FILE), &*store.env.entropy)
+                .map_err(step("load the admin token"))?;
         let metrics = Arc::new(Metrics::new());
         let recovery = Recovery::open(config, consensus, &metrics)?;
         let network = Network::bind(config, consensus, &identity, &admin_token)?;
         let artifacts = open_artifacts(dir, consensus, &network.gateway)?;
         let telemetry = Telemetry::open(&dir.join(HISTORY_DIR));
         network.gateway.set_telemetry(telemetry.clone());
-        let listener = TcpListener::bind(config.api_listen).await.map_err(step(format!("listen for the API on {}", config.api_listen)))?;
+        let listener = TcpListener::bind(config.api_listen)
+            .await
+            .map_err(step(format!("listen for the API on {}", config.api_listen)))?;
         let api_addr = listener.local_addr().map_err(step("listen for the API"))?;
         let registration = ServerRegistration {
             server: raft.id(),
@@ -102,7 +108,11 @@ impl Services {
         };
         let rate_limits = Arc::new(RateLimitSync::new(store.env.clock.clone()));
         let possible_peers = config.peers.iter().chain(&consensus.token_addresses);
-        network.peer_transport.hints().set_configured(possible_peers.filter(|address| **address != registration.facts.address).cloned());
+        network.peer_transport.hints().set_configured(
+            possible_peers
+                .filter(|address| **address != registration.facts.address)
+                .cloned(),
+        );
         let services = Services {
             raft,
             store,
@@ -119,13 +129,21 @@ impl Services {
             created_cluster,
         };
         services.connect_peers(&consensus.peers);
-        let http = HttpEndpoint::new(config, listener, &services.identity, &services.registration.facts.name)?;
+        let http = HttpEndpoint::new(
+            config,
+            listener,
+            &services.identity,
+            &services.registration.facts.name,
+        )?;
         Ok((services, http))
     }
 
     /// Lets Raft reach the other servers, and lets them reach this server's services.
     fn connect_peers(&self, peers: &PeerLink) {
-        peers.connect(self.network.peer_transport.clone(), self.identity.members().clone());
+        peers.connect(
+            self.network.peer_transport.clone(),
+            self.identity.members().clone(),
+        );
         self.raft.set_handler(Arc::new(PeerDispatcher {
             admin: RaftAdmin(self.raft.clone()),
             leases: self.network.gateway.lease_handler(),
@@ -138,7 +156,12 @@ impl Services {
     }
 
     /// Starts all tasks. `left` receives the reason when this server is no longer a member.
-    pub fn spawn(&self, config: &ServerConfig, http: HttpEndpoint, left: watch::Sender<Option<String>>) -> Tasks {
+    pub fn spawn(
+        &self,
+        config: &ServerConfig,
+        http: HttpEndpoint,
+        left: watch::Sender<Option<String>>,
+    ) -> Tasks {
         let mut tasks = Tasks::new(self.raft.clone(), self.store.env.clock.clone());
         let webhooks = WebhookSender::new(self.identity.clone(), config.http.local_webhooks);
         self.spawn_server_tasks(&mut tasks, left);
@@ -150,9 +173,21 @@ impl Services {
         }
         if let Some(archive) = self.recovery.archive.clone() {
             let deps = (self.raft.clone(), self.store.clone(), archive);
-            tasks.spawn_supervised("archive", deps, |(raft, store, (options, disk, metrics)), end| {
-                Archiver::new(raft, store, disk, options.encryption_key, options.keep, metrics).run(end)
-            });
+            tasks.spawn_supervised(
+                "archive",
+                deps,
+                |(raft, store, (options, disk, metrics)), end| {
+                    Archiver::new(
+                        raft,
+                        store,
+                        disk,
+                        options.encryption_key,
+                        options.keep,
+                        metrics,
+                    )
+                    .run(end)
+                },
+            );
         }
         tasks
     }
@@ -162,20 +197,36 @@ impl Services {
         let store = &self.store;
         let gateway = self.network.gateway.clone();
         let deps = (self.identity.clone(), store.clone());
-        tasks.spawn_supervised("identity", deps, |(identity, store), end| async move { identity.run(store, end).await });
+        tasks.spawn_supervised("identity", deps, |(identity, store), end| async move {
+            identity.run(store, end).await
+        });
         tasks.spawn_essential("gateway", |end| async move { gateway.run(end).await });
-        tasks.spawn_supervised("artifacts", self.artifacts.clone(), artifacts::reconciler::run);
+        tasks.spawn_supervised(
+            "artifacts",
+            self.artifacts.clone(),
+            artifacts::reconciler::run,
+        );
         tasks.spawn_supervised("git cleanup", (), |(), _| async {
             if let Err(error) = tokio::task::spawn_blocking(remove_abandoned_temp_dirs).await {
                 tracing::error!(%error, "failed to remove abandoned git directories");
             }
         });
-        tasks.spawn_supervised("clock", (store.clone(), self.raft.clone()), |(store, raft), end| {
-            let me = raft.id();
-            clock_skew::run(store, RaftAdmin(raft), me, end)
+        tasks.spawn_supervised(
+            "clock",
+            (store.clone(), self.raft.clone()),
+            |(store, raft), end| {
+                let me = raft.id();
+                clock_skew::run(store, RaftAdmin(raft), me, end)
+            },
+        );
+        let deps = (
+            self.raft.clone(),
+            self.identity.members().clone(),
+            self.registration.facts.address.clone(),
+        );
+        tasks.spawn_supervised("address", deps, |(raft, members, address), end| {
+            announce::run(RaftAdmin(raft), members, address, end)
         });
-        let deps = (self.raft.clone(), self.identity.members().clone(), self.registration.facts.address.clone());
-        tasks.spawn_supervised("address", deps, |(raft, members, address), end| announce::run(RaftAdmin(raft), members, address, end));
         tasks.spawn_supervised(
             "announce",
             (store.clone(), self.registration.clone(), left),
@@ -209,7 +260,10 @@ impl Services {
         ApiDeps {
             store: store.clone(),
             agents: gateway.clone(),
-            auth: Arc::new(Auth::new(&self.admin_token, identity.clone()).with_join_secrets(config.http.join_secrets.clone())),
+            auth: Arc::new(
+                Auth::new(&self.admin_token, identity.clone())
+                    .with_join_secrets(config.http.join_secrets.clone()),
+            ),
             joins: gateway.clone(),
             secrets: identity.clone(),
             ingress_keys: identity.clone(),
@@ -231,47 +285,100 @@ impl Services {
 
 impl Network {
     /// Binds the sockets on the consensus runtime.
-    fn bind(config: &ServerConfig, consensus: &RunningConsensus, identity: &Arc<Identity>, admin: &AdminToken) -> Result<Self, StartError> {
+    fn bind(
+        config: &ServerConfig,
+        consensus: &RunningConsensus,
+        identity: &Arc<Identity>,
+        admin: &AdminToken,
+    ) -> Result<Self, StartError> {
         let settings = identity.peer_settings(Arc::new(identity.members().clone()));
-        let agents = GatewayConfig { listen: config.agent_listen, advertise: config.advertise.clone(), admin: admin.clone() };
+        let agents = GatewayConfig {
+            listen: config.agent_listen,
+            advertise: config.advertise.clone(),
+            admin: admin.clone(),
+        };
         let entered = consensus.runtime.enter();
-        let peer_transport = QuicPeers::new(settings.clone()).map_err(step("open a socket to reach other servers"))?;
-        let peer_server = PeerServer::new(&settings, Arc::new(consensus.raft.clone()), Some(peer_transport.clone()));
-        let gateway = Gateway::bind_with_peers(consensus.store.clone(), identity.clone(), agents, Some(Arc::new(peer_server.clone())))
-            .map_err(step(format!("listen for agents on {} (UDP)", config.agent_listen)))?;
+        let peer_transport = QuicPeers::new(settings.clone())
+            .map_err(step("open a socket to reach other servers"))?;
+        let peer_server = PeerServer::new(
+            &settings,
+            Arc::new(consensus.raft.clone()),
+            Some(peer_transport.clone()),
+        );
+        let gateway = Gateway::bind_with_peers(
+            consensus.store.clone(),
+            identity.clone(),
+            agents,
+            Some(Arc::new(peer_server.clone())),
+        )
+        .map_err(step(format!(
+            "listen for agents on {} (UDP)",
+            config.agent_listen
+        )))?;
         drop(entered);
         gateway.set_peers(Arc::new(consensus.raft.clone()));
-        Ok(Network { gateway, peer_transport, peer_server })
+        Ok(Network {
+            gateway,
+            peer_transport,
+            peer_server,
+        })
     }
 }
 
 impl Recovery {
     /// Opens the directories at startup, so that an unwritable one is found now instead of during a disaster.
-    fn open(config: &ServerConfig, consensus: &RunningConsensus, metrics: &Metrics) -> Result<Self, StartError> {
+    fn open(
+        config: &ServerConfig,
+        consensus: &RunningConsensus,
+        metrics: &Metrics,
+    ) -> Result<Self, StartError> {
         let open_dir = |dir: &Path| -> Result<Arc<dyn Disk>, StartError> {
             let dir = archive::server_dir(dir, consensus.raft.id());
-            Ok(Arc::new(HostDisk::open(&dir).map_err(step(format!("open {} for exports", dir.display())))?))
+            Ok(Arc::new(HostDisk::open(&dir).map_err(step(format!(
+                "open {} for exports",
+                dir.display()
+            )))?))
         };
         let (export_metrics, archive_metrics) = RecoveryMetrics::register(metrics.registry());
-        let exports = config.recovery.schedule.clone().map(|ScheduleOptions { dir, encryption_key: lock, every, keep }| {
-            open_dir(&dir).map(|disk| Schedule {
-                store: consensus.store.clone(),
-                disk,
-                encryption_key: lock,
-                every,
-                keep,
-                metrics: export_metrics,
-            })
-        });
+        let exports = config.recovery.schedule.clone().map(
+            |ScheduleOptions {
+                 dir,
+                 encryption_key: lock,
+                 every,
+                 keep,
+             }| {
+                open_dir(&dir).map(|disk| Schedule {
+                    store: consensus.store.clone(),
+                    disk,
+                    encryption_key: lock,
+                    every,
+                    keep,
+                    metrics: export_metrics,
+                })
+            },
+        );
         let exports = exports.transpose()?;
-        let archive = config.recovery.archive.clone().map(|options| open_dir(&options.dir).map(|disk| (options, disk, archive_metrics)));
-        Ok(Recovery { exports, archive: archive.transpose()? })
+        let archive = config
+            .recovery
+            .archive
+            .clone()
+            .map(|options| open_dir(&options.dir).map(|disk| (options, disk, archive_metrics)));
+        Ok(Recovery {
+            exports,
+            archive: archive.transpose()?,
+        })
     }
 }
 
 /// Opens this server's identity, which the first server of a cluster creates. Also returns whether the cluster is new.
-async fn open_identity(config: &ServerConfig, consensus: &mut RunningConsensus) -> Result<(Arc<Identity>, bool), StartError> {
-    let names = ServerNames { server: consensus.raft.id(), names: certificate_names(config) };
+async fn open_identity(
+    config: &ServerConfig,
+    consensus: &mut RunningConsensus,
+) -> Result<(Arc<Identity>, bool), StartError> {
+    let names = ServerNames {
+        server: consensus.raft.id(),
+        names: certificate_names(config),
+    };
     let is_new = consensus.record.is_none() && consensus.store.state().cluster.is_none();
     let identity = match consensus.record.take() {
         Some(record) => Identity::open(&config.data_dir, record, &names, &consensus.store.env),
@@ -284,8 +391,13 @@ async fn open_identity(config: &ServerConfig, consensus: &mut RunningConsensus) 
     Ok((identity, is_new))
 }
 
-fn open_artifacts(data_dir: &Path, consensus: &RunningConsensus, gateway: &Gateway) -> Result<Arc<Artifacts>, StartError> {
-    let files = ArtifactFiles::open(&data_dir.join(ARTIFACTS_DIR)).map_err(step("open the artifact directory"))?;
+fn open_artifacts(
+    data_dir: &Path,
+    consensus: &RunningConsensus,
+    gateway: &Gateway,
+) -> Result<Arc<Artifacts>, StartError> {
+    let files = ArtifactFiles::open(&data_dir.join(ARTIFACTS_DIR))
+        .map_err(step("open the artifact directory"))?;
     let artifacts = Artifacts::new(files, consensus.store.clone());
     artifacts.set_peers(Arc::new(consensus.raft.clone()));
     gateway.set_artifacts(artifacts.clone());

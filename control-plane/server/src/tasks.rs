@@ -19,13 +19,22 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     pub fn new(raft: RaftNode<CoreMachine>, clock: Arc<dyn Clock>) -> Self {
-        Tasks { raft, clock, shutdown: CancellationToken::new(), tasks: Vec::new() }
+        Tasks {
+            raft,
+            clock,
+            shutdown: CancellationToken::new(),
+            tasks: Vec::new(),
+        }
     }
 
     /// Spawns a loop that is restarted if it panics. Each loop works from the current state, so a restart continues
     /// where it left off.
-    pub fn spawn_supervised<S, F>(&mut self, name: &'static str, deps: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
-    where
+    pub fn spawn_supervised<S, F>(
+        &mut self,
+        name: &'static str,
+        deps: S,
+        run: impl Fn(S, CancellationToken) -> F + Send + 'static,
+    ) where
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
@@ -33,7 +42,10 @@ impl Tasks {
         let end = self.shutdown.child_token();
         let task_end = end.clone();
         let start = move || run(deps.clone(), task_end.clone());
-        self.tasks.push((name, tokio::spawn(async move { restart_on_panic(name, &*clock, &end, start).await })));
+        self.tasks.push((
+            name,
+            tokio::spawn(async move { restart_on_panic(name, &*clock, &end, start).await }),
+        ));
     }
 
     /// Spawns a task that cannot be restarted because it owns a port. If it ends early, the server must stop so that
@@ -46,7 +58,10 @@ impl Tasks {
         let raft = self.raft.clone();
         let end = self.shutdown.child_token();
         let task = run(end.clone());
-        self.tasks.push((name, tokio::spawn(async move { raft.run_essential(name, end, task).await })));
+        self.tasks.push((
+            name,
+            tokio::spawn(async move { raft.run_essential(name, end, task).await }),
+        ));
     }
 
     /// Cancels all tasks and waits for them in reverse order.

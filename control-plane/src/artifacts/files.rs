@@ -38,7 +38,9 @@ pub enum ReceiveError {
         Bytes(RESERVED_SPACE)
     )]
     NoSpace { free: Bytes, wanted: Bytes },
-    #[error("the uploaded data does not match digest {0}; upload the artifact again from the start")]
+    #[error(
+        "the uploaded data does not match digest {0}; upload the artifact again from the start"
+    )]
     Corrupt(Digest),
     #[error("failed to write the artifact")]
     Io(#[from] io::Error),
@@ -54,7 +56,10 @@ pub struct ArtifactFiles {
 impl ArtifactFiles {
     pub fn open(dir: &Path) -> io::Result<ArtifactFiles> {
         optimus_host::files::create_private_dir(&dir.join(PARTIAL))?;
-        Ok(ArtifactFiles { dir: dir.to_owned(), receiving: Mutex::default() })
+        Ok(ArtifactFiles {
+            dir: dir.to_owned(),
+            receiving: Mutex::default(),
+        })
     }
 
     fn path(&self, digest: Digest) -> PathBuf {
@@ -69,12 +74,16 @@ impl ArtifactFiles {
 
     /// Returns the artifact's size if its file is complete.
     pub fn complete_size(&self, digest: Digest) -> Option<Bytes> {
-        fs::metadata(self.path(digest)).ok().map(|meta| Bytes(meta.len()))
+        fs::metadata(self.path(digest))
+            .ok()
+            .map(|meta| Bytes(meta.len()))
     }
 
     /// Returns how many bytes of the artifact have been received.
     pub fn received(&self, digest: Digest) -> Bytes {
-        self.complete_size(digest).unwrap_or_else(|| Bytes(fs::metadata(self.partial_path(digest)).map_or(0, |meta| meta.len())))
+        self.complete_size(digest).unwrap_or_else(|| {
+            Bytes(fs::metadata(self.partial_path(digest)).map_or(0, |meta| meta.len()))
+        })
     }
 
     pub fn read(&self, digest: Digest) -> io::Result<File> {
@@ -93,7 +102,11 @@ impl ArtifactFiles {
         let mut found = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
-            if let Some(digest) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
+            if let Some(digest) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse().ok())
+            {
                 found.insert(digest, Bytes(entry.metadata()?.len()));
             }
         }
@@ -103,8 +116,9 @@ impl ArtifactFiles {
     /// Deletes files that are not `wanted` once their grace period has passed, and abandoned partial uploads.
     pub fn sweep(&self, wanted: impl Fn(Digest) -> bool) -> io::Result<()> {
         let is_older = |path: &Path, max_age: Duration| {
-            let age =
-                fs::metadata(path).and_then(|meta| meta.modified()).map(|at| SystemTime::now().duration_since(at).unwrap_or_default());
+            let age = fs::metadata(path)
+                .and_then(|meta| meta.modified())
+                .map(|at| SystemTime::now().duration_since(at).unwrap_or_default());
             age.is_ok_and(|age| age >= max_age)
         };
         for digest in self.list()?.into_keys() {
@@ -122,29 +136,53 @@ impl ArtifactFiles {
     }
 
     /// Starts or resumes an upload at `offset`, which must not exceed the bytes already received.
-    pub async fn receive(self: &Arc<Self>, digest: Digest, size: Bytes, offset: u64) -> Result<Upload, ReceiveError> {
+    pub async fn receive(
+        self: &Arc<Self>,
+        digest: Digest,
+        size: Bytes,
+        offset: u64,
+    ) -> Result<Upload, ReceiveError> {
         if size.0 == 0 || size > ARTIFACT_MAX {
             return Err(ReceiveError::Size(size));
         }
         if !self.lock().insert(digest) {
             return Err(ReceiveError::Busy(digest));
         }
-        let claim = UploadGuard { files: self.clone(), digest };
+        let claim = UploadGuard {
+            files: self.clone(),
+            digest,
+        };
         let path = self.partial_path(digest);
-        let mut file = tokio::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path).await?;
+        let mut file = tokio::fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)
+            .await?;
         let received = file.metadata().await?.len();
         if offset > received.min(size.0) {
-            return Err(ReceiveError::Offset { wanted: received.min(size.0), given: offset });
+            return Err(ReceiveError::Offset {
+                wanted: received.min(size.0),
+                given: offset,
+            });
         }
         let remaining = size.0 - offset;
         let disk = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         if free < remaining.saturating_add(RESERVED_SPACE) {
-            return Err(ReceiveError::NoSpace { free: Bytes(free), wanted: Bytes(remaining) });
+            return Err(ReceiveError::NoSpace {
+                free: Bytes(free),
+                wanted: Bytes(remaining),
+            });
         }
         file.set_len(offset).await?;
         file.seek(io::SeekFrom::Start(offset)).await?;
-        Ok(Upload { guard: claim, size, offset, file })
+        Ok(Upload {
+            guard: claim,
+            size,
+            offset,
+            file,
+        })
     }
 }
 
@@ -186,7 +224,12 @@ impl Upload {
 
     /// Finishes this part. Returns true if the artifact is now complete, verified and synced.
     pub async fn finish(self) -> Result<bool, ReceiveError> {
-        let Upload { guard: claim, size, offset: at, mut file } = self;
+        let Upload {
+            guard: claim,
+            size,
+            offset: at,
+            mut file,
+        } = self;
         file.flush().await?;
         if at < size.0 {
             return Ok(false);
@@ -216,7 +259,13 @@ impl Upload {
 mod tests {
     use super::*;
 
-    async fn put(files: &Arc<ArtifactFiles>, digest: Digest, size: u64, offset: u64, bytes: &[u8]) -> Result<bool, ReceiveError> {
+    async fn put(
+        files: &Arc<ArtifactFiles>,
+        digest: Digest,
+        size: u64,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<bool, ReceiveError> {
         let mut receiving = files.receive(digest, Bytes(size), offset).await?;
         receiving.write(bytes).await?;
         receiving.finish().await
@@ -228,23 +277,52 @@ mod tests {
         let files = Arc::new(ArtifactFiles::open(dir.path()).unwrap());
         let (digest, size) = compute_digest(&b"hello world"[..]).unwrap();
         assert!(!put(&files, digest, size.0, 0, b"hello ").await.unwrap());
-        assert_eq!((files.received(digest), files.complete_size(digest)), (Bytes(6), None));
+        assert_eq!(
+            (files.received(digest), files.complete_size(digest)),
+            (Bytes(6), None)
+        );
         // The upload resumes after the directory is reopened.
         let files = Arc::new(ArtifactFiles::open(dir.path()).unwrap());
-        assert!(matches!(put(&files, digest, size.0, 7, b"orld").await, Err(ReceiveError::Offset { wanted: 6, given: 7 })));
-        assert!(matches!(put(&files, digest, size.0, 6, b"world and more").await, Err(ReceiveError::Size(_))));
+        assert!(matches!(
+            put(&files, digest, size.0, 7, b"orld").await,
+            Err(ReceiveError::Offset {
+                wanted: 6,
+                given: 7
+            })
+        ));
+        assert!(matches!(
+            put(&files, digest, size.0, 6, b"world and more").await,
+            Err(ReceiveError::Size(_))
+        ));
         let first = files.receive(digest, size, 6).await.unwrap();
-        assert!(matches!(files.receive(digest, size, 6).await, Err(ReceiveError::Busy(_))));
+        assert!(matches!(
+            files.receive(digest, size, 6).await,
+            Err(ReceiveError::Busy(_))
+        ));
         drop(first);
         assert!(put(&files, digest, size.0, 6, b"world").await.unwrap());
         assert_eq!(files.complete_size(digest), Some(size));
-        assert_eq!(io::read_to_string(files.read(digest).unwrap()).unwrap(), "hello world");
+        assert_eq!(
+            io::read_to_string(files.read(digest).unwrap()).unwrap(),
+            "hello world"
+        );
         assert_eq!(files.list().unwrap(), BTreeMap::from([(digest, size)]));
 
         let other = Digest([7; 32]);
-        assert!(matches!(put(&files, other, 3, 0, b"bad").await, Err(ReceiveError::Corrupt(_))));
-        assert_eq!(files.received(other), Bytes(0), "a corrupt upload must be discarded");
+        assert!(matches!(
+            put(&files, other, 3, 0, b"bad").await,
+            Err(ReceiveError::Corrupt(_))
+        ));
+        assert_eq!(
+            files.received(other),
+            Bytes(0),
+            "a corrupt upload must be discarded"
+        );
         files.sweep(|_| false).unwrap();
-        assert_eq!(files.complete_size(digest), Some(size), "a recent unregistered file must be kept");
+        assert_eq!(
+            files.complete_size(digest),
+            Some(size),
+            "a recent unregistered file must be kept"
+        );
     }
 }

@@ -23,7 +23,9 @@ use futures_util::future::BoxFuture;
 use optimus_common::artifact::Digest;
 use optimus_common::model::builds::BuildPhase;
 use optimus_common::{Bytes, WorkloadKey};
-use optimus_core::state::{ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError, State};
+use optimus_core::state::{
+    ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError, State,
+};
 use optimus_raft::{PeerError, PeerRpc, RaftNode};
 use tokio::sync::Notify;
 
@@ -40,12 +42,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Requests chunks of an artifact from another server.
 pub trait ArtifactPeers: Send + Sync + 'static {
-    fn request(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>>;
+    fn request(
+        &self,
+        server: u64,
+        body: Body,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<Body, PeerError>>;
 }
 
 impl ArtifactPeers for RaftNode<CoreMachine> {
-    fn request(&self, server: u64, body: Body, timeout: Duration) -> BoxFuture<'_, Result<Body, PeerError>> {
-        Box::pin(RaftNode::call_peer(self, server, PeerRpc::Artifact, body, timeout))
+    fn request(
+        &self,
+        server: u64,
+        body: Body,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Body, PeerError>> {
+        Box::pin(RaftNode::call_peer(
+            self,
+            server,
+            PeerRpc::Artifact,
+            body,
+            timeout,
+        ))
     }
 }
 
@@ -85,7 +103,12 @@ pub struct Artifacts {
 
 impl Artifacts {
     pub fn new(files: ArtifactFiles, store: Store) -> Arc<Self> {
-        Arc::new(Artifacts { files: Arc::new(files), store, peers: OnceLock::new(), wake: Notify::new() })
+        Arc::new(Artifacts {
+            files: Arc::new(files),
+            store,
+            peers: OnceLock::new(),
+            wake: Notify::new(),
+        })
     }
 
     /// Sets the transport to the other servers. Only the first call has an effect.
@@ -98,13 +121,25 @@ impl Artifacts {
     }
 
     /// Records this server as a holder of an artifact, which makes the other servers fetch it.
-    pub async fn register_held(&self, digest: Digest, size: Bytes, provenance: Option<ArtifactProvenance>) -> Result<(), RegisterError> {
+    pub async fn register_held(
+        &self,
+        digest: Digest,
+        size: Bytes,
+        provenance: Option<ArtifactProvenance>,
+    ) -> Result<(), RegisterError> {
         let clock = &self.store.env.clock;
         let until = clock.monotonic() + VERSION_WAIT;
         loop {
-            let change = ArtifactChange::Stored { digest, size, server: self.server_id(), provenance: provenance.clone() };
+            let change = ArtifactChange::Stored {
+                digest,
+                size,
+                server: self.server_id(),
+                provenance: provenance.clone(),
+            };
             match self.store.propose(Command::Artifact(change)).await? {
-                ApplyResult::Refused(CommandError::ClusterVersionTooLow { .. }) if clock.monotonic() < until => {
+                ApplyResult::Refused(CommandError::ClusterVersionTooLow { .. })
+                    if clock.monotonic() < until =>
+                {
                     clock.sleep(RETRY_INTERVAL).await
                 }
                 ApplyResult::Refused(refusal) => return Err(refusal.into()),
@@ -125,7 +160,10 @@ impl Artifacts {
                 None => return Err(ObtainError::Unknown(digest)),
             }
             if applied.changed().await.is_err() {
-                return Err(ObtainError::Nowhere { digest, why: "this server is stopping".into() });
+                return Err(ObtainError::Nowhere {
+                    digest,
+                    why: "this server is stopping".into(),
+                });
             }
         }
     }
@@ -133,27 +171,47 @@ impl Artifacts {
     /// Opens an artifact's file, first fetching it from another server if necessary.
     pub async fn obtain(&self, digest: Digest) -> Result<(File, Artifact), ObtainError> {
         let state = self.store.state();
-        let row = state.artifacts.get(&digest).ok_or(ObtainError::Unknown(digest))?;
+        let row = state
+            .artifacts
+            .get(&digest)
+            .ok_or(ObtainError::Unknown(digest))?;
         if self.files.complete_size(digest) != Some(row.size) {
-            self.pull(&state, digest, row).await.map_err(|why| ObtainError::Nowhere { digest, why })?;
+            self.pull(&state, digest, row)
+                .await
+                .map_err(|why| ObtainError::Nowhere { digest, why })?;
             self.wake.notify_one(); // so that the reconciler registers the new file
         }
-        let file = self.files.read(digest).map_err(|source| ObtainError::Read { digest, source })?;
+        let file = self
+            .files
+            .read(digest)
+            .map_err(|source| ObtainError::Read { digest, source })?;
         Ok((file, Artifact::clone(row)))
     }
 
     /// Whether a node needs an artifact for a replica, its replacement or a build. Agents are served no other
     /// artifacts.
     pub fn is_needed_by(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
-        let uses_artifact =
-            |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifacts().any(|d| d == digest));
+        let uses_artifact = |key: &WorkloadKey, release| {
+            state
+                .release(key, release)
+                .is_some_and(|r| r.spec.artifacts().any(|d| d == digest))
+        };
         // A node prefetches the next release's artifact while the previous release still runs there.
-        let target_uses_artifact = |key: &WorkloadKey| state.workload(key).is_some_and(|workload| uses_artifact(key, workload.release));
-        let is_build_source = || state.builds.values().any(|build| is_building_on(build, node) && build.source == digest);
-        state
-            .allocs_on(node)
-            .any(|alloc| !alloc.has_ended() && (uses_artifact(&alloc.key, alloc.release) || target_uses_artifact(&alloc.key)))
-            || is_build_source()
+        let target_uses_artifact = |key: &WorkloadKey| {
+            state
+                .workload(key)
+                .is_some_and(|workload| uses_artifact(key, workload.release))
+        };
+        let is_build_source = || {
+            state
+                .builds
+                .values()
+                .any(|build| is_building_on(build, node) && build.source == digest)
+        };
+        state.allocs_on(node).any(|alloc| {
+            !alloc.has_ended()
+                && (uses_artifact(&alloc.key, alloc.release) || target_uses_artifact(&alloc.key))
+        }) || is_build_source()
     }
 }
 

@@ -27,14 +27,20 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 fn encode_request(digest: Digest, offset: u64, length: u32) -> Body {
-    [&digest.0[..], &offset.to_le_bytes(), &length.to_le_bytes()].concat().into()
+    [&digest.0[..], &offset.to_le_bytes(), &length.to_le_bytes()]
+        .concat()
+        .into()
 }
 
 /// Serves another server's request for a chunk.
 pub fn serve_chunk(files: &ArtifactFiles, body: &[u8]) -> Result<Body, PeerError> {
     let refuse = |why: &str| PeerError::Refused(why.to_owned());
-    let (digest, rest) = body.split_first_chunk::<32>().ok_or_else(|| refuse("the request has no digest"))?;
-    let (offset, rest) = rest.split_first_chunk::<8>().ok_or_else(|| refuse("the request has no offset"))?;
+    let (digest, rest) = body
+        .split_first_chunk::<32>()
+        .ok_or_else(|| refuse("the request has no digest"))?;
+    let (offset, rest) = rest
+        .split_first_chunk::<8>()
+        .ok_or_else(|| refuse("the request has no offset"))?;
     let length = <[u8; 4]>::try_from(rest).map_err(|_| refuse("the request has no length"))?;
     let digest = Digest(*digest);
     let offset = u64::from_le_bytes(*offset);
@@ -51,10 +57,20 @@ pub fn serve_chunk(files: &ArtifactFiles, body: &[u8]) -> Result<Body, PeerError
 
 impl Artifacts {
     /// Fetches an artifact from the first holder that can supply it. The error describes the last failure.
-    pub(super) async fn pull(&self, state: &State, digest: Digest, row: &Artifact) -> Result<(), String> {
+    pub(super) async fn pull(
+        &self,
+        state: &State,
+        digest: Digest,
+        row: &Artifact,
+    ) -> Result<(), String> {
         let me = self.server_id();
         let mut why = "no server holds it".to_owned();
-        for server in row.holders.iter().copied().filter(|id| *id != me && state.servers.contains_key(id)) {
+        for server in row
+            .holders
+            .iter()
+            .copied()
+            .filter(|id| *id != me && state.servers.contains_key(id))
+        {
             match self.pull_from(server, digest, row).await {
                 Ok(()) => {
                     tracing::debug!(artifact = %digest, server, size = %row.size, "fetched an artifact from another server");
@@ -70,8 +86,14 @@ impl Artifacts {
     }
 
     async fn pull_from(&self, server: u64, digest: Digest, row: &Artifact) -> Result<(), String> {
-        let peers = self.peers.get().ok_or("the peer transport is not ready yet")?;
-        peers.request(server, encode_request(digest, 0, 1), FIRST_BYTE_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let peers = self
+            .peers
+            .get()
+            .ok_or("the peer transport is not ready yet")?;
+        peers
+            .request(server, encode_request(digest, 0, 1), FIRST_BYTE_TIMEOUT)
+            .await
+            .map_err(|error| error.to_string())?;
         let mut upload = loop {
             if self.files.complete_size(digest) == Some(row.size) {
                 return Ok(()); // another task finished it first
@@ -84,16 +106,33 @@ impl Artifacts {
             }
         };
         let offsets = (upload.offset()..row.size.0).step_by(CHUNK_SIZE as usize);
-        let fetch_chunk =
-            |offset| async move { (offset, peers.request(server, encode_request(digest, offset, CHUNK_SIZE), CHUNK_TIMEOUT).await) };
-        let mut chunks = std::pin::pin!(stream::iter(offsets.map(fetch_chunk)).buffered(PIPELINE_DEPTH));
+        let fetch_chunk = |offset| async move {
+            (
+                offset,
+                peers
+                    .request(
+                        server,
+                        encode_request(digest, offset, CHUNK_SIZE),
+                        CHUNK_TIMEOUT,
+                    )
+                    .await,
+            )
+        };
+        let mut chunks =
+            std::pin::pin!(stream::iter(offsets.map(fetch_chunk)).buffered(PIPELINE_DEPTH));
         while let Some((offset, chunk)) = chunks.next().await {
             let chunk = chunk.map_err(|error| error.to_string())?;
             let expected = (row.size.0 - offset).min(u64::from(CHUNK_SIZE));
             if chunk.len() as u64 != expected {
-                return Err(format!("received {} bytes, expected {expected}", chunk.len()));
+                return Err(format!(
+                    "received {} bytes, expected {expected}",
+                    chunk.len()
+                ));
             }
-            upload.write(&chunk).await.map_err(|error| ErrorChain(&error).to_string())?;
+            upload
+                .write(&chunk)
+                .await
+                .map_err(|error| ErrorChain(&error).to_string())?;
         }
         match upload.finish().await {
             Ok(true) => Ok(()),

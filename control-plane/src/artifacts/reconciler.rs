@@ -34,7 +34,10 @@ fn plan_steps(state: &State, me: u64, on_disk: &BTreeMap<Digest, Bytes>) -> Vec<
     let mut steps: Vec<Step> = Vec::new();
     let mut missing = Vec::new();
     for (digest, row) in &state.artifacts {
-        match (row.holders.contains(&me), on_disk.get(digest) == Some(&row.size)) {
+        match (
+            row.holders.contains(&me),
+            on_disk.get(digest) == Some(&row.size),
+        ) {
             (true, false) => steps.push(Step::ReportLost(*digest)),
             (false, true) => steps.push(Step::ReportHeld(*digest, row.size)),
             (false, false) => missing.push((row.size, *digest)),
@@ -63,7 +66,9 @@ async fn reconcile_loop(artifacts: &Arc<Artifacts>) -> std::convert::Infallible 
     loop {
         applied.mark_unchanged();
         let state = store.state();
-        let is_unchanged = last_reconciled.as_ref().is_some_and(|before| before.artifacts.ptr_eq(&state.artifacts));
+        let is_unchanged = last_reconciled
+            .as_ref()
+            .is_some_and(|before| before.artifacts.ptr_eq(&state.artifacts));
         if !is_unchanged {
             last_reconciled = reconcile(artifacts, &state).await.then_some(state);
         }
@@ -74,7 +79,10 @@ async fn reconcile_loop(artifacts: &Arc<Artifacts>) -> std::convert::Infallible 
         let artifacts_changed = async {
             // Most state changes do not affect artifacts.
             while applied.changed().await.is_ok() {
-                if last_reconciled.as_ref().is_none_or(|before| !before.artifacts.ptr_eq(&store.state().artifacts)) {
+                if last_reconciled
+                    .as_ref()
+                    .is_none_or(|before| !before.artifacts.ptr_eq(&store.state().artifacts))
+                {
                     return;
                 }
             }
@@ -108,10 +116,17 @@ async fn reconcile(artifacts: &Arc<Artifacts>, state: &State) -> bool {
             Step::ReportLost(digest) => {
                 tracing::warn!(artifact = %digest, "an artifact is missing from this server's disk; fetching it again");
                 let change = ArtifactChange::Lost { digest, server: me };
-                artifacts.store.propose(Command::Artifact(change)).await.map(drop).map_err(Into::into)
+                artifacts
+                    .store
+                    .propose(Command::Artifact(change))
+                    .await
+                    .map(drop)
+                    .map_err(Into::into)
             }
             Step::Fetch(digest) => {
-                let Some(row) = artifacts.store.state().artifacts.get(&digest).cloned() else { continue };
+                let Some(row) = artifacts.store.state().artifacts.get(&digest).cloned() else {
+                    continue;
+                };
                 match artifacts.pull(state, digest, &row).await {
                     Ok(()) => artifacts.register_held(digest, row.size, None).await,
                     Err(_) => {
@@ -135,14 +150,20 @@ async fn sweep(artifacts: &Arc<Artifacts>) {
         let digests = collectable_artifacts(&store.state(), store.env.clock.now());
         if !digests.is_empty() {
             tracing::info!(artifacts = digests.len(), "removing unused artifacts");
-            if let Err(error) = store.propose_as_leader(Command::Artifact(ArtifactChange::Drop { digests })).await {
+            if let Err(error) = store
+                .propose_as_leader(Command::Artifact(ArtifactChange::Drop { digests }))
+                .await
+            {
                 tracing::debug!(%error, "failed to remove unused artifacts; retrying on the next sweep");
             }
         }
     }
     let files = artifacts.files.clone();
     let state = store.state();
-    let swept = tokio::task::spawn_blocking(move || files.sweep(|digest| state.artifacts.contains_key(&digest))).await;
+    let swept = tokio::task::spawn_blocking(move || {
+        files.sweep(|digest| state.artifacts.contains_key(&digest))
+    })
+    .await;
     if let Ok(Err(error)) = swept {
         tracing::warn!(%error, "failed to delete unused artifact files");
     }
@@ -160,15 +181,38 @@ mod tests {
         let row = |size, holders: &[u64]| {
             let holders = holders.iter().copied().collect();
             let at = Timestamp(0);
-            Arc::new(Artifact { size: Bytes(size), holders, created_at: at, used_at: at, provenance: None })
+            Arc::new(Artifact {
+                size: Bytes(size),
+                holders,
+                created_at: at,
+                used_at: at,
+                provenance: None,
+            })
         };
         let mut state = State::default();
-        for (n, size, holders) in [(1, 5, &[1, 2][..]), (2, 5, &[1, 2]), (3, 9, &[2]), (4, 2, &[2]), (5, 5, &[2]), (6, 5, &[1])] {
+        for (n, size, holders) in [
+            (1, 5, &[1, 2][..]),
+            (2, 5, &[1, 2]),
+            (3, 9, &[2]),
+            (4, 2, &[2]),
+            (5, 5, &[2]),
+            (6, 5, &[1]),
+        ] {
             state.artifacts.insert(digest(n), row(size, holders));
         }
         // The second file is truncated.
-        let on_disk = BTreeMap::from([(digest(1), Bytes(5)), (digest(2), Bytes(4)), (digest(5), Bytes(5)), (digest(6), Bytes(5))]);
-        let expected = [Step::ReportLost(digest(2)), Step::ReportHeld(digest(5), Bytes(5)), Step::Fetch(digest(4)), Step::Fetch(digest(3))];
+        let on_disk = BTreeMap::from([
+            (digest(1), Bytes(5)),
+            (digest(2), Bytes(4)),
+            (digest(5), Bytes(5)),
+            (digest(6), Bytes(5)),
+        ]);
+        let expected = [
+            Step::ReportLost(digest(2)),
+            Step::ReportHeld(digest(5), Bytes(5)),
+            Step::Fetch(digest(4)),
+            Step::Fetch(digest(3)),
+        ];
         assert_eq!(plan_steps(&state, 1, &on_disk), expected);
     }
 }

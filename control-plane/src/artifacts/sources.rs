@@ -21,7 +21,12 @@ const MAX_CONCURRENT: usize = 1;
 pub trait SourceAnalyzer: Send + Sync + 'static {
     /// `bundle` is the artifact that `request.files` names, and `containers` is whether any node can run containers.
     /// Blocking.
-    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<SourceAnalysis, SourceAnalysisError>;
+    fn read(
+        &self,
+        bundle: File,
+        asked: &ReadFileRequest,
+        containers: bool,
+    ) -> Result<SourceAnalysis, SourceAnalysisError>;
 }
 
 /// The result of analyzing a folder.
@@ -56,15 +61,27 @@ impl std::fmt::Debug for Sources {
 
 impl Sources {
     pub fn new(reader: impl SourceAnalyzer) -> Self {
-        Sources { analyzer: Arc::new(reader), permits: Arc::new(Semaphore::new(MAX_CONCURRENT)) }
+        Sources {
+            analyzer: Arc::new(reader),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
+        }
     }
 
-    pub async fn read(&self, bundle: File, request: ReadFileRequest, containers: bool) -> Result<SourceAnalysis, SourceAnalysisError> {
+    pub async fn read(
+        &self,
+        bundle: File,
+        request: ReadFileRequest,
+        containers: bool,
+    ) -> Result<SourceAnalysis, SourceAnalysisError> {
         let _permit = self.permits.acquire().await;
         let analyzer = self.analyzer.clone();
-        let read = tokio::task::spawn_blocking(move || analyzer.read(bundle, &request, containers)).await;
+        let read =
+            tokio::task::spawn_blocking(move || analyzer.read(bundle, &request, containers)).await;
         read.unwrap_or_else(|error| {
-            Err(SourceAnalysisError { detail: format!("folder analysis was interrupted: {error}"), ..SourceAnalysisError::default() })
+            Err(SourceAnalysisError {
+                detail: format!("folder analysis was interrupted: {error}"),
+                ..SourceAnalysisError::default()
+            })
         })
     }
 }

@@ -55,7 +55,10 @@ pub struct BreakerOpen(pub Duration);
 
 impl Default for Breaker {
     fn default() -> Self {
-        Breaker { phase: Phase::Closed { failures: 0 }, pause: PAUSE }
+        Breaker {
+            phase: Phase::Closed { failures: 0 },
+            pause: PAUSE,
+        }
     }
 }
 
@@ -66,7 +69,9 @@ impl Breaker {
         match self.phase {
             Phase::Closed { .. } => return Ok(()),
             Phase::Open { until } if now < until => return Err(BreakerOpen(until - now)),
-            Phase::HalfOpen { since } if now < since + PROBE_TIMEOUT => return Err(BreakerOpen(PAUSE)),
+            Phase::HalfOpen { since } if now < since + PROBE_TIMEOUT => {
+                return Err(BreakerOpen(PAUSE));
+            }
             Phase::Open { .. } | Phase::HalfOpen { .. } => {}
         }
         self.phase = Phase::HalfOpen { since: now };
@@ -80,11 +85,19 @@ impl Breaker {
                 self.pause = PAUSE;
                 Phase::Closed { failures: 0 }
             }
-            (Phase::Closed { failures }, false) if failures + 1 < FAILURE_THRESHOLD => Phase::Closed { failures: failures + 1 },
-            (Phase::Closed { .. }, false) => Phase::Open { until: now + self.pause },
+            (Phase::Closed { failures }, false) if failures + 1 < FAILURE_THRESHOLD => {
+                Phase::Closed {
+                    failures: failures + 1,
+                }
+            }
+            (Phase::Closed { .. }, false) => Phase::Open {
+                until: now + self.pause,
+            },
             (Phase::HalfOpen { .. }, false) => {
                 self.pause = (self.pause * 2).min(PAUSE_MAX);
-                Phase::Open { until: now + self.pause }
+                Phase::Open {
+                    until: now + self.pause,
+                }
             }
             // The request was sent before the breaker opened.
             (Phase::Open { until }, false) => Phase::Open { until: *until },
@@ -134,7 +147,10 @@ mod tests {
             breaker.record(true, Duration::ZERO);
         }
         assert_eq!(breaker.state(), BreakerState::Closed);
-        assert_eq!(open_breaker().try_acquire(Duration::ZERO), Err(BreakerOpen(PAUSE)));
+        assert_eq!(
+            open_breaker().try_acquire(Duration::ZERO),
+            Err(BreakerOpen(PAUSE))
+        );
     }
 
     #[test]
@@ -142,9 +158,16 @@ mod tests {
         let mut breaker = open_breaker();
         assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
         assert_eq!(breaker.state(), BreakerState::HalfOpen);
-        assert!(breaker.try_acquire(PAUSE).is_err(), "only one probe may be in flight");
+        assert!(
+            breaker.try_acquire(PAUSE).is_err(),
+            "only one probe may be in flight"
+        );
         breaker.record(false, PAUSE);
-        assert_eq!(breaker.try_acquire(PAUSE), Err(BreakerOpen(2 * PAUSE)), "a failed probe must double the pause");
+        assert_eq!(
+            breaker.try_acquire(PAUSE),
+            Err(BreakerOpen(2 * PAUSE)),
+            "a failed probe must double the pause"
+        );
         assert_eq!(breaker.try_acquire(3 * PAUSE), Ok(()));
         breaker.record(true, 3 * PAUSE);
         assert!(breaker.is_healthy());
@@ -158,14 +181,21 @@ mod tests {
         assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
         breaker.record(true, PAUSE);
         breaker.abandon(PAUSE);
-        assert!(breaker.is_healthy(), "abandoning a request must not affect a closed breaker");
+        assert!(
+            breaker.is_healthy(),
+            "abandoning a request must not affect a closed breaker"
+        );
     }
 
     #[test]
     fn lost_probe_times_out() {
         let mut breaker = open_breaker();
         assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
-        assert!(breaker.try_acquire(PAUSE + PROBE_TIMEOUT - Duration::from_secs(1)).is_err());
+        assert!(
+            breaker
+                .try_acquire(PAUSE + PROBE_TIMEOUT - Duration::from_secs(1))
+                .is_err()
+        );
         assert_eq!(breaker.try_acquire(PAUSE + PROBE_TIMEOUT), Ok(()));
     }
 

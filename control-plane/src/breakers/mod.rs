@@ -63,8 +63,18 @@ pub struct Breakers {
 
 impl Breakers {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let open = IntGaugeVec::new(Opts::new("optimus_breakers_open", "Circuit breakers that are not closed, by downstream."), &["of"]);
-        Breakers { clock, breakers: Mutex::default(), open_gauge: open.expect("the metric name and label are valid constants") }
+        let open = IntGaugeVec::new(
+            Opts::new(
+                "optimus_breakers_open",
+                "Circuit breakers that are not closed, by downstream.",
+            ),
+            &["of"],
+        );
+        Breakers {
+            clock,
+            breakers: Mutex::default(),
+            open_gauge: open.expect("the metric name and label are valid constants"),
+        }
     }
 
     /// # Errors
@@ -85,7 +95,9 @@ impl Breakers {
         let mut breakers = self.lock();
         match breakers.get_mut(target) {
             None => Ok(()),
-            Some(breaker) => breaker.try_acquire(self.clock.monotonic()).map_err(|BreakerOpen(pause)| pause),
+            Some(breaker) => breaker
+                .try_acquire(self.clock.monotonic())
+                .map_err(|BreakerOpen(pause)| pause),
         }
     }
 
@@ -93,9 +105,15 @@ impl Breakers {
     ///
     /// # Errors
     /// Returns the time to wait if the breaker is open.
-    pub fn try_acquire_permit<'a>(&'a self, target: &'a Downstream) -> Result<BreakerPermit<'a>, Duration> {
+    pub fn try_acquire_permit<'a>(
+        &'a self,
+        target: &'a Downstream,
+    ) -> Result<BreakerPermit<'a>, Duration> {
         self.try_acquire(target)?;
-        Ok(BreakerPermit { breakers: self, downstream: Some(target) })
+        Ok(BreakerPermit {
+            breakers: self,
+            downstream: Some(target),
+        })
     }
 
     /// Records whether the downstream responded.
@@ -130,7 +148,12 @@ impl Breakers {
     }
 
     fn update_gauge(&self, breakers: &BTreeMap<Downstream, Breaker>, kind: &str) {
-        let open = breakers.iter().filter(|(target, breaker)| target.kind() == kind && breaker.state() != BreakerState::Closed).count();
+        let open = breakers
+            .iter()
+            .filter(|(target, breaker)| {
+                target.kind() == kind && breaker.state() != BreakerState::Closed
+            })
+            .count();
         self.open_gauge.with_label_values(&[kind]).set(open as i64);
     }
 
@@ -161,7 +184,9 @@ impl BreakerPermit<'_> {
 
 impl Drop for BreakerPermit<'_> {
     fn drop(&mut self) {
-        let Some(target) = self.downstream else { return };
+        let Some(target) = self.downstream else {
+            return;
+        };
         if let Some(breaker) = self.breakers.lock().get_mut(target) {
             breaker.abandon(self.breakers.clock.monotonic());
         }
@@ -172,7 +197,13 @@ impl Drop for BreakerPermit<'_> {
 /// numerous.
 pub fn guarded(store: &Store, breakers: Arc<Breakers>) -> Store {
     let server = store.status().server;
-    store.wrapped(|inner| Arc::new(GuardedConsensus { inner, breakers, server }))
+    store.wrapped(|inner| {
+        Arc::new(GuardedConsensus {
+            inner,
+            breakers,
+            server,
+        })
+    })
 }
 
 struct GuardedConsensus {
@@ -184,27 +215,45 @@ struct GuardedConsensus {
 
 impl GuardedConsensus {
     /// Sends a request to the leader if its breaker allows it. On the leader itself, the breaker is bypassed.
-    async fn with_breaker<T>(&self, request: impl Future<Output = Result<T, ProposeError>>) -> Result<T, ProposeError> {
+    async fn with_breaker<T>(
+        &self,
+        request: impl Future<Output = Result<T, ProposeError>>,
+    ) -> Result<T, ProposeError> {
         let leader = self.inner.leader();
         if leader == Some(self.server) {
             return request.await;
         }
         let leader = Downstream::Leader(leader);
         let permit =
-            self.breakers.try_acquire_permit(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
+            self.breakers
+                .try_acquire_permit(&leader)
+                .map_err(|pause| ProposeError::NoLeader {
+                    retry_after: Span::from(pause),
+                })?;
         let result = request.await;
         // "Overloaded" and "stopping" count as responses.
-        let no_response = matches!(result, Err(ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::TimedOut(_)));
+        let no_response = matches!(
+            result,
+            Err(ProposeError::NoLeader { .. }
+                | ProposeError::Unknown { .. }
+                | ProposeError::TimedOut(_))
+        );
         permit.record(!no_response);
         result
     }
 }
 
 impl Consensus for GuardedConsensus {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(self.with_breaker(self.inner.propose(proposal)))
     }
-    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose_as_leader(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         self.inner.propose_as_leader(proposal)
     }
     fn is_up_to_date(&self) -> bool {
@@ -244,14 +293,21 @@ mod tests {
     /// Fake follower whose leader never responds.
     struct SilentLeader(std::sync::atomic::AtomicU32, std::sync::atomic::AtomicU64);
     impl Consensus for SilentLeader {
-        fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        fn propose(
+            &self,
+            _: Proposal,
+        ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
             Box::pin(async { Ok(ApplyResult::Done { index: 1 }) })
         }
-        fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
+        fn linearizable(
+            &self,
+        ) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
             Box::pin(async {
                 self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 tokio::task::yield_now().await;
-                Err(ProposeError::NoLeader { retry_after: Span::secs(1) })
+                Err(ProposeError::NoLeader {
+                    retry_after: Span::secs(1),
+                })
             })
         }
         fn state(&self) -> Arc<State> {
@@ -261,7 +317,10 @@ mod tests {
             watch::channel(0).1
         }
         fn status(&self) -> ConsensusStatus {
-            ConsensusStatus { leader: Some(self.1.load(std::sync::atomic::Ordering::Relaxed)), ..ConsensusStatus::default() }
+            ConsensusStatus {
+                leader: Some(self.1.load(std::sync::atomic::Ordering::Relaxed)),
+                ..ConsensusStatus::default()
+            }
         }
     }
 
@@ -273,14 +332,27 @@ mod tests {
         breakers.register(&Registry::new()).unwrap();
         let store = guarded(&Store::new(silent.clone(), env), breakers.clone());
         for _ in 0..3 * FAILURE_THRESHOLD {
-            assert!(matches!(store.read_barrier().await, Err(ProposeError::NoLeader { .. })));
+            assert!(matches!(
+                store.read_barrier().await,
+                Err(ProposeError::NoLeader { .. })
+            ));
         }
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD, "an open breaker must not let requests through");
-        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
+        assert_eq!(
+            silent.0.load(std::sync::atomic::Ordering::Relaxed),
+            FAILURE_THRESHOLD,
+            "an open breaker must not let requests through"
+        );
+        assert_eq!(
+            breakers.open(),
+            [(Downstream::Leader(Some(2)), BreakerState::Open)]
+        );
         // A new leader is tried immediately.
         silent.1.store(3, std::sync::atomic::Ordering::Relaxed);
         assert!(store.read_barrier().await.is_err());
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD + 1);
+        assert_eq!(
+            silent.0.load(std::sync::atomic::Ordering::Relaxed),
+            FAILURE_THRESHOLD + 1
+        );
         assert!(breakers.open().is_empty());
     }
 
@@ -302,16 +374,30 @@ mod tests {
     #[tokio::test]
     async fn cancelled_probe_does_not_block_other_requests() {
         let clock = Arc::new(ManualClock::default());
-        let env = Env { clock: clock.clone(), ..HostEnv::new() };
+        let env = Env {
+            clock: clock.clone(),
+            ..HostEnv::new()
+        };
         let breakers = Arc::new(Breakers::new(env.clock.clone()));
-        let store = guarded(&Store::new(Arc::new(SilentLeader(Default::default(), 2.into())), env), breakers.clone());
+        let store = guarded(
+            &Store::new(Arc::new(SilentLeader(Default::default(), 2.into())), env),
+            breakers.clone(),
+        );
         for _ in 0..FAILURE_THRESHOLD {
             assert!(store.read_barrier().await.is_err());
         }
-        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
-        clock.0.store(PAUSE.as_secs(), std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(
+            breakers.open(),
+            [(Downstream::Leader(Some(2)), BreakerState::Open)]
+        );
+        clock
+            .0
+            .store(PAUSE.as_secs(), std::sync::atomic::Ordering::Relaxed);
         for _ in 0..3 {
-            assert!(store.read_barrier().now_or_never().is_none(), "a cancelled probe must not block the next request");
+            assert!(
+                store.read_barrier().now_or_never().is_none(),
+                "a cancelled probe must not block the next request"
+            );
         }
     }
 }

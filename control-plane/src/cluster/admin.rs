@@ -117,20 +117,26 @@ enum Reply {
 
 /// Returns the reply to `body` if it is a `Rates` request from server `from`.
 pub fn handle_rates_request(from: u64, body: &[u8], rate_limits: &RateLimitSync) -> Option<Bytes> {
-    let Ok(Request::Rates(counts)) = codec::from_msgpack(body) else { return None };
+    let Ok(Request::Rates(counts)) = codec::from_msgpack(body) else {
+        return None;
+    };
     Some(codec::to_msgpack(&Reply::Rates(rate_limits.exchange(from, counts))).into())
 }
 
 /// Returns the reply to `body` if it announces the new address of server `from`.
 pub fn handle_address_request(from: u64, body: &[u8], hints: &AddressHints) -> Option<Bytes> {
-    let Ok(Request::Address(address)) = codec::from_msgpack(body) else { return None };
+    let Ok(Request::Address(address)) = codec::from_msgpack(body) else {
+        return None;
+    };
     hints.set_announced(from, address);
     Some(Bytes::new())
 }
 
 /// Returns the reply to `body` if it asks this server to store a root key.
 pub fn handle_root_key_request(body: &[u8], identity: &Identity) -> Option<Bytes> {
-    let Ok(Request::HoldRootKey(text)) = codec::from_msgpack(body) else { return None };
+    let Ok(Request::HoldRootKey(text)) = codec::from_msgpack(body) else {
+        return None;
+    };
     let reply = match identity.stage_root_key(&text.0) {
         Ok(fingerprint) => Reply::Held(fingerprint),
         Err(error) => Reply::Refused(ErrorChain(&error).to_string()),
@@ -149,10 +155,23 @@ pub struct ServerAdmin<M: Machine> {
 
 impl<M: Machine> ServerAdmin<M> {
     async fn distribute_root_key(&self) -> Result<Rewrap, AdminError> {
-        let state = self.store.read().await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
-        let (key, mut rewrap) = self.identity.next_root_key(&state).map_err(|e| AdminError::Refused(ErrorChain(&e).to_string()))?;
-        let body = Bytes::from(codec::to_msgpack(&Request::HoldRootKey(Secret(key.to_text().as_bytes().to_vec()))));
-        for row in state.servers.values().filter(|row| row.id != self.identity.server()) {
+        let state = self
+            .store
+            .read()
+            .await
+            .map_err(|e| AdminError::NoLeader(e.to_string()))?;
+        let (key, mut rewrap) = self
+            .identity
+            .next_root_key(&state)
+            .map_err(|e| AdminError::Refused(ErrorChain(&e).to_string()))?;
+        let body = Bytes::from(codec::to_msgpack(&Request::HoldRootKey(Secret(
+            key.to_text().as_bytes().to_vec(),
+        ))));
+        for row in state
+            .servers
+            .values()
+            .filter(|row| row.id != self.identity.server())
+        {
             let server = format!("server {} ({})", row.id, row.name);
             let not_accepted = |why: String| {
                 AdminError::Refused(format!(
@@ -167,7 +186,9 @@ impl<M: Machine> ServerAdmin<M> {
                 .await
                 .map_err(|e| not_accepted(e.to_string()))?;
             match codec::from_msgpack(&response) {
-                Ok(Reply::Held(fingerprint)) if fingerprint == rewrap.root_key => rewrap.holders.push(row.id),
+                Ok(Reply::Held(fingerprint)) if fingerprint == rewrap.root_key => {
+                    rewrap.holders.push(row.id)
+                }
                 Ok(Reply::Refused(why)) => return Err(not_accepted(why)),
                 _ => return Err(not_accepted("unexpected response".into())),
             }
@@ -195,10 +216,16 @@ impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
                 return Ok(self.rate_limits.exchange(self.identity.server(), counts));
             }
             let body = Bytes::from(codec::to_msgpack(&Request::Rates(counts)));
-            let response = self.raft.0.call_leader(PeerRpc::Admin, body, REPORT_TIMEOUT).await;
+            let response = self
+                .raft
+                .0
+                .call_leader(PeerRpc::Admin, body, REPORT_TIMEOUT)
+                .await;
             match codec::from_msgpack(&response.map_err(|e| AdminError::NoLeader(e.to_string()))?) {
                 Ok(Reply::Rates(others)) => Ok(others),
-                _ => Err(AdminError::Refused("the leader does not support shared rate limits".into())),
+                _ => Err(AdminError::Refused(
+                    "the leader does not support shared rate limits".into(),
+                )),
             }
         })
     }
@@ -206,7 +233,8 @@ impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
 
 /// Returns `now` as the reply to `body` if it asks for this server's wall clock.
 pub fn handle_clock_request(body: &[u8], now: Timestamp) -> Option<Bytes> {
-    matches!(codec::from_msgpack(body), Ok(Request::Clock)).then(|| codec::to_msgpack(&Reply::Clock(now)).into())
+    matches!(codec::from_msgpack(body), Ok(Request::Clock))
+        .then(|| codec::to_msgpack(&Reply::Clock(now)).into())
 }
 
 /// The administration operations that need only a Raft node.
@@ -219,9 +247,9 @@ impl<M: Machine> RaftAdmin<M> {
         }
         let body = Bytes::from(codec::to_msgpack(&request));
         match self.0.call_leader(PeerRpc::Admin, body, timeout).await {
-            Ok(bytes) => {
-                codec::from_msgpack(&bytes).map_err(|e| AdminError::Refused(format!("failed to decode the leader's response: {e}")))
-            }
+            Ok(bytes) => codec::from_msgpack(&bytes).map_err(|e| {
+                AdminError::Refused(format!("failed to decode the leader's response: {e}"))
+            }),
             Err(error) => Err(AdminError::NoLeader(error.to_string())),
         }
     }
@@ -234,32 +262,58 @@ impl<M: Machine> RaftAdmin<M> {
         let probe = async |id: u64| {
             let me = id == status.node_id;
             // Any response shows that the server is alive, even if it is still starting.
-            let is_alive = me || self.0.call_peer(id, PeerRpc::Admin, body.clone(), PROBE_TIMEOUT).await.is_ok();
-            MemberReport { id, voter: status.voters.contains(&id), silent_ms: is_alive.then_some(0), lag: None }
+            let is_alive = me
+                || self
+                    .0
+                    .call_peer(id, PeerRpc::Admin, body.clone(), PROBE_TIMEOUT)
+                    .await
+                    .is_ok();
+            MemberReport {
+                id,
+                voter: status.voters.contains(&id),
+                silent_ms: is_alive.then_some(0),
+                lag: None,
+            }
         };
-        let members = futures_util::future::join_all(status.members.keys().map(|id| probe(*id))).await;
-        ClusterReport { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
+        let members =
+            futures_util::future::join_all(status.members.keys().map(|id| probe(*id))).await;
+        ClusterReport {
+            leader: 0,
+            term: status.term,
+            last_log: status.last_log.unwrap_or(0),
+            members,
+        }
     }
 
     /// Sends this server's address to `server`. Returns whether it was accepted; older servers reject the request.
     pub async fn announce_address(&self, server: u64, address: &str, timeout: Duration) -> bool {
         let body = Bytes::from(codec::to_msgpack(&Request::Address(address.to_owned())));
-        self.0.call_peer(server, PeerRpc::Admin, body, timeout).await.is_ok()
+        self.0
+            .call_peer(server, PeerRpc::Admin, body, timeout)
+            .await
+            .is_ok()
     }
 
     /// Queries the wall clock of the leader, which must be another server.
     pub async fn leader_clock(&self, timeout: Duration) -> Result<Timestamp, AdminError> {
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
-        let bytes = self.0.call_leader(PeerRpc::Admin, body, timeout).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
+        let bytes = self
+            .0
+            .call_leader(PeerRpc::Admin, body, timeout)
+            .await
+            .map_err(|e| AdminError::NoLeader(e.to_string()))?;
         match codec::from_msgpack(&bytes) {
             Ok(Reply::Clock(at)) => Ok(at),
-            _ => Err(AdminError::Refused("the leader did not report its time".into())),
+            _ => Err(AdminError::Refused(
+                "the leader did not report its time".into(),
+            )),
         }
     }
 
     /// Handles a request from a peer that believes this server is the leader.
     pub async fn handle(&self, body: &[u8]) -> Result<Bytes, PeerError> {
-        let request = codec::from_msgpack(body).map_err(|e| PeerError::Refused(format!("admin request: {e}")))?;
+        let request = codec::from_msgpack(body)
+            .map_err(|e| PeerError::Refused(format!("admin request: {e}")))?;
         Ok(codec::to_msgpack(&self.execute(request).await).into())
     }
 
@@ -286,7 +340,9 @@ impl<M: Machine> ClusterAdmin for RaftAdmin<M> {
         Box::pin(async {
             match self.call_leader(Request::Report, REPORT_TIMEOUT).await {
                 Ok(Reply::Report(report)) => Ok(report),
-                Ok(Reply::NotLeader) | Err(AdminError::NoLeader(_)) => Ok(self.probe_members().await),
+                Ok(Reply::NotLeader) | Err(AdminError::NoLeader(_)) => {
+                    Ok(self.probe_members().await)
+                }
                 Ok(other) => Err(unexpected(other)),
                 Err(error) => Err(error),
             }
@@ -295,7 +351,10 @@ impl<M: Machine> ClusterAdmin for RaftAdmin<M> {
 
     fn transfer(&self, to: Option<u64>) -> AdminFuture<'_, u64> {
         Box::pin(async move {
-            match self.call_leader(Request::Transfer { to }, REQUEST_TIMEOUT).await? {
+            match self
+                .call_leader(Request::Transfer { to }, REQUEST_TIMEOUT)
+                .await?
+            {
                 Reply::Leader(leader) => Ok(leader),
                 other => Err(unexpected(other)),
             }
@@ -305,11 +364,15 @@ impl<M: Machine> ClusterAdmin for RaftAdmin<M> {
 
 fn unexpected(reply: Reply) -> AdminError {
     match reply {
-        Reply::NotLeader => AdminError::NoLeader("the contacted server is no longer the leader".into()),
-        Reply::Refused(why) => AdminError::Refused(why),
-        Reply::Report(_) | Reply::Leader(_) | Reply::Clock(_) | Reply::Held(_) | Reply::Rates(_) => {
-            AdminError::Refused("unexpected response from the leader".into())
+        Reply::NotLeader => {
+            AdminError::NoLeader("the contacted server is no longer the leader".into())
         }
+        Reply::Refused(why) => AdminError::Refused(why),
+        Reply::Report(_)
+        | Reply::Leader(_)
+        | Reply::Clock(_)
+        | Reply::Held(_)
+        | Reply::Rates(_) => AdminError::Refused("unexpected response from the leader".into()),
     }
 }
 
@@ -320,11 +383,29 @@ fn report_from_status(status: &optimus_raft::Status) -> ClusterReport {
         MemberReport {
             id: *id,
             voter: status.voters.contains(id),
-            silent_ms: if me { Some(0) } else { status.contact_age_ms.get(id).copied() },
-            lag: if me { Some(0) } else { status.replicated.get(id).copied().flatten().map(|at| end.saturating_sub(at)) },
+            silent_ms: if me {
+                Some(0)
+            } else {
+                status.contact_age_ms.get(id).copied()
+            },
+            lag: if me {
+                Some(0)
+            } else {
+                status
+                    .replicated
+                    .get(id)
+                    .copied()
+                    .flatten()
+                    .map(|at| end.saturating_sub(at))
+            },
         }
     };
-    ClusterReport { leader: status.node_id, term: status.term, last_log: end, members: status.members.keys().map(member).collect() }
+    ClusterReport {
+        leader: status.node_id,
+        term: status.term,
+        last_log: end,
+        members: status.members.keys().map(member).collect(),
+    }
 }
 
 /// Combines the leader's report with the state. Returns `None` before the cluster exists.
@@ -383,12 +464,26 @@ const MAX_NODES_LISTED: usize = 5;
 fn recovery_hold_warning(state: &State) -> Option<String> {
     let hold = state.cluster.as_ref()?.recovery_hold.as_ref()?;
     let mut nodes: BTreeMap<NodeId, usize> = BTreeMap::new();
-    hold.unknown_allocs.iter().for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
-    let name = |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.facts.name.clone());
-    let per_node: Vec<String> = nodes.iter().take(MAX_NODES_LISTED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
+    hold.unknown_allocs
+        .iter()
+        .for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
+    let name = |id: &NodeId| {
+        state
+            .nodes
+            .get(id)
+            .map_or_else(|| id.to_string(), |node| node.facts.name.clone())
+    };
+    let per_node: Vec<String> = nodes
+        .iter()
+        .take(MAX_NODES_LISTED)
+        .map(|(node, count)| format!("{count} on {}", name(node)))
+        .collect();
     let unknown_replicas = match hold.unknown_allocs.len() {
         0 => "no unknown replicas are running".to_owned(),
-        count => format!("resuming will stop unknown replicas ({count} in total): {}", per_node.join(", ")),
+        count => format!(
+            "resuming will stop unknown replicas ({count} in total): {}",
+            per_node.join(", ")
+        ),
     };
     Some(format!(
         "the cluster was restored at {} and is paused until you run `optimus cluster resume`; on the nodes that have reconnected, \
@@ -399,7 +494,8 @@ fn recovery_hold_warning(state: &State) -> Option<String> {
 
 /// Warns that, without a recovery key, losing the servers would make the backups unreadable.
 fn recovery_key_warning(state: &State) -> Option<String> {
-    let is_at_risk = state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
+    let is_at_risk =
+        state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
     is_at_risk.then(|| {
         "there is no recovery key, so backups cannot be decrypted if these servers are lost; create one with `optimus backup keys \
          create`"
@@ -431,8 +527,15 @@ const MAX_CLOCKS_LISTED: usize = 5;
 
 /// Warns about servers and nodes with clock skew, largest first.
 fn clock_skew_warnings(state: &State) -> Vec<String> {
-    let servers = state.servers.values().filter_map(|s| Some((format!("server {} ({})", s.id, s.name), s.clock_skew_ms?)));
-    let nodes = state.nodes.values().filter(|n| n.up).filter_map(|n| Some((n.facts.name.clone(), n.clock_skew_ms?)));
+    let servers = state
+        .servers
+        .values()
+        .filter_map(|s| Some((format!("server {} ({})", s.id, s.name), s.clock_skew_ms?)));
+    let nodes = state
+        .nodes
+        .values()
+        .filter(|n| n.up)
+        .filter_map(|n| Some((n.facts.name.clone(), n.clock_skew_ms?)));
     let mut skewed: Vec<(String, i64)> = servers.chain(nodes).collect();
     skewed.sort_by_key(|(_, skew)| std::cmp::Reverse(skew.unsigned_abs()));
     let more = skewed.len().saturating_sub(MAX_CLOCKS_LISTED);
@@ -442,14 +545,28 @@ fn clock_skew_warnings(state: &State) -> Vec<String> {
         .map(|(who, skew)| format!("the clock of {who} is {}", clock_skew::format_skew(*skew)))
         .collect();
     if more > 0 {
-        out.push(format!("{more} more clocks are skewed; run `optimus nodes` for details"));
+        out.push(format!(
+            "{more} more clocks are skewed; run `optimus nodes` for details"
+        ));
     }
     out
 }
 
-fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterReport) -> Vec<String> {
-    let voters: Vec<u64> = report.members.iter().filter(|m| m.voter).map(|m| m.id).collect();
-    let dead: Vec<&ServerView> = servers.iter().filter(|s| voters.contains(&s.id) && !s.alive).collect();
+fn membership_warnings(
+    version: u32,
+    servers: &[ServerView],
+    report: &ClusterReport,
+) -> Vec<String> {
+    let voters: Vec<u64> = report
+        .members
+        .iter()
+        .filter(|m| m.voter)
+        .map(|m| m.id)
+        .collect();
+    let dead: Vec<&ServerView> = servers
+        .iter()
+        .filter(|s| voters.contains(&s.id) && !s.alive)
+        .collect();
     let mut out = Vec::new();
     let spare = voters.len().saturating_sub(1) / 2;
     let needed = voters.len() / 2 + 1;
@@ -465,12 +582,21 @@ fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterRep
         out.push("the cluster has no leader; an election takes a few seconds".to_owned());
     }
     match voters.len() {
-        2 => out.push("the cluster has 2 voting servers: losing either blocks all changes; add a third".to_owned()),
-        4 => out.push("4 voting servers tolerate only one failure, the same as 3; add a fifth or remove one".to_owned()),
+        2 => out.push(
+            "the cluster has 2 voting servers: losing either blocks all changes; add a third"
+                .to_owned(),
+        ),
+        4 => out.push(
+            "4 voting servers tolerate only one failure, the same as 3; add a fifth or remove one"
+                .to_owned(),
+        ),
         _ => {}
     }
     for server in &dead {
-        out.push(format!("server {} ({}) is not responding", server.id, server.name));
+        out.push(format!(
+            "server {} ({}) is not responding",
+            server.id, server.name
+        ));
     }
     if !dead.is_empty() && reachable >= needed && dead.len() >= spare {
         let more = spare.saturating_sub(dead.len());
@@ -529,32 +655,120 @@ mod tests {
         };
         let mut state = State::default();
         state.cluster = Some(cluster);
-        state.servers = [row(1, false), row(2, false), row(3, true), row(9, false)].into_iter().collect();
-        let member = |id, voter, silent_ms| MemberReport { id, voter, silent_ms, lag: Some(0) };
-        let members = vec![member(1, true, Some(0)), member(2, true, Some(60_000)), member(3, true, Some(10))];
-        let cluster_view =
-            view(&state, &ClusterReport { leader: 1, term: 4, last_log: 10, members }).unwrap_or_else(|| panic!("a cluster"));
-        let roles: Vec<_> = cluster_view.servers.iter().map(|s| (s.id, s.role, s.alive)).collect();
+        state.servers = [row(1, false), row(2, false), row(3, true), row(9, false)]
+            .into_iter()
+            .collect();
+        let member = |id, voter, silent_ms| MemberReport {
+            id,
+            voter,
+            silent_ms,
+            lag: Some(0),
+        };
+        let members = vec![
+            member(1, true, Some(0)),
+            member(2, true, Some(60_000)),
+            member(3, true, Some(10)),
+        ];
+        let cluster_view = view(
+            &state,
+            &ClusterReport {
+                leader: 1,
+                term: 4,
+                last_log: 10,
+                members,
+            },
+        )
+        .unwrap_or_else(|| panic!("a cluster"));
+        let roles: Vec<_> = cluster_view
+            .servers
+            .iter()
+            .map(|s| (s.id, s.role, s.alive))
+            .collect();
         use ServerRole::*;
-        assert_eq!(roles, [(1, Leader, true), (2, Voter, false), (3, Leaving, true), (9, Joining, false)]);
-        assert_eq!(cluster_view.warnings, ["server 2 (s2) is not responding", "losing one more server will block all changes"]);
-        let alone = vec![member(1, true, Some(0)), member(2, true, None), member(3, true, None)];
-        let cluster_view =
-            view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: alone }).unwrap_or_else(|| panic!("a cluster"));
-        assert_eq!((cluster_view.leader, cluster_view.servers[0].role), (None, Voter));
+        assert_eq!(
+            roles,
+            [
+                (1, Leader, true),
+                (2, Voter, false),
+                (3, Leaving, true),
+                (9, Joining, false)
+            ]
+        );
+        assert_eq!(
+            cluster_view.warnings,
+            [
+                "server 2 (s2) is not responding",
+                "losing one more server will block all changes"
+            ]
+        );
+        let alone = vec![
+            member(1, true, Some(0)),
+            member(2, true, None),
+            member(3, true, None),
+        ];
+        let cluster_view = view(
+            &state,
+            &ClusterReport {
+                leader: 0,
+                term: 4,
+                last_log: 10,
+                members: alone,
+            },
+        )
+        .unwrap_or_else(|| panic!("a cluster"));
+        assert_eq!(
+            (cluster_view.leader, cluster_view.servers[0].role),
+            (None, Voter)
+        );
         assert!(
-            cluster_view.warnings[0].starts_with("no quorum: 1 of 3 voting servers are reachable and 2 are required"),
+            cluster_view.warnings[0]
+                .starts_with("no quorum: 1 of 3 voting servers are reachable and 2 are required"),
             "{:?}",
             cluster_view.warnings
         );
-        assert_eq!(cluster_view.warnings.len(), 3, "there must be no warning about one more failure without a quorum");
-        let electing = vec![member(1, true, Some(0)), member(2, true, Some(0)), member(3, true, None)];
-        let cluster_view =
-            view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: electing }).unwrap_or_else(|| panic!("a cluster"));
-        assert!(cluster_view.warnings.iter().any(|w| w.starts_with("the cluster has no leader")), "{:?}", cluster_view.warnings);
+        assert_eq!(
+            cluster_view.warnings.len(),
+            3,
+            "there must be no warning about one more failure without a quorum"
+        );
+        let electing = vec![
+            member(1, true, Some(0)),
+            member(2, true, Some(0)),
+            member(3, true, None),
+        ];
+        let cluster_view = view(
+            &state,
+            &ClusterReport {
+                leader: 0,
+                term: 4,
+                last_log: 10,
+                members: electing,
+            },
+        )
+        .unwrap_or_else(|| panic!("a cluster"));
+        assert!(
+            cluster_view
+                .warnings
+                .iter()
+                .any(|w| w.starts_with("the cluster has no leader")),
+            "{:?}",
+            cluster_view.warnings
+        );
         let two = vec![member(1, true, Some(0)), member(2, true, Some(0))];
-        let cluster_view =
-            view(&state, &ClusterReport { leader: 1, term: 4, last_log: 10, members: two }).unwrap_or_else(|| panic!("a cluster"));
-        assert!(cluster_view.warnings[0].contains("add a third"), "{:?}", cluster_view.warnings);
+        let cluster_view = view(
+            &state,
+            &ClusterReport {
+                leader: 1,
+                term: 4,
+                last_log: 10,
+                members: two,
+            },
+        )
+        .unwrap_or_else(|| panic!("a cluster"));
+        assert!(
+            cluster_view.warnings[0].contains("add a third"),
+            "{:?}",
+            cluster_view.warnings
+        );
     }
 }

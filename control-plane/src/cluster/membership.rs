@@ -65,7 +65,13 @@ impl MembershipView {
     /// Returns how long a member has been silent, counting only this leadership. Before it, this server sent no
     /// requests, and a response may date from an earlier term.
     fn silent_for(&self, id: u64) -> Duration {
-        if id == self.me { Duration::ZERO } else { self.silence.get(&id).map_or(self.leader_for, |silent| self.leader_for.min(*silent)) }
+        if id == self.me {
+            Duration::ZERO
+        } else {
+            self.silence
+                .get(&id)
+                .map_or(self.leader_for, |silent| self.leader_for.min(*silent))
+        }
     }
 
     fn is_alive(&self, id: u64) -> bool {
@@ -89,7 +95,8 @@ pub(crate) fn decide(v: &MembershipView) -> Option<Step> {
         if let Some(id) = v.learners.iter().find(|id| leaving(id) && can_remove(id)) {
             return Some(Step::RemoveLearner(*id));
         }
-        let mut remaining: BTreeSet<u64> = v.voters.iter().copied().filter(|id| !leaving(id)).collect();
+        let mut remaining: BTreeSet<u64> =
+            v.voters.iter().copied().filter(|id| !leaving(id)).collect();
         if remaining.len() < v.voters.len() && !remaining.is_empty() {
             // The leader goes last. Otherwise two leaving servers could transfer leadership back and forth forever.
             if remaining.len() + 1 < v.voters.len() && leaving(&v.me) {
@@ -98,7 +105,11 @@ pub(crate) fn decide(v: &MembershipView) -> Option<Step> {
             // A majority of the remaining voters must be alive to commit the change.
             let alive = remaining.iter().filter(|id| v.is_alive(**id)).count();
             if alive * 2 > remaining.len() {
-                return Some(if remaining.contains(&v.me) { Step::SetVoters(remaining) } else { Step::HandOver });
+                return Some(if remaining.contains(&v.me) {
+                    Step::SetVoters(remaining)
+                } else {
+                    Step::HandOver
+                });
             }
         }
     }
@@ -107,15 +118,29 @@ pub(crate) fn decide(v: &MembershipView) -> Option<Step> {
     if v.changing && !is_injected("change-half-done") {
         return Some(Step::SetVoters(v.voters.clone()));
     }
-    if let Some(id) = v.servers.iter().find(|(id, (leaving, _))| *leaving && !member(id)).map(|(id, _)| *id) {
+    if let Some(id) = v
+        .servers
+        .iter()
+        .find(|(id, (leaving, _))| *leaving && !member(id))
+        .map(|(id, _)| *id)
+    {
         return Some(Step::ForgetServer(id));
     }
 
     // Additions.
-    if let Some(id) = v.servers.iter().find(|(id, (leaving, _))| !*leaving && !member(id)).map(|(id, _)| *id) {
+    if let Some(id) = v
+        .servers
+        .iter()
+        .find(|(id, (leaving, _))| !*leaving && !member(id))
+        .map(|(id, _)| *id)
+    {
         return Some(Step::AddLearner(id));
     }
-    let ready = |id: &&u64| !leaving(id) && v.is_alive(**id) && v.behind.get(id).is_some_and(|b| *b <= MAX_PROMOTION_LAG);
+    let ready = |id: &&u64| {
+        !leaving(id)
+            && v.is_alive(**id)
+            && v.behind.get(id).is_some_and(|b| *b <= MAX_PROMOTION_LAG)
+    };
     if v.voters.len() < VOTERS_MAX
         && let Some(id) = v.learners.iter().find(ready)
     {
@@ -130,12 +155,15 @@ pub(crate) fn decide(v: &MembershipView) -> Option<Step> {
     if alive >= MIN_LIVE_VOTERS {
         let replaced = |id: u64, silent: Duration| {
             let joined_since = |(leaving, joined): &(bool, Duration)| !*leaving && *joined < silent;
-            let newer = |other: &u64| *other != id && v.is_alive(*other) && v.servers.get(other).is_some_and(joined_since);
+            let newer = |other: &u64| {
+                *other != id && v.is_alive(*other) && v.servers.get(other).is_some_and(joined_since)
+            };
             v.voters.iter().chain(&v.learners).any(newer)
         };
         let dead = v.voters.iter().copied().find(|id| {
             let silent = v.silent_for(*id);
-            !v.is_alive(*id) && (silent > DEAD_AFTER || (silent > REPLACED_AFTER && replaced(*id, silent)))
+            !v.is_alive(*id)
+                && (silent > DEAD_AFTER || (silent > REPLACED_AFTER && replaced(*id, silent)))
         });
         if let Some(id) = dead {
             return Some(Step::RemoveServer(id));
@@ -156,18 +184,25 @@ pub(crate) struct Tenure {
 
 impl Tenure {
     pub fn new(now: Duration) -> Self {
-        Tenure { began: now, last_pass: now, joined: BTreeMap::new() }
+        Tenure {
+            began: now,
+            last_pass: now,
+            joined: BTreeMap::new(),
+        }
     }
 
     pub fn observe(&mut self, now: Duration, servers: impl Iterator<Item = u64>) {
         let before = self.last_pass;
-        self.joined = servers.map(|id| (id, self.joined.get(&id).copied().unwrap_or(before))).collect();
+        self.joined = servers
+            .map(|id| (id, self.joined.get(&id).copied().unwrap_or(before)))
+            .collect();
         self.last_pass = now;
     }
 
     /// Returns an upper bound on the time since a server joined.
     fn since_joined(&self, id: u64) -> Duration {
-        self.last_pass.saturating_sub(self.joined.get(&id).copied().unwrap_or(self.began))
+        self.last_pass
+            .saturating_sub(self.joined.get(&id).copied().unwrap_or(self.began))
     }
 }
 
@@ -177,15 +212,40 @@ pub(crate) fn view(state: &State, status: &Status, tenure: &Tenure) -> Membershi
     let end = status.last_log.unwrap_or(0);
     MembershipView {
         me: status.node_id,
-        servers: state.servers.iter().map(|(id, row)| (*id, (row.leaving, tenure.since_joined(*id)))).collect(),
-        learners: status.members.keys().copied().filter(|id| !voters.contains(id)).collect(),
+        servers: state
+            .servers
+            .iter()
+            .map(|(id, row)| (*id, (row.leaving, tenure.since_joined(*id))))
+            .collect(),
+        learners: status
+            .members
+            .keys()
+            .copied()
+            .filter(|id| !voters.contains(id))
+            .collect(),
         voters,
         changing: status.changing,
-        up_to_date: status.replicated.iter().filter(|(_, at)| **at >= status.members_since).map(|(id, _)| *id).collect(),
-        behind: status.replicated.iter().filter_map(|(id, at)| Some((*id, end.saturating_sub((*at)?)))).collect(),
-        silence: status.contact_age_ms.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))).collect(),
+        up_to_date: status
+            .replicated
+            .iter()
+            .filter(|(_, at)| **at >= status.members_since)
+            .map(|(id, _)| *id)
+            .collect(),
+        behind: status
+            .replicated
+            .iter()
+            .filter_map(|(id, at)| Some((*id, end.saturating_sub((*at)?))))
+            .collect(),
+        silence: status
+            .contact_age_ms
+            .iter()
+            .map(|(id, ms)| (*id, Duration::from_millis(*ms)))
+            .collect(),
         leader_for: tenure.last_pass.saturating_sub(tenure.began),
-        version: (state.cluster.as_ref().map_or(u32::MAX, |c| c.version), state.servers.values().map(|s| s.level).min().unwrap_or(0)),
+        version: (
+            state.cluster.as_ref().map_or(u32::MAX, |c| c.version),
+            state.servers.values().map(|s| s.level).min().unwrap_or(0),
+        ),
     }
 }
 
@@ -202,7 +262,11 @@ mod tests {
             me: 1,
             servers: voters.iter().map(|id| (*id, (false, LONG))).collect(),
             voters: voters.iter().copied().collect(),
-            silence: voters.iter().filter(|id| **id != 1).map(|id| (*id, Duration::ZERO)).collect(),
+            silence: voters
+                .iter()
+                .filter(|id| **id != 1)
+                .map(|id| (*id, Duration::ZERO))
+                .collect(),
             leader_for: LONG,
             version: (2, 2),
             ..MembershipView::default()
@@ -220,14 +284,22 @@ mod tests {
         v.servers.insert(5, (false, Duration::ZERO));
         assert_eq!(decide(&v), Some(Step::AddLearner(5)));
         v.learners.insert(5);
-        assert_eq!(decide(&v), None, "a learner that has never responded must not be promoted");
+        assert_eq!(
+            decide(&v),
+            None,
+            "a learner that has never responded must not be promoted"
+        );
         v.silence.insert(5, Duration::ZERO);
         v.behind.insert(5, MAX_PROMOTION_LAG + 1);
         assert_eq!(decide(&v), None, "behind");
         v.behind.insert(5, MAX_PROMOTION_LAG);
         assert_eq!(decide(&v), voters(&[1, 5]));
         v.silence.insert(5, ALIVE_WINDOW + Duration::from_millis(1));
-        assert_eq!(decide(&v), None, "an unresponsive learner must not be promoted");
+        assert_eq!(
+            decide(&v),
+            None,
+            "an unresponsive learner must not be promoted"
+        );
     }
 
     #[test]
@@ -252,9 +324,17 @@ mod tests {
         v.changing = true;
         assert_eq!(decide(&v), voters(&[1, 2, 3]));
         v.servers.insert(3, (true, LONG));
-        assert_eq!(decide(&v), voters(&[1, 2]), "a leaving server must lose its vote");
+        assert_eq!(
+            decide(&v),
+            voters(&[1, 2]),
+            "a leaving server must lose its vote"
+        );
         v.silence.insert(2, Duration::from_secs(60));
-        assert_eq!(decide(&v), voters(&[1, 2, 3]), "server 3 must stay, because server 1 alone is not a majority of 1 and 2");
+        assert_eq!(
+            decide(&v),
+            voters(&[1, 2, 3]),
+            "server 3 must stay, because server 1 alone is not a majority of 1 and 2"
+        );
     }
 
     #[test]
@@ -269,9 +349,17 @@ mod tests {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
         v.servers.insert(1, (true, LONG));
         v.servers.insert(2, (true, LONG));
-        assert_eq!(decide(&v), voters(&[1, 3, 4, 5]), "server 2 must be removed first, or it could transfer leadership back to 1");
+        assert_eq!(
+            decide(&v),
+            voters(&[1, 3, 4, 5]),
+            "server 2 must be removed first, or it could transfer leadership back to 1"
+        );
         v.voters.remove(&2);
-        assert_eq!(decide(&v), Some(Step::HandOver), "the leader must transfer leadership to a remaining server");
+        assert_eq!(
+            decide(&v),
+            Some(Step::HandOver),
+            "the leader must transfer leadership to a remaining server"
+        );
     }
 
     #[test]
@@ -281,12 +369,20 @@ mod tests {
         v.learners.insert(2);
         v.silence.insert(2, Duration::ZERO);
         v.behind.insert(2, 1);
-        assert_eq!(decide(&v), None, "a demoted server must be neither removed nor promoted yet");
+        assert_eq!(
+            decide(&v),
+            None,
+            "a demoted server must be neither removed nor promoted yet"
+        );
         v.up_to_date.insert(2);
         assert_eq!(decide(&v), Some(Step::RemoveLearner(2)));
         v.up_to_date.clear();
         v.silence.insert(2, ALIVE_WINDOW + Duration::from_millis(1));
-        assert_eq!(decide(&v), Some(Step::RemoveLearner(2)), "an unresponsive server must not be waited for");
+        assert_eq!(
+            decide(&v),
+            Some(Step::RemoveLearner(2)),
+            "an unresponsive server must not be waited for"
+        );
     }
 
     #[test]
@@ -294,7 +390,11 @@ mod tests {
         let mut v = cluster(&[1, 2, 3]);
         v.servers.insert(2, (true, LONG));
         v.silence.insert(3, Duration::from_secs(60));
-        assert_eq!(decide(&v), None, "server 1 alone is not a majority of 1 and 3");
+        assert_eq!(
+            decide(&v),
+            None,
+            "server 1 alone is not a majority of 1 and 3"
+        );
         v.silence.insert(3, Duration::ZERO);
         assert_eq!(decide(&v), voters(&[1, 3]));
     }
@@ -303,18 +403,30 @@ mod tests {
     fn dead_voter_is_removed_when_replaced_but_never_below_three() {
         let mut v = cluster(&[1, 2, 3]);
         v.silence.insert(2, DEAD_AFTER + Duration::from_secs(1));
-        assert_eq!(decide(&v), None, "two live voters are too few for automatic removal");
+        assert_eq!(
+            decide(&v),
+            None,
+            "two live voters are too few for automatic removal"
+        );
         // A replacement joins.
         let mut v = cluster(&[1, 2, 3, 9]);
         v.silence.insert(2, REPLACED_AFTER + Duration::from_secs(1));
-        assert_eq!(decide(&v), None, "server 9 is not a replacement, because it joined long before 2 died");
+        assert_eq!(
+            decide(&v),
+            None,
+            "server 9 is not a replacement, because it joined long before 2 died"
+        );
         v.servers.insert(9, (false, Duration::from_secs(1)));
         assert_eq!(decide(&v), Some(Step::RemoveServer(2)));
         v.silence.insert(2, ALIVE_WINDOW);
         assert_eq!(decide(&v), None);
         let mut five = cluster(&[1, 2, 3, 4, 5]);
         five.silence.insert(2, REPLACED_AFTER * 2);
-        assert_eq!(decide(&five), None, "a voter without a replacement must be given time to return");
+        assert_eq!(
+            decide(&five),
+            None,
+            "a voter without a replacement must be given time to return"
+        );
         five.silence.insert(2, DEAD_AFTER * 2);
         assert_eq!(decide(&five), Some(Step::RemoveServer(2)));
     }
@@ -336,7 +448,11 @@ mod tests {
         tenure.observe(at(130), [1, 2].into_iter());
         tenure.observe(at(150), [1, 2, 9].into_iter());
         let joined = [1, 2, 9].map(|id| tenure.since_joined(id));
-        assert_eq!(joined, [at(50), at(50), at(20)], "server 9 may have joined right after the previous pass");
+        assert_eq!(
+            joined,
+            [at(50), at(50), at(20)],
+            "server 9 may have joined right after the previous pass"
+        );
     }
 
     #[test]

@@ -21,9 +21,19 @@ impl PeerLink {
 }
 
 impl PeerTransport for PeerLink {
-    fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn call(
+        &self,
+        to: Peer,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let Some((transport, members)) = self.0.get() else {
-            return Box::pin(async { Err(PeerError::NotSent("this server is still starting".to_owned())) });
+            return Box::pin(async {
+                Err(PeerError::NotSent(
+                    "this server is still starting".to_owned(),
+                ))
+            });
         };
         // A server may have moved since it became a member, so prefer the address that it registered itself.
         let addr = members.address(to.id).unwrap_or(to.addr);
@@ -31,6 +41,8 @@ impl PeerTransport for PeerLink {
     }
 
     fn round_trip(&self) -> Duration {
-        self.0.get().map_or(Duration::ZERO, |(transport, _)| transport.round_trip())
+        self.0
+            .get()
+            .map_or(Duration::ZERO, |(transport, _)| transport.round_trip())
     }
 }

@@ -27,7 +27,10 @@ pub struct RateLimitSync {
 
 impl RateLimitSync {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        RateLimitSync { clock, reports: Mutex::default() }
+        RateLimitSync {
+            clock,
+            reports: Mutex::default(),
+        }
     }
 
     /// Records the report from `server`, and returns the summed counts from the other servers.
@@ -37,7 +40,11 @@ impl RateLimitSync {
         let mut reports = self.reports.lock();
         reports.retain(|_, (at, _)| now.saturating_sub(*at) < REPORT_TTL);
         let mut others: BTreeMap<u64, u32> = BTreeMap::new();
-        for (user, used) in reports.iter().filter(|(id, _)| **id != server).flat_map(|(_, (_, counts))| counts) {
+        for (user, used) in reports
+            .iter()
+            .filter(|(id, _)| **id != server)
+            .flat_map(|(_, (_, counts))| counts)
+        {
             let sum = others.entry(*user).or_default();
             *sum = sum.saturating_add(*used);
         }

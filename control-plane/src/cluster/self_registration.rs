@@ -22,12 +22,23 @@ pub struct ServerRegistration {
 }
 
 fn row_matches(row: &ServerRow, facts: &ServerFacts) -> bool {
-    let ServerFacts { name, address, api, version, level } = facts;
-    (&row.name, &row.address, &row.api, &row.version, &row.level) == (name, address, api, version, level)
+    let ServerFacts {
+        name,
+        address,
+        api,
+        version,
+        level,
+    } = facts;
+    (&row.name, &row.address, &row.api, &row.version, &row.level)
+        == (name, address, api, version, level)
 }
 
 /// Runs until `shutdown`, or until this server has left the cluster, in which case it returns the reason.
-pub async fn run(store: Store, registration: ServerRegistration, shutdown: CancellationToken) -> Option<String> {
+pub async fn run(
+    store: Store,
+    registration: ServerRegistration,
+    shutdown: CancellationToken,
+) -> Option<String> {
     let mut applied = store.applied();
     let mut was_member = false;
     loop {
@@ -36,17 +47,29 @@ pub async fn run(store: Store, registration: ServerRegistration, shutdown: Cance
         let id = registration.server;
         let command = match state.servers.get(&id) {
             Some(row) if row.leaving => {
-                return wait_until_voteless(&store, &shutdown).await.then(|| format!("server {id} has left the cluster"));
+                return wait_until_voteless(&store, &shutdown)
+                    .await
+                    .then(|| format!("server {id} has left the cluster"));
             }
             Some(row) => {
                 was_member = true;
-                (!row_matches(row, &registration.facts)).then(|| Command::ServerUp { id, server: registration.facts.clone() })
+                (!row_matches(row, &registration.facts)).then(|| Command::ServerUp {
+                    id,
+                    server: registration.facts.clone(),
+                })
             }
             None if was_member => return Some(format!("server {id} was removed from the cluster")),
             // In any other case, the local state has not yet caught up to the entry that admits this server.
-            None if registration.sole_voter && state.cluster.is_some() && state.servers.is_empty() => {
+            None if registration.sole_voter
+                && state.cluster.is_some()
+                && state.servers.is_empty() =>
+            {
                 let key_fingerprint = registration.key_fingerprint.to_vec();
-                Some(Command::AdmitServer { token: None, server: registration.facts.clone(), key_fingerprint })
+                Some(Command::AdmitServer {
+                    token: None,
+                    server: registration.facts.clone(),
+                    key_fingerprint,
+                })
             }
             None => None,
         };
@@ -141,7 +164,10 @@ mod tests {
     }
 
     impl Consensus for LeavingConsensus {
-        fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        fn propose(
+            &self,
+            _: Proposal,
+        ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
             Box::pin(async { Err(ProposeError::Stopping) })
         }
         fn state(&self) -> Arc<State> {
@@ -150,11 +176,17 @@ mod tests {
         fn applied(&self) -> watch::Receiver<u64> {
             watch::channel(0).1
         }
-        fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
+        fn linearizable(
+            &self,
+        ) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
             Box::pin(async { Err(ProposeError::Stopping) })
         }
         fn status(&self) -> ConsensusStatus {
-            ConsensusStatus { server: 2, is_voteless: self.is_voteless.load(Ordering::Relaxed), ..ConsensusStatus::default() }
+            ConsensusStatus {
+                server: 2,
+                is_voteless: self.is_voteless.load(Ordering::Relaxed),
+                ..ConsensusStatus::default()
+            }
         }
     }
 
@@ -176,13 +208,30 @@ mod tests {
         };
         let mut state = State::default();
         state.servers.insert(2, Arc::new(row));
-        let consensus = Arc::new(LeavingConsensus { state: Arc::new(state), is_voteless: AtomicBool::new(false) });
-        let env = Env { clock: Arc::new(VirtualClock(Instant::now())), ..HostEnv::new() };
-        let facts = ServerFacts { name: text(), address: text(), api: text(), version: text(), level: LEVEL };
+        let consensus = Arc::new(LeavingConsensus {
+            state: Arc::new(state),
+            is_voteless: AtomicBool::new(false),
+        });
+        let env = Env {
+            clock: Arc::new(VirtualClock(Instant::now())),
+            ..HostEnv::new()
+        };
+        let facts = ServerFacts {
+            name: text(),
+            address: text(),
+            api: text(),
+            version: text(),
+            level: LEVEL,
+        };
         (
             consensus.clone(),
             Store::new(consensus, env),
-            ServerRegistration { server: 2, facts, key_fingerprint: [0; 32], sole_voter: false },
+            ServerRegistration {
+                server: 2,
+                facts,
+                key_fingerprint: [0; 32],
+                sole_voter: false,
+            },
         )
     }
 
@@ -190,9 +239,17 @@ mod tests {
     async fn server_leaves_only_once_its_log_removes_its_vote() {
         let (consensus, store, registration) = leaving();
         let mut running = pin!(run(store, registration, CancellationToken::new()));
-        assert!(timeout(LEAVE_WARN_AFTER * 100, running.as_mut()).await.is_err(), "the others may need its vote and its data");
+        assert!(
+            timeout(LEAVE_WARN_AFTER * 100, running.as_mut())
+                .await
+                .is_err(),
+            "the others may need its vote and its data"
+        );
         consensus.is_voteless.store(true, Ordering::Relaxed);
-        assert_eq!(running.await.as_deref(), Some("server 2 has left the cluster"));
+        assert_eq!(
+            running.await.as_deref(),
+            Some("server 2 has left the cluster")
+        );
     }
 
     #[tokio::test(start_paused = true)]

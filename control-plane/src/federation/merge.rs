@@ -33,13 +33,29 @@ pub(super) struct Merger {
 
 impl Merger {
     /// Adds the series of a replica that match a selector, with the replica's labels and the timestamp `at`.
-    pub fn add(&mut self, source: &Labels<'_>, at: u64, families: &[Family], selectors: &[Selector]) -> Result<(), ResponseTooLarge> {
-        for Family { name, kind, help, samples } in families {
+    pub fn add(
+        &mut self,
+        source: &Labels<'_>,
+        at: u64,
+        families: &[Family],
+        selectors: &[Selector],
+    ) -> Result<(), ResponseTooLarge> {
+        for Family {
+            name,
+            kind,
+            help,
+            samples,
+        } in families
+        {
             let mut lines = String::new();
             for sample in samples {
                 let name = [name.as_str(), sample.suffix.as_str()].concat();
-                let labels: Labels<'_> = source.iter().copied().chain(sample.labels.iter()).collect();
-                if selectors.iter().any(|selector| selector.matches(&name, &labels)) {
+                let labels: Labels<'_> =
+                    source.iter().copied().chain(sample.labels.iter()).collect();
+                if selectors
+                    .iter()
+                    .any(|selector| selector.matches(&name, &labels))
+                {
                     write_sample(&mut lines, &name, &labels, sample.value, Some(at));
                 }
                 if self.size + lines.len() > TEXT_MAX {
@@ -52,7 +68,12 @@ impl Merger {
             self.size += lines.len();
             let merged = self.families.entry(name.clone()).or_insert_with(|| {
                 self.size += FAMILY_OVERHEAD + 2 * name.len() + help.len();
-                Merged { kind: *kind, has_other_kinds: false, help: help.clone(), lines: String::new() }
+                Merged {
+                    kind: *kind,
+                    has_other_kinds: false,
+                    help: help.clone(),
+                    lines: String::new(),
+                }
             });
             merged.has_other_kinds |= merged.kind != *kind;
             merged.lines.push_str(&lines);
@@ -64,21 +85,39 @@ impl Merger {
         let mut conflicts = BTreeSet::new();
         for (name, family) in &self.families {
             // A histogram `x` has a sample `x_count`, which may also be the name of another workload's counter.
-            let kind = if family.has_other_kinds { FamilyKind::Histogram } else { family.kind };
-            let samples = kind.suffixes().iter().map(|suffix| [name.as_str(), suffix.as_str()].concat());
-            let taken: Vec<String> = samples.filter(|sample| self.families.contains_key(sample)).collect();
+            let kind = if family.has_other_kinds {
+                FamilyKind::Histogram
+            } else {
+                family.kind
+            };
+            let samples = kind
+                .suffixes()
+                .iter()
+                .map(|suffix| [name.as_str(), suffix.as_str()].concat());
+            let taken: Vec<String> = samples
+                .filter(|sample| self.families.contains_key(sample))
+                .collect();
             if family.has_other_kinds || !taken.is_empty() {
                 conflicts.extend(taken.into_iter().chain([name.clone()]));
             }
         }
         let mut untyped = String::new();
-        for (name, Merged { kind, help, lines, .. }) in self.families {
+        for (
+            name,
+            Merged {
+                kind, help, lines, ..
+            },
+        ) in self.families
+        {
             if conflicts.contains(&name) {
                 untyped.push_str(&lines);
                 continue;
             }
             if !help.is_empty() {
-                out.push_str(&format!("# HELP {name} {}\n", help.replace('\\', "\\\\").replace('\n', "\\n")));
+                out.push_str(&format!(
+                    "# HELP {name} {}\n",
+                    help.replace('\\', "\\\\").replace('\n', "\\n")
+                ));
             }
             out.push_str(&format!("# TYPE {name} {}\n", kind.as_str()));
             out.push_str(&lines);
@@ -106,7 +145,14 @@ mod tests {
         let mut merger = Merger::default();
         let mut out = String::new();
         for (n, text) in replicas.iter().enumerate() {
-            merger.add(&vec![("replica", n.to_string().as_str())], 7, &parse(text), &[Selector::parse(selector).unwrap()]).unwrap();
+            merger
+                .add(
+                    &vec![("replica", n.to_string().as_str())],
+                    7,
+                    &parse(text),
+                    &[Selector::parse(selector).unwrap()],
+                )
+                .unwrap();
         }
         merger.write(&mut out);
         out.lines().map(str::to_owned).collect()
@@ -124,7 +170,13 @@ mod tests {
             r#"b{replica="0"} -Inf 7"#,
             r#"b{replica="1"} +Inf 7"#,
         ];
-        assert_eq!(merge(&[first, "b +Inf\n# HELP a Other\n# TYPE a counter\na 1e300"], r#"{__name__=~"a|b"}"#), expected);
+        assert_eq!(
+            merge(
+                &[first, "b +Inf\n# HELP a Other\n# TYPE a counter\na 1e300"],
+                r#"{__name__=~"a|b"}"#
+            ),
+            expected
+        );
     }
 
     #[test]
@@ -137,7 +189,16 @@ mod tests {
             r#"x_count{replica="1"} 3 7"#,
             r#"x_sum{replica="0"} 2 7"#,
         ];
-        assert_eq!(merge(&[summary, "# TYPE a counter\na 2\n# TYPE x_count counter\nx_count 3"], r#"{replica!=""}"#), expected);
+        assert_eq!(
+            merge(
+                &[
+                    summary,
+                    "# TYPE a counter\na 2\n# TYPE x_count counter\nx_count 3"
+                ],
+                r#"{replica!=""}"#
+            ),
+            expected
+        );
     }
 
     #[test]
@@ -145,7 +206,17 @@ mod tests {
         let families = parse(&format!("{} 1", "a".repeat(16_000)));
         let mut merger = Merger::default();
         let selectors = [Selector::parse(r#"{replica="0"}"#).unwrap()];
-        let added = (0..3000).take_while(|_| merger.add(&vec![("replica", "0")], 7, &families, &selectors).is_ok()).count();
-        assert!(added < 3000 && merger.size <= TEXT_MAX, "{added} replicas in {} bytes", merger.size);
+        let added = (0..3000)
+            .take_while(|_| {
+                merger
+                    .add(&vec![("replica", "0")], 7, &families, &selectors)
+                    .is_ok()
+            })
+            .count();
+        assert!(
+            added < 3000 && merger.size <= TEXT_MAX,
+            "{added} replicas in {} bytes",
+            merger.size
+        );
     }
 }

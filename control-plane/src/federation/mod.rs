@@ -30,7 +30,9 @@ pub const SERIES_MAX: usize = 50_000;
 
 /// More than [`SERIES_MAX`] series match the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("more than {SERIES_MAX} series match; split the query, for example with match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}")]
+#[error(
+    "more than {SERIES_MAX} series match; split the query, for example with match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}"
+)]
 pub struct TooManySeries;
 
 /// The series that a request selects and that its principal may read.
@@ -70,7 +72,10 @@ struct Family {
 
 impl Family {
     const fn node_only(self) -> Family {
-        Family { node_only: true, ..self }
+        Family {
+            node_only: true,
+            ..self
+        }
     }
 }
 
@@ -79,14 +84,38 @@ const MEASURED_HELP: &str = "Whether recent metrics are available for the node."
 const NODE_PREFIX: &str = "optimus_node_";
 const NODE_LABEL: &str = "node";
 const ALLOCATION_PREFIX: &str = "optimus_allocation_";
-const ALLOCATION_LABELS: [&str; 5] = [NODE_LABEL, "project", "environment", "workload", "allocation"];
+const ALLOCATION_LABELS: [&str; 5] = [
+    NODE_LABEL,
+    "project",
+    "environment",
+    "workload",
+    "allocation",
+];
 
 const MICRO: f64 = 1e-6;
 
 const FAMILIES: &[Family] = &[
-    family("cpu_seconds_total", "CPU time used.", Kind::Counter, MICRO, |f| f.cpu_usec),
-    family("cpu_throttled_seconds_total", "Time throttled by the CPU limit.", Kind::Counter, MICRO, |f| f.throttled_usec),
-    family("memory_bytes", "Memory usage, including the page cache.", Kind::Gauge, 1.0, |f| f.memory),
+    family(
+        "cpu_seconds_total",
+        "CPU time used.",
+        Kind::Counter,
+        MICRO,
+        |f| f.cpu_usec,
+    ),
+    family(
+        "cpu_throttled_seconds_total",
+        "Time throttled by the CPU limit.",
+        Kind::Counter,
+        MICRO,
+        |f| f.throttled_usec,
+    ),
+    family(
+        "memory_bytes",
+        "Memory usage, including the page cache.",
+        Kind::Gauge,
+        1.0,
+        |f| f.memory,
+    ),
     family(
         "memory_working_set_bytes",
         "Working set: memory that cannot easily be reclaimed.",
@@ -94,31 +123,116 @@ const FAMILIES: &[Family] = &[
         1.0,
         ResourceStats::memory_working,
     ),
-    family("memory_peak_bytes", "Peak memory usage.", Kind::Gauge, 1.0, |f| f.memory_peak),
-    family("oom_kills_total", "Processes killed by the OOM killer.", Kind::Counter, 1.0, |f| f.oom_kills),
-    family("pids", "Processes and threads.", Kind::Gauge, 1.0, |f| f.pids),
+    family(
+        "memory_peak_bytes",
+        "Peak memory usage.",
+        Kind::Gauge,
+        1.0,
+        |f| f.memory_peak,
+    ),
+    family(
+        "oom_kills_total",
+        "Processes killed by the OOM killer.",
+        Kind::Counter,
+        1.0,
+        |f| f.oom_kills,
+    ),
+    family("pids", "Processes and threads.", Kind::Gauge, 1.0, |f| {
+        f.pids
+    }),
     family("open_files", "Open files.", Kind::Gauge, 1.0, |f| f.fds),
-    family("io_read_bytes_total", "Bytes read from disks.", Kind::Counter, 1.0, |f| f.io_read),
-    family("io_written_bytes_total", "Bytes written to disks.", Kind::Counter, 1.0, |f| f.io_write),
-    family("network_received_bytes_total", "Bytes received from other hosts.", Kind::Counter, 1.0, |f| f.net_receive).node_only(),
-    family("network_transmitted_bytes_total", "Bytes sent to other hosts.", Kind::Counter, 1.0, |f| f.net_transmit).node_only(),
-    family("pressure_cpu_seconds_total", "CPU pressure: time at least one process waited for CPU.", Kind::Counter, MICRO, |f| {
-        f.pressure_cpu
-    }),
-    family("pressure_memory_seconds_total", "Memory pressure: time at least one process waited for memory.", Kind::Counter, MICRO, |f| {
-        f.pressure_memory
-    }),
-    family("pressure_io_seconds_total", "I/O pressure: time at least one process waited for disk I/O.", Kind::Counter, MICRO, |f| {
-        f.pressure_io
-    }),
-    family("load1", "One-minute load average.", Kind::Gauge, 0.01, |f| f.load).node_only(),
-    family("disk_used_bytes", "Used space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk).node_only(),
-    family("disk_free_bytes", "Free space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk_free)
-        .node_only(),
+    family(
+        "io_read_bytes_total",
+        "Bytes read from disks.",
+        Kind::Counter,
+        1.0,
+        |f| f.io_read,
+    ),
+    family(
+        "io_written_bytes_total",
+        "Bytes written to disks.",
+        Kind::Counter,
+        1.0,
+        |f| f.io_write,
+    ),
+    family(
+        "network_received_bytes_total",
+        "Bytes received from other hosts.",
+        Kind::Counter,
+        1.0,
+        |f| f.net_receive,
+    )
+    .node_only(),
+    family(
+        "network_transmitted_bytes_total",
+        "Bytes sent to other hosts.",
+        Kind::Counter,
+        1.0,
+        |f| f.net_transmit,
+    )
+    .node_only(),
+    family(
+        "pressure_cpu_seconds_total",
+        "CPU pressure: time at least one process waited for CPU.",
+        Kind::Counter,
+        MICRO,
+        |f| f.pressure_cpu,
+    ),
+    family(
+        "pressure_memory_seconds_total",
+        "Memory pressure: time at least one process waited for memory.",
+        Kind::Counter,
+        MICRO,
+        |f| f.pressure_memory,
+    ),
+    family(
+        "pressure_io_seconds_total",
+        "I/O pressure: time at least one process waited for disk I/O.",
+        Kind::Counter,
+        MICRO,
+        |f| f.pressure_io,
+    ),
+    family(
+        "load1",
+        "One-minute load average.",
+        Kind::Gauge,
+        0.01,
+        |f| f.load,
+    )
+    .node_only(),
+    family(
+        "disk_used_bytes",
+        "Used space on the file system of the agent's data directory.",
+        Kind::Gauge,
+        1.0,
+        |f| f.disk,
+    )
+    .node_only(),
+    family(
+        "disk_free_bytes",
+        "Free space on the file system of the agent's data directory.",
+        Kind::Gauge,
+        1.0,
+        |f| f.disk_free,
+    )
+    .node_only(),
 ];
 
-const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, value: fn(&ResourceStats) -> Option<u64>) -> Family {
-    Family { name, help, kind, scale, value, node_only: false }
+const fn family(
+    name: &'static str,
+    help: &'static str,
+    kind: Kind,
+    scale: f64,
+    value: fn(&ResourceStats) -> Option<u64>,
+) -> Family {
+    Family {
+        name,
+        help,
+        kind,
+        scale,
+        value,
+        node_only: false,
+    }
 }
 
 /// Describes every metric that [`render`] can return.
@@ -129,11 +243,33 @@ pub fn describe() -> Vec<MetricDescription> {
         labels: labels.iter().map(|label| (*label).to_owned()).collect(),
         help: help.to_owned(),
     };
-    let mut all = vec![metric(MEASURED.to_owned(), MEASURED_HELP, &Kind::Gauge, &[NODE_LABEL])];
-    for Family { name, help, kind, node_only, .. } in FAMILIES {
-        all.push(metric(format!("{NODE_PREFIX}{name}"), help, kind, &[NODE_LABEL]));
+    let mut all = vec![metric(
+        MEASURED.to_owned(),
+        MEASURED_HELP,
+        &Kind::Gauge,
+        &[NODE_LABEL],
+    )];
+    for Family {
+        name,
+        help,
+        kind,
+        node_only,
+        ..
+    } in FAMILIES
+    {
+        all.push(metric(
+            format!("{NODE_PREFIX}{name}"),
+            help,
+            kind,
+            &[NODE_LABEL],
+        ));
         if !node_only {
-            all.push(metric(format!("{ALLOCATION_PREFIX}{name}"), help, kind, &ALLOCATION_LABELS));
+            all.push(metric(
+                format!("{ALLOCATION_PREFIX}{name}"),
+                help,
+                kind,
+                &ALLOCATION_LABELS,
+            ));
         }
     }
     all.extend(ingress::describe());
@@ -153,44 +289,88 @@ pub fn render(
     now: Duration,
     query: &Query<'_>,
 ) -> Result<String, TooManySeries> {
-    let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
-    let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
-    let mut out = SeriesWriter { query, text: String::new(), header: String::new(), series: 0 };
+    let usages: BTreeMap<NodeId, &NodeUsage> =
+        usages.iter().map(|(id, usage)| (*id, usage)).collect();
+    let fresh = |id: &NodeId| {
+        usages
+            .get(id)
+            .copied()
+            .filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE)
+    };
+    let mut out = SeriesWriter {
+        query,
+        text: String::new(),
+        header: String::new(),
+        series: 0,
+    };
     out.family(MEASURED, MEASURED_HELP, &Kind::Gauge, |emit| {
         for node in state.nodes.values().filter(|_| query.can_see_nodes) {
-            emit(&vec![(NODE_LABEL, node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
+            emit(
+                &vec![(NODE_LABEL, node.facts.name.as_str())],
+                f64::from(u8::from(fresh(&node.id).is_some())),
+                None,
+            )?;
         }
         Ok(())
     })?;
-    let nodes: Vec<_> = state.nodes.values().filter_map(|node| Some((node, fresh(&node.id)?))).collect();
+    let nodes: Vec<_> = state
+        .nodes
+        .values()
+        .filter_map(|node| Some((node, fresh(&node.id)?)))
+        .collect();
     for family in FAMILIES {
-        out.family(&format!("{NODE_PREFIX}{}", family.name), family.help, &family.kind, |emit| {
-            for (node, usage) in nodes.iter().filter(|_| query.can_see_nodes) {
-                if let Some(value) = (family.value)(&usage.host.stats) {
-                    emit(&vec![(NODE_LABEL, node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
+        out.family(
+            &format!("{NODE_PREFIX}{}", family.name),
+            family.help,
+            &family.kind,
+            |emit| {
+                for (node, usage) in nodes.iter().filter(|_| query.can_see_nodes) {
+                    if let Some(value) = (family.value)(&usage.host.stats) {
+                        emit(
+                            &vec![(NODE_LABEL, node.facts.name.as_str())],
+                            value as f64 * family.scale,
+                            Some(usage.at.0),
+                        )?;
+                    }
                 }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            },
+        )?;
     }
     for family in FAMILIES {
-        out.family(&format!("{ALLOCATION_PREFIX}{}", family.name), family.help, &family.kind, |emit| {
-            for (node, usage) in &nodes {
-                for (id, measured) in &usage.allocs {
-                    // Skip allocations that are not in the state; their agent is about to forget them too.
-                    let (Some(value), Some(alloc)) = ((family.value)(&measured.stats), state.allocs.get(id)) else { continue };
-                    if !(query.can_see)(&alloc.key) {
-                        continue;
+        out.family(
+            &format!("{ALLOCATION_PREFIX}{}", family.name),
+            family.help,
+            &family.kind,
+            |emit| {
+                for (node, usage) in &nodes {
+                    for (id, measured) in &usage.allocs {
+                        // Skip allocations that are not in the state; their agent is about to forget them too.
+                        let (Some(value), Some(alloc)) =
+                            ((family.value)(&measured.stats), state.allocs.get(id))
+                        else {
+                            continue;
+                        };
+                        if !(query.can_see)(&alloc.key) {
+                            continue;
+                        }
+                        let name = alloc.name();
+                        let key = &alloc.key;
+                        let values = [
+                            node.facts.name.as_str(),
+                            key.project.as_str(),
+                            key.environment.as_str(),
+                            key.workload.as_str(),
+                            &name,
+                        ];
+                        let labels: Labels<'_> =
+                            ALLOCATION_LABELS.into_iter().zip(values).collect();
+                        emit(&labels, value as f64 * family.scale, Some(usage.at.0))?;
                     }
-                    let name = alloc.name();
-                    let key = &alloc.key;
-                    let values = [node.facts.name.as_str(), key.project.as_str(), key.environment.as_str(), key.workload.as_str(), &name];
-                    let labels: Labels<'_> = ALLOCATION_LABELS.into_iter().zip(values).collect();
-                    emit(&labels, value as f64 * family.scale, Some(usage.at.0))?;
                 }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            },
+        )?;
     }
     ingress::render(&mut out, requests)?;
     applications.render_status(&mut out)?;
@@ -213,7 +393,9 @@ impl SeriesWriter<'_> {
         name: &str,
         help: &str,
         kind: &Kind,
-        fill: impl FnOnce(&mut dyn FnMut(&Labels<'_>, f64, Option<u64>) -> Result<(), TooManySeries>) -> Result<(), TooManySeries>,
+        fill: impl FnOnce(
+            &mut dyn FnMut(&Labels<'_>, f64, Option<u64>) -> Result<(), TooManySeries>,
+        ) -> Result<(), TooManySeries>,
     ) -> Result<(), TooManySeries> {
         self.begin_family(name, help, kind);
         fill(&mut |labels, value, at| self.write(name, labels, value, at))
@@ -224,9 +406,24 @@ impl SeriesWriter<'_> {
     }
 
     /// Writes one series of the current family, if a selector matches it.
-    fn write(&mut self, name: &str, labels: &Labels<'_>, value: f64, at: Option<u64>) -> Result<(), TooManySeries> {
-        let SeriesWriter { query, text, header, series } = self;
-        if !query.selectors.iter().any(|selector| selector.matches(name, labels)) {
+    fn write(
+        &mut self,
+        name: &str,
+        labels: &Labels<'_>,
+        value: f64,
+        at: Option<u64>,
+    ) -> Result<(), TooManySeries> {
+        let SeriesWriter {
+            query,
+            text,
+            header,
+            series,
+        } = self;
+        if !query
+            .selectors
+            .iter()
+            .any(|selector| selector.matches(name, labels))
+        {
             return Ok(());
         }
         *series += 1;
@@ -243,8 +440,15 @@ impl SeriesWriter<'_> {
 fn write_sample(text: &mut String, name: &str, labels: &Labels<'_>, value: f64, at: Option<u64>) {
     text.push_str(name);
     for (n, (label, value)) in labels.iter().enumerate() {
-        let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        let _ = write!(text, "{}{label}=\"{escaped}\"", if n == 0 { '{' } else { ',' }); // writing to a String cannot fail
+        let escaped = value
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n");
+        let _ = write!(
+            text,
+            "{}{label}=\"{escaped}\"",
+            if n == 0 { '{' } else { ',' }
+        ); // writing to a String cannot fail
     }
     let _ = match value.abs() {
         f64::INFINITY => write!(text, "}} {}Inf", if value > 0.0 { '+' } else { '-' }),

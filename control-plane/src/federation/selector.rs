@@ -40,7 +40,10 @@ const REGEX_START: &str = "^(?s:";
 impl Selector {
     pub fn parse(text: &str) -> Result<Selector, SelectorError> {
         let excerpt: String = text.chars().take(120).collect();
-        let fail = |why: String| SelectorError { selector: excerpt.clone(), why };
+        let fail = |why: String| SelectorError {
+            selector: excerpt.clone(),
+            why,
+        };
         if text.len() > SELECTOR_MAX {
             return Err(fail(format!("longer than {SELECTOR_MAX} bytes")));
         }
@@ -57,21 +60,40 @@ impl Selector {
                 if rest.eat("}") {
                     break;
                 }
-                let label = rest.take_while(|c| c.is_ascii_alphanumeric() || c == '_').to_owned();
+                let label = rest
+                    .take_while(|c| c.is_ascii_alphanumeric() || c == '_')
+                    .to_owned();
                 if label.is_empty() {
-                    return Err(fail(format!("a label was expected at `{}`", rest.preview())));
+                    return Err(fail(format!(
+                        "a label was expected at `{}`",
+                        rest.preview()
+                    )));
                 }
                 rest.skip_whitespace();
-                let Some(operator) = ["=~", "!~", "!=", "="].into_iter().find(|op| rest.eat(op)) else {
-                    return Err(fail(format!("=, !=, =~ or !~ was expected at `{}`", rest.preview())));
+                let Some(operator) = ["=~", "!~", "!=", "="].into_iter().find(|op| rest.eat(op))
+                else {
+                    return Err(fail(format!(
+                        "=, !=, =~ or !~ was expected at `{}`",
+                        rest.preview()
+                    )));
                 };
                 rest.skip_whitespace();
-                let value = rest.quoted().ok_or_else(|| fail(format!("a quoted value was expected at `{}`", rest.preview())))?;
+                let value = rest.quoted().ok_or_else(|| {
+                    fail(format!(
+                        "a quoted value was expected at `{}`",
+                        rest.preview()
+                    ))
+                })?;
                 let regex = || {
                     // Anchored, as in Prometheus.
-                    let built = regex::RegexBuilder::new(&format!("{REGEX_START}{value})$")).size_limit(REGEX_BYTES_MAX).build();
+                    let built = regex::RegexBuilder::new(&format!("{REGEX_START}{value})$"))
+                        .size_limit(REGEX_BYTES_MAX)
+                        .build();
                     built.map_err(|error| {
-                        fail(format!("invalid regular expression `{value}`: {}", error.to_string().lines().last().unwrap_or_default()))
+                        fail(format!(
+                            "invalid regular expression `{value}`: {}",
+                            error.to_string().lines().last().unwrap_or_default()
+                        ))
                     })
                 };
                 let matcher = match operator {
@@ -86,16 +108,24 @@ impl Selector {
                 matchers.push((label, matcher));
                 rest.skip_whitespace();
                 if !rest.eat(",") && !rest.0.starts_with('}') {
-                    return Err(fail(format!("`,` or `}}` was expected at `{}`", rest.preview())));
+                    return Err(fail(format!(
+                        "`,` or `}}` was expected at `{}`",
+                        rest.preview()
+                    )));
                 }
             }
         }
         if !rest.0.trim().is_empty() {
-            return Err(fail(format!("unexpected trailing input at `{}`", rest.preview())));
+            return Err(fail(format!(
+                "unexpected trailing input at `{}`",
+                rest.preview()
+            )));
         }
         // Prometheus rejects these too, because they usually select everything by mistake.
         if !matchers.iter().any(|(_, matcher)| !matcher.matches("")) {
-            return Err(fail("at least one matcher must exclude an empty value".into()));
+            return Err(fail(
+                "at least one matcher must exclude an empty value".into(),
+            ));
         }
         Ok(Selector { matchers })
     }
@@ -103,7 +133,14 @@ impl Selector {
     /// Whether the selector matches a series with this name and these labels. A missing label counts as empty.
     pub fn matches(&self, name: &str, labels: &[(&str, &str)]) -> bool {
         self.matchers.iter().all(|(label, matcher)| {
-            let value = if label == NAME { name } else { labels.iter().find(|(l, _)| l == label).map_or("", |(_, v)| v) };
+            let value = if label == NAME {
+                name
+            } else {
+                labels
+                    .iter()
+                    .find(|(l, _)| l == label)
+                    .map_or("", |(_, v)| v)
+            };
             matcher.matches(value)
         })
     }
@@ -115,19 +152,31 @@ impl Selector {
 
     /// Whether a series that has these labels, among others, can match.
     pub fn allows_labels(&self, labels: &[(&str, &str)]) -> bool {
-        self.matchers.iter().all(|(label, matcher)| labels.iter().all(|(name, value)| name != label || matcher.matches(value)))
+        self.matchers.iter().all(|(label, matcher)| {
+            labels
+                .iter()
+                .all(|(name, value)| name != label || matcher.matches(value))
+        })
     }
 
     /// Whether only names that start with `prefix` can match. It returns false if that is not evident.
     pub fn requires_name_prefix(&self, prefix: &str) -> bool {
-        self.matchers.iter().filter(|(label, _)| label == NAME).any(|(_, matcher)| match matcher {
-            Matcher::Equal(name) => name.starts_with(prefix),
-            Matcher::Matches(regex) => {
-                let rest = regex.as_str().strip_prefix(REGEX_START).and_then(|pattern| pattern.strip_prefix(prefix));
-                rest.is_some_and(|rest| !rest.starts_with(['?', '*', '{']) && !rest.contains(['|', '(']))
-            }
-            Matcher::NotEqual(_) | Matcher::NotMatches(_) => false,
-        })
+        self.matchers
+            .iter()
+            .filter(|(label, _)| label == NAME)
+            .any(|(_, matcher)| match matcher {
+                Matcher::Equal(name) => name.starts_with(prefix),
+                Matcher::Matches(regex) => {
+                    let rest = regex
+                        .as_str()
+                        .strip_prefix(REGEX_START)
+                        .and_then(|pattern| pattern.strip_prefix(prefix));
+                    rest.is_some_and(|rest| {
+                        !rest.starts_with(['?', '*', '{']) && !rest.contains(['|', '('])
+                    })
+                }
+                Matcher::NotEqual(_) | Matcher::NotMatches(_) => false,
+            })
     }
 }
 
@@ -225,9 +274,18 @@ mod tests {
 
     #[test]
     fn name_prefix_is_required_only_if_every_match_has_it() {
-        let is_required = |text: &str| Selector::parse(text).unwrap().requires_name_prefix("optimus_");
+        let is_required = |text: &str| {
+            Selector::parse(text)
+                .unwrap()
+                .requires_name_prefix("optimus_")
+        };
         assert!(is_required("optimus_scrape_up") && is_required(r#"{__name__=~"optimus_.*"}"#));
-        for text in ["orders", r#"{__name__=~"optimus_.*|orders"}"#, r#"{__name__=~"optimus_?x"}"#, r#"{workload="optimus_"}"#] {
+        for text in [
+            "orders",
+            r#"{__name__=~"optimus_.*|orders"}"#,
+            r#"{__name__=~"optimus_?x"}"#,
+            r#"{workload="optimus_"}"#,
+        ] {
             assert!(!is_required(text), "{text}");
         }
     }

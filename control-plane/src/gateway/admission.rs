@@ -65,7 +65,10 @@ impl Admission {
         }
         *address_count += 1;
         inner.pending += 1;
-        Some(AdmissionPermit { admission: self.clone(), address })
+        Some(AdmissionPermit {
+            admission: self.clone(),
+            address,
+        })
     }
 
     /// Returns how long `address` must wait before its next join attempt, or `None` if it may try now.
@@ -80,7 +83,11 @@ impl Admission {
     pub fn record_failure(&self, address: IpAddr, now: Duration) {
         let mut inner = self.inner();
         if !inner.failures.contains_key(&address) && inner.failures.len() >= FAILURE_ADDRESSES {
-            let oldest = inner.failures.iter().min_by_key(|(_, (since, _))| *since).map(|(a, _)| *a);
+            let oldest = inner
+                .failures
+                .iter()
+                .min_by_key(|(_, (since, _))| *since)
+                .map(|(a, _)| *a);
             if let Some(oldest) = oldest {
                 inner.failures.remove(&oldest);
             }
@@ -118,13 +125,23 @@ mod tests {
     #[test]
     fn permits_are_bounded_and_released() {
         let admission = Admission::new();
-        let held: Vec<AdmissionPermit> = (0..MAX_PENDING_PER_ADDRESS).map(|_| admission.try_acquire(address(1)).unwrap()).collect();
-        assert!(admission.try_acquire(address(1)).is_none(), "the limit per address must be enforced");
+        let held: Vec<AdmissionPermit> = (0..MAX_PENDING_PER_ADDRESS)
+            .map(|_| admission.try_acquire(address(1)).unwrap())
+            .collect();
+        assert!(
+            admission.try_acquire(address(1)).is_none(),
+            "the limit per address must be enforced"
+        );
         assert!(admission.is_busy());
-        let rest: Vec<AdmissionPermit> =
-            (2..=4).flat_map(|n| [n; MAX_PENDING_PER_ADDRESS]).filter_map(|n| admission.try_acquire(address(n))).collect();
+        let rest: Vec<AdmissionPermit> = (2..=4)
+            .flat_map(|n| [n; MAX_PENDING_PER_ADDRESS])
+            .filter_map(|n| admission.try_acquire(address(n)))
+            .collect();
         assert_eq!(held.len() + rest.len(), MAX_PENDING);
-        assert!(admission.try_acquire(address(9)).is_none(), "the total limit must be enforced");
+        assert!(
+            admission.try_acquire(address(9)).is_none(),
+            "the total limit must be enforced"
+        );
         drop((held, rest));
         assert!(!admission.is_busy());
         assert!(admission.try_acquire(address(1)).is_some());
@@ -138,9 +155,15 @@ mod tests {
             assert_eq!(admission.retry_after(address(1), start), None);
             admission.record_failure(address(1), start);
         }
-        assert_eq!(admission.retry_after(address(1), start), Some(FAILURE_WINDOW));
+        assert_eq!(
+            admission.retry_after(address(1), start),
+            Some(FAILURE_WINDOW)
+        );
         assert_eq!(admission.retry_after(address(2), start), None);
-        assert_eq!(admission.retry_after(address(1), start + FAILURE_WINDOW), None);
+        assert_eq!(
+            admission.retry_after(address(1), start + FAILURE_WINDOW),
+            None
+        );
         for n in 0..FAILURE_ADDRESSES + 10 {
             admission.record_failure(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()), start);
         }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use optimus_common::NodeId;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest};
-use optimus_common::protocol::{ArtifactAccept, ArtifactAck, ArtifactOffer, Message, PeerRejection, VERSION_ARTIFACTS};
+use optimus_common::protocol::{
+    ArtifactAccept, ArtifactAck, ArtifactOffer, Message, PeerRejection, VERSION_ARTIFACTS,
+};
 use optimus_common::reason::code;
 use optimus_core::state::ArtifactProvenance;
 use optimus_host::telemetry::ErrorChain;
@@ -29,8 +31,17 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Serves one agent's streams until its session ends.
-pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: NodeId, version: u16) {
-    let Some(artifacts) = shared.artifacts.get().filter(|_| version >= VERSION_ARTIFACTS) else {
+pub(super) async fn serve(
+    shared: &Arc<Shared>,
+    connection: &Connection,
+    node: NodeId,
+    version: u16,
+) {
+    let Some(artifacts) = shared
+        .artifacts
+        .get()
+        .filter(|_| version >= VERSION_ARTIFACTS)
+    else {
         return std::future::pending().await;
     };
     let mut stream_tasks = JoinSet::new(); // dropped with the session, which aborts the tasks; the transport bounds their number
@@ -47,28 +58,52 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: N
     }
 }
 
-async fn serve_stream(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: NodeId, send: SendStream, receive: RecvStream) {
+async fn serve_stream(
+    shared: Arc<Shared>,
+    artifacts: Arc<Artifacts>,
+    node: NodeId,
+    send: SendStream,
+    receive: RecvStream,
+) {
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, REQUEST_MAX);
     let download = match tokio::time::timeout(HANDSHAKE_TIMEOUT, reader.next()).await {
-        Ok(Ok(Some(Message::ArtifactRequest(request)))) => start_download(&shared, &artifacts, node, request, &mut writer).await,
-        Ok(Ok(Some(Message::RepositoryOpen(request)))) => return repositories::open(&shared, node, request, reader, writer).await,
+        Ok(Ok(Some(Message::ArtifactRequest(request)))) => {
+            start_download(&shared, &artifacts, node, request, &mut writer).await
+        }
+        Ok(Ok(Some(Message::RepositoryOpen(request)))) => {
+            return repositories::open(&shared, node, request, reader, writer).await;
+        }
         Ok(Ok(Some(Message::ArtifactOffer(offer)))) => {
-            let received = receive_upload(&shared, &artifacts, node, offer, reader, &mut writer).await;
+            let received =
+                receive_upload(&shared, &artifacts, node, offer, reader, &mut writer).await;
             let sent = match received {
                 Ok(()) => writer.send(ArtifactAck {}).await,
-                Err(why) => writer.send(PeerRejection { code: code::CONFLICT.code.into(), message: why }).await,
+                Err(why) => {
+                    writer
+                        .send(PeerRejection {
+                            code: code::CONFLICT.code.into(),
+                            message: why,
+                        })
+                        .await
+                }
             };
             let _ = sent.and_then(|()| writer.finish()); // if the agent has disconnected, it repeats the offer
             return;
         }
-        Ok(Ok(Some(_))) => Err((&code::BAD_REQUEST, "this server does not support the request".to_owned())),
+        Ok(Ok(Some(_))) => Err((
+            &code::BAD_REQUEST,
+            "this server does not support the request".to_owned(),
+        )),
         _ => return, // the agent disconnected
     };
     let (file, offset) = match download {
         Ok(download) => download,
         Err((code, message)) => {
-            let refused = PeerRejection { code: code.code.into(), message };
+            let refused = PeerRejection {
+                code: code.code.into(),
+                message,
+            };
             let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the agent may have disconnected
             return;
         }
@@ -91,14 +126,32 @@ async fn start_download(
 ) -> Result<(File, u64), Rejection> {
     let ArtifactRequest { digest, offset } = request;
     if !Artifacts::is_needed_by(&shared.store.state(), node, digest) {
-        return Err((&code::NOT_FOUND, format!("no replica on this node uses artifact {digest}")));
+        return Err((
+            &code::NOT_FOUND,
+            format!("no replica on this node uses artifact {digest}"),
+        ));
     }
-    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::SERVER_BEHIND, ErrorChain(&error).to_string()))?;
+    let (file, row) = artifacts
+        .obtain(digest)
+        .await
+        .map_err(|error| (&code::SERVER_BEHIND, ErrorChain(&error).to_string()))?;
     if offset > row.size.0 {
-        return Err((&code::BAD_REQUEST, format!("the offset is beyond the end of artifact {digest} ({} bytes)", row.size.0)));
+        return Err((
+            &code::BAD_REQUEST,
+            format!(
+                "the offset is beyond the end of artifact {digest} ({} bytes)",
+                row.size.0
+            ),
+        ));
     }
-    let head = ArtifactHead { size: row.size, built: row.provenance.is_some() };
-    writer.send(head).await.map_err(|error| (&code::INTERNAL, error.to_string()))?;
+    let head = ArtifactHead {
+        size: row.size,
+        built: row.provenance.is_some(),
+    };
+    writer
+        .send(head)
+        .await
+        .map_err(|error| (&code::INTERNAL, error.to_string()))?;
     Ok((file, offset))
 }
 
@@ -124,30 +177,60 @@ async fn receive_upload(
     reader: FrameReader,
     writer: &mut FrameWriter,
 ) -> Result<(), String> {
-    let ArtifactOffer { build, digest, size } = offer;
+    let ArtifactOffer {
+        build,
+        digest,
+        size,
+    } = offer;
     let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
     let state = shared.store.state();
-    let build = state.builds.get(&build).filter(|row| is_building_on(row, node)).ok_or("the build is not running on this node")?;
+    let build = state
+        .builds
+        .get(&build)
+        .filter(|row| is_building_on(row, node))
+        .ok_or("the build is not running on this node")?;
     if artifacts.files.complete_size(digest) != Some(size) {
         let offset = artifacts.files.received(digest).0.min(size.0);
-        let mut upload = artifacts.files.receive(digest, size, offset).await.map_err(|e| text(&e))?;
-        writer.send(ArtifactAccept { offset }).await.map_err(|e| text(&e))?;
+        let mut upload = artifacts
+            .files
+            .receive(digest, size, offset)
+            .await
+            .map_err(|e| text(&e))?;
+        writer
+            .send(ArtifactAccept { offset })
+            .await
+            .map_err(|e| text(&e))?;
         let mut stream = reader.into_stream();
         loop {
             let chunk = tokio::time::timeout(STALL_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true))
                 .await
                 .map_err(|_| "the upload from the agent stalled")?;
-            let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
+            let Some(chunk) = chunk.map_err(|e| text(&e))? else {
+                break;
+            };
             upload.write(&chunk.bytes).await.map_err(|e| text(&e))?;
         }
         if !upload.finish().await.map_err(|e| text(&e))? {
             return Err("the upload is incomplete".into());
         }
     } else {
-        writer.send(ArtifactAccept { offset: size.0 }).await.map_err(|e| text(&e))?;
+        writer
+            .send(ArtifactAccept { offset: size.0 })
+            .await
+            .map_err(|e| text(&e))?;
     }
-    let provenance = ArtifactProvenance { source: build.source, plan: build.digest, tools: Default::default() };
-    artifacts.register_held(digest, size, Some(provenance)).await.map_err(|e| text(&e))?;
-    let stored = tokio::time::timeout(REPLICATION_TIMEOUT, artifacts.wait_until_stored(digest)).await;
-    stored.map_err(|_| "the artifact is not yet replicated to a majority of servers")?.map_err(|e| text(&e))
+    let provenance = ArtifactProvenance {
+        source: build.source,
+        plan: build.digest,
+        tools: Default::default(),
+    };
+    artifacts
+        .register_held(digest, size, Some(provenance))
+        .await
+        .map_err(|e| text(&e))?;
+    let stored =
+        tokio::time::timeout(REPLICATION_TIMEOUT, artifacts.wait_until_stored(digest)).await;
+    stored
+        .map_err(|_| "the artifact is not yet replicated to a majority of servers")?
+        .map_err(|e| text(&e))
 }

@@ -9,9 +9,10 @@ use futures_util::{StreamExt, stream};
 use optimus_common::NodeId;
 use optimus_common::backup::BackupRequest;
 use optimus_common::protocol::{
-    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest, BuildRequestFrame, BuildUpdateFrame, LogChunk,
-    LogRequest, LogSearch, Message, OtlpStatusRequest, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX, ScrapeRequest,
-    VolumeDeleteRequest, VolumeDeleteResponse,
+    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest,
+    BuildRequestFrame, BuildUpdateFrame, LogChunk, LogRequest, LogSearch, Message,
+    OtlpStatusRequest, Ping, PrefetchRequestFrame, PrefetchResponseFrame, SCRAPE_FRAME_MAX,
+    ScrapeRequest, VolumeDeleteRequest, VolumeDeleteResponse,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
@@ -22,8 +23,8 @@ use tokio::sync::mpsc;
 
 use super::{Gateway, Shared, relay};
 use crate::agent_calls::{
-    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, OtlpCall,
-    RequestCountersCall, ScrapeCall, UsagesCall,
+    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall,
+    HistoryCall, LogCall, OtlpCall, RequestCountersCall, ScrapeCall, UsagesCall,
 };
 use crate::breakers::Downstream;
 use crate::telemetry::cluster_usage::ClusterUsageHistory;
@@ -45,9 +46,16 @@ const UPDATE_MAX: usize = 4 << 20;
 const CHANNEL_CAPACITY: usize = 4;
 
 /// Opens a new stream to a node's agent, on whichever server it is connected to.
-pub(super) async fn open(shared: &Shared, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
+pub(super) async fn open(
+    shared: &Shared,
+    node: NodeId,
+) -> Result<(SendStream, RecvStream), AgentCallError> {
     match shared.sessions.get(node) {
-        Some(session) => session.connection.open_bi().await.map_err(|_| AgentCallError::NotConnected),
+        Some(session) => session
+            .connection
+            .open_bi()
+            .await
+            .map_err(|_| AgentCallError::NotConnected),
         None => relay::open(shared, &shared.endpoint, node).await,
     }
 }
@@ -62,7 +70,10 @@ pub(super) async fn is_responsive(shared: &Shared, node: NodeId) -> bool {
         writer.send(Ping { n: 0 }).await.ok()?;
         reader.next().await.ok()?
     };
-    matches!(tokio::time::timeout(PROBE_TIMEOUT, exchange).await, Ok(Some(_)))
+    matches!(
+        tokio::time::timeout(PROBE_TIMEOUT, exchange).await,
+        Ok(Some(_))
+    )
 }
 
 impl Gateway {
@@ -74,7 +85,11 @@ impl Gateway {
         limit: usize,
     ) -> Result<(FrameReader, Result<Option<Message>, FrameError>), AgentCallError> {
         let agent = Downstream::Agent(node);
-        let permit = self.shared.breakers.try_acquire_permit(&agent).map_err(|pause| AgentCallError::CircuitOpen(pause.into()))?;
+        let permit = self
+            .shared
+            .breakers
+            .try_acquire_permit(&agent)
+            .map_err(|pause| AgentCallError::CircuitOpen(pause.into()))?;
         let exchange = async {
             let (send, receive) = open(&self.shared, node).await?;
             let mut writer = FrameWriter::new(send);
@@ -108,7 +123,9 @@ impl Gateway {
         self.shared.tasks.spawn(async move {
             // If the stream ends without a result, the task continues and the caller repeats the request.
             while let Ok(Some(message)) = next {
-                let Some(update) = decode(message) else { return reader.stop() };
+                let Some(update) = decode(message) else {
+                    return reader.stop();
+                };
                 if sender.send(update).await.is_err() {
                     return reader.stop();
                 }
@@ -123,19 +140,31 @@ impl Gateway {
     }
 
     /// Streams a log until it ends or the receiver is dropped.
-    async fn stream_log(&self, node: NodeId, request: impl Into<Message>) -> Result<mpsc::Receiver<LogChunk>, AgentCallError> {
+    async fn stream_log(
+        &self,
+        node: NodeId,
+        request: impl Into<Message>,
+    ) -> Result<mpsc::Receiver<LogChunk>, AgentCallError> {
         // An agent responds immediately with lines, an empty chunk or a refusal.
         let (mut reader, first) = self.send_request(node, request, CHUNK_MAX).await?;
         let first = match first {
             Ok(Some(Message::LogChunk(chunk))) => Some(chunk),
             Ok(None) => None,
-            Ok(Some(Message::PeerRejection(refused))) => return Err(AgentCallError::Refused(refused.message)),
-            Ok(Some(_)) => return Err(AgentCallError::Refused("unexpected message from the agent; expected a log chunk".into())),
+            Ok(Some(Message::PeerRejection(refused))) => {
+                return Err(AgentCallError::Refused(refused.message));
+            }
+            Ok(Some(_)) => {
+                return Err(AgentCallError::Refused(
+                    "unexpected message from the agent; expected a log chunk".into(),
+                ));
+            }
             Err(FrameError::Read(_)) => return Err(AgentCallError::NotConnected),
             Err(error) => return Err(AgentCallError::Refused(ErrorChain(&error).to_string())),
         };
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-        let Some(first) = first else { return Ok(receiver) };
+        let Some(first) = first else {
+            return Ok(receiver);
+        };
         let stop = self.shared.stop.clone();
         self.shared.tasks.spawn(async move {
             if !first.lines.is_empty() && sender.send(first).await.is_err() {
@@ -175,7 +204,9 @@ impl Gateway {
 impl AgentCalls for Gateway {
     fn local_usages(&self, watch: bool) -> Vec<(NodeId, NodeUsage)> {
         if watch {
-            self.shared.usages.watch(self.shared.store.env.clock.monotonic());
+            self.shared
+                .usages
+                .watch(self.shared.store.env.clock.monotonic());
         }
         self.shared.usages.all()
     }
@@ -187,7 +218,10 @@ impl AgentCalls for Gateway {
             // An agent that has just moved is known to two servers. Use the newer sample.
             let mut all: BTreeMap<NodeId, NodeUsage> = local.into_iter().collect();
             for (node, usage) in remote {
-                if all.get(&node).is_none_or(|existing| existing.received_at < usage.received_at) {
+                if all
+                    .get(&node)
+                    .is_none_or(|existing| existing.received_at < usage.received_at)
+                {
                     all.insert(node, usage);
                 }
             }
@@ -204,7 +238,9 @@ impl AgentCalls for Gateway {
     }
 
     fn request_history(&self) -> Arc<RequestHistory> {
-        self.shared.requests.updated_history(self.shared.store.env.clock.now())
+        self.shared
+            .requests
+            .updated_history(self.shared.store.env.clock.now())
     }
 
     fn request_counters(&self) -> RequestCountersCall<'_> {
@@ -221,8 +257,12 @@ impl AgentCalls for Gateway {
             let (_, first) = self.send_request(node, request, HISTORY_MAX).await?;
             match first {
                 Ok(Some(Message::HistoryResponse(response))) => Ok(response),
-                Ok(Some(Message::PeerRejection(refused))) => Err(AgentCallError::Refused(refused.message)),
-                Ok(_) => Err(AgentCallError::Refused("unexpected message from the agent; expected metrics history".into())),
+                Ok(Some(Message::PeerRejection(refused))) => {
+                    Err(AgentCallError::Refused(refused.message))
+                }
+                Ok(_) => Err(AgentCallError::Refused(
+                    "unexpected message from the agent; expected metrics history".into(),
+                )),
                 Err(FrameError::Read(_)) => Err(AgentCallError::NotConnected),
                 Err(error) => Err(AgentCallError::Refused(ErrorChain(&error).to_string())),
             }
@@ -231,27 +271,42 @@ impl AgentCalls for Gateway {
 
     fn scrapes(&self, node: NodeId, request: ScrapeRequest) -> ScrapeCall<'_> {
         let open_stream = async move {
-            let response = self.send_request(node, request, SCRAPE_FRAME_MAX).await.ok();
-            stream::unfold(response.map(|(reader, first)| (reader, Some(first))), |response| async move {
-                let (mut reader, first) = response?;
-                let next = match first {
-                    Some(first) => first,
-                    None => reader.next().await,
-                };
-                let Ok(Some(Message::Scrape(scrape))) = next else { return None };
-                Some((scrape, Some((reader, None))))
-            })
+            let response = self
+                .send_request(node, request, SCRAPE_FRAME_MAX)
+                .await
+                .ok();
+            stream::unfold(
+                response.map(|(reader, first)| (reader, Some(first))),
+                |response| async move {
+                    let (mut reader, first) = response?;
+                    let next = match first {
+                        Some(first) => first,
+                        None => reader.next().await,
+                    };
+                    let Ok(Some(Message::Scrape(scrape))) = next else {
+                        return None;
+                    };
+                    Some((scrape, Some((reader, None))))
+                },
+            )
         };
         stream::once(open_stream).flatten().boxed()
     }
 
     fn otlp_progress(&self, node: NodeId) -> OtlpCall<'_> {
         Box::pin(async move {
-            match self.send_request(node, OtlpStatusRequest {}, CHUNK_MAX).await?.1 {
-                Ok(Some(Message::OtlpStatusResponse(response))) => {
-                    response.progress.decode().map_err(|error| AgentCallError::Refused(error.to_string()))
+            match self
+                .send_request(node, OtlpStatusRequest {}, CHUNK_MAX)
+                .await?
+                .1
+            {
+                Ok(Some(Message::OtlpStatusResponse(response))) => response
+                    .progress
+                    .decode()
+                    .map_err(|error| AgentCallError::Refused(error.to_string())),
+                Ok(Some(Message::PeerRejection(refused))) => {
+                    Err(AgentCallError::Refused(refused.message))
                 }
-                Ok(Some(Message::PeerRejection(refused))) => Err(AgentCallError::Refused(refused.message)),
                 _ => Err(AgentCallError::NotConnected),
             }
         })
@@ -263,10 +318,18 @@ impl AgentCalls for Gateway {
                 let (send, receive) = open(&self.shared, node).await?;
                 let mut to_agent = FrameWriter::new(send);
                 let from_agent = FrameReader::new(receive, CHUNK_MAX);
-                to_agent.send(request).await.map_err(|_| AgentCallError::NotConnected)?;
-                Ok(AttachStream { to_agent, from_agent })
+                to_agent
+                    .send(request)
+                    .await
+                    .map_err(|_| AgentCallError::NotConnected)?;
+                Ok(AttachStream {
+                    to_agent,
+                    from_agent,
+                })
             };
-            tokio::time::timeout(RESPONSE_TIMEOUT, opened).await.map_err(|_| AgentCallError::TimedOut)?
+            tokio::time::timeout(RESPONSE_TIMEOUT, opened)
+                .await
+                .map_err(|_| AgentCallError::TimedOut)?
         })
     }
 
@@ -276,13 +339,21 @@ impl AgentCalls for Gateway {
             let mut to_agent = FrameWriter::new(send);
             let mut from_agent = FrameReader::new(receive, CHUNK_MAX);
             let sent = async {
-                to_agent.send(PrefetchRequestFrame { spec: Blob::encode(&*spec) }).await?;
+                to_agent
+                    .send(PrefetchRequestFrame {
+                        spec: Blob::encode(&*spec),
+                    })
+                    .await?;
                 to_agent.finish()
             };
             sent.await.map_err(|_| AgentCallError::NotConnected)?;
             match from_agent.next().await {
-                Ok(Some(Message::PrefetchResponseFrame(PrefetchResponseFrame { error: None }))) => Ok(()),
-                Ok(Some(Message::PrefetchResponseFrame(PrefetchResponseFrame { error: Some(why) }))) => Err(AgentCallError::Refused(why)),
+                Ok(Some(Message::PrefetchResponseFrame(PrefetchResponseFrame { error: None }))) => {
+                    Ok(())
+                }
+                Ok(Some(Message::PrefetchResponseFrame(PrefetchResponseFrame {
+                    error: Some(why),
+                }))) => Err(AgentCallError::Refused(why)),
                 // An older agent does not support the request; its replicas fetch when they start.
                 Ok(Some(Message::PeerRejection(_))) => Ok(()),
                 _ => Err(AgentCallError::NotConnected),
@@ -301,26 +372,44 @@ impl AgentCalls for Gateway {
             };
             sent.await.map_err(|_| AgentCallError::NotConnected)?;
             match from_agent.next().await {
-                Ok(Some(Message::VolumeDeleteResponse(VolumeDeleteResponse { error: None }))) => Ok(()),
-                Ok(Some(Message::VolumeDeleteResponse(VolumeDeleteResponse { error: Some(why) }))) => Err(AgentCallError::Refused(why)),
-                Ok(Some(Message::PeerRejection(refused))) => Err(AgentCallError::Refused(refused.message)),
+                Ok(Some(Message::VolumeDeleteResponse(VolumeDeleteResponse { error: None }))) => {
+                    Ok(())
+                }
+                Ok(Some(Message::VolumeDeleteResponse(VolumeDeleteResponse {
+                    error: Some(why),
+                }))) => Err(AgentCallError::Refused(why)),
+                Ok(Some(Message::PeerRejection(refused))) => {
+                    Err(AgentCallError::Refused(refused.message))
+                }
                 _ => Err(AgentCallError::NotConnected),
             }
         })
     }
 
     fn backup(&self, node: NodeId, request: BackupRequest) -> BackupCall<'_> {
-        Box::pin(self.stream_updates(node, BackupRequestFrame { request: Blob::encode(&request) }, |message| match message {
-            Message::BackupEventFrame(BackupEventFrame { event: line }) => line.decode().ok(),
-            _ => None,
-        }))
+        Box::pin(self.stream_updates(
+            node,
+            BackupRequestFrame {
+                request: Blob::encode(&request),
+            },
+            |message| match message {
+                Message::BackupEventFrame(BackupEventFrame { event: line }) => line.decode().ok(),
+                _ => None,
+            },
+        ))
     }
 
     fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_> {
-        Box::pin(self.stream_updates(node, BuildRequestFrame { request: Blob::encode(&request) }, |message| match message {
-            Message::BuildUpdateFrame(BuildUpdateFrame { update }) => update.decode().ok(),
-            _ => None,
-        }))
+        Box::pin(self.stream_updates(
+            node,
+            BuildRequestFrame {
+                request: Blob::encode(&request),
+            },
+            |message| match message {
+                Message::BuildUpdateFrame(BuildUpdateFrame { update }) => update.decode().ok(),
+                _ => None,
+            },
+        ))
     }
 
     fn build_log(&self, node: NodeId, request: BuildLogRequest) -> LogCall<'_> {

@@ -22,7 +22,10 @@ fn affected_nodes(before: &State, now: &State) -> BTreeSet<NodeId> {
             DiffItem::Add(_, alloc) | DiffItem::Remove(_, alloc) => {
                 nodes.insert(alloc.node);
             }
-            DiffItem::Update { old: (_, old), new: (_, new) } => {
+            DiffItem::Update {
+                old: (_, old),
+                new: (_, new),
+            } => {
                 if SentAlloc::of(old) != SentAlloc::of(new) {
                     nodes.insert(new.node);
                 }
@@ -44,7 +47,12 @@ struct SentAlloc {
 
 impl SentAlloc {
     fn of(alloc: &Alloc) -> Self {
-        SentAlloc { run: alloc.run, release: alloc.release, index: alloc.index, ports: alloc.ports.iter().map(|(_, port)| *port).collect() }
+        SentAlloc {
+            run: alloc.run,
+            release: alloc.release,
+            index: alloc.index,
+            ports: alloc.ports.iter().map(|(_, port)| *port).collect(),
+        }
     }
 }
 
@@ -54,17 +62,27 @@ pub struct SentSet(BTreeMap<AllocId, SentAlloc>);
 
 impl SentSet {
     pub fn of(state: &State, node: NodeId) -> Self {
-        SentSet(desired_allocs(state, node).map(|alloc| (alloc.id, SentAlloc::of(alloc))).collect())
+        SentSet(
+            desired_allocs(state, node)
+                .map(|alloc| (alloc.id, SentAlloc::of(alloc)))
+                .collect(),
+        )
     }
 
     /// Whether the agent already has the allocation in its current form.
     pub fn is_current(&self, alloc: &Alloc) -> bool {
-        self.0.get(&alloc.id).is_some_and(|sent| *sent == SentAlloc::of(alloc))
+        self.0
+            .get(&alloc.id)
+            .is_some_and(|sent| *sent == SentAlloc::of(alloc))
     }
 
     /// Returns the allocations that are missing from the set `now`.
     pub fn removed_in(&self, now: &SentSet) -> Vec<AllocId> {
-        self.0.keys().filter(|id| !now.0.contains_key(id)).copied().collect()
+        self.0
+            .keys()
+            .filter(|id| !now.0.contains_key(id))
+            .copied()
+            .collect()
     }
 }
 
@@ -102,7 +120,11 @@ mod tests {
     /// Builds a state with one node and these allocations: id, release, and whether it should run.
     fn state(allocs: impl Iterator<Item = (u128, u64, bool)>) -> State {
         let name = |text: &str| Name::new(text).unwrap();
-        let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
+        let key = WorkloadKey {
+            project: name("p"),
+            environment: name("e"),
+            workload: name("w"),
+        };
         let mut state = State::default();
         for (id, release, run) in allocs {
             let alloc = Alloc {
@@ -131,7 +153,15 @@ mod tests {
         let convert = |alloc: &Arc<Alloc>| {
             let key = alloc.key.clone();
             let ports = alloc.ports.clone();
-            DesiredAlloc { id: alloc.id, key, index: alloc.index, release: alloc.release, run: alloc.run, ports, spec: Blob(vec![]) }
+            DesiredAlloc {
+                id: alloc.id,
+                key,
+                index: alloc.index,
+                release: alloc.release,
+                run: alloc.run,
+                ports,
+                spec: Blob(vec![]),
+            }
         };
         allocs.map(convert).collect()
     }
@@ -143,11 +173,25 @@ mod tests {
         let now = state((2..=201).map(|id| (id, if id == 7 { 2 } else { 1 }, id != 9)));
         let old_set = SentSet::of(&before, NODE);
         let new_set = SentSet::of(&now, NODE);
-        let allocs = to_desired(desired_allocs(&now, NODE).filter(|alloc| !old_set.is_current(alloc)));
-        let change = DesiredSetDelta { generation: 2, allocs, gone: old_set.removed_in(&new_set) };
+        let allocs =
+            to_desired(desired_allocs(&now, NODE).filter(|alloc| !old_set.is_current(alloc)));
+        let change = DesiredSetDelta {
+            generation: 2,
+            allocs,
+            gone: old_set.removed_in(&new_set),
+        };
         assert_eq!((change.allocs.len(), change.gone.len()), (3, 1));
-        let mut agent_set = DesiredSetFrame { generation: 1, allocs: to_desired(desired_allocs(&before, NODE)) };
+        let mut agent_set = DesiredSetFrame {
+            generation: 1,
+            allocs: to_desired(desired_allocs(&before, NODE)),
+        };
         agent_set.apply_delta(change);
-        assert_eq!(agent_set, DesiredSetFrame { generation: 2, allocs: to_desired(desired_allocs(&now, NODE)) });
+        assert_eq!(
+            agent_set,
+            DesiredSetFrame {
+                generation: 2,
+                allocs: to_desired(desired_allocs(&now, NODE))
+            }
+        );
     }
 }

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::protocol::{Blob, Hello, NodeFingerprint, PROTOCOL, PeerRejection, RenewRequest, RenewResponse, Welcome};
+use optimus_common::protocol::{
+    Blob, Hello, NodeFingerprint, PROTOCOL, PeerRejection, RenewRequest, RenewResponse, Welcome,
+};
 use optimus_common::reason::{Code, code};
 use optimus_common::{NodeId, Span, Timestamp};
 use optimus_core::state::{ApplyResult, Command, EventDetail, Node, State};
@@ -36,10 +38,16 @@ pub(super) struct Rejection {
 
 impl Rejection {
     pub fn new(code: &'static Code, message: impl Into<String>) -> Self {
-        Rejection { code, message: message.into() }
+        Rejection {
+            code,
+            message: message.into(),
+        }
     }
     pub fn to_message(&self) -> PeerRejection {
-        PeerRejection { code: self.code.code.into(), message: self.message.clone() }
+        PeerRejection {
+            code: self.code.code.into(),
+            message: self.message.clone(),
+        }
     }
 }
 
@@ -50,7 +58,10 @@ pub fn negotiate(ours: (u16, u16), theirs: (u16, u16)) -> Option<u16> {
 }
 
 pub fn version_mismatch_message(theirs: (u16, u16)) -> String {
-    format!("the agent supports protocol versions {} to {}, but this server supports {} to {}", theirs.0, theirs.1, PROTOCOL.0, PROTOCOL.1)
+    format!(
+        "the agent supports protocol versions {} to {}, but this server supports {} to {}",
+        theirs.0, theirs.1, PROTOCOL.0, PROTOCOL.1
+    )
 }
 
 /// An agent that has authenticated with its certificate.
@@ -65,44 +76,76 @@ pub(super) struct AgentPeer {
 /// Identifies the agent from its certificate. The TLS handshake has verified that the cluster's CA signed it, or that
 /// its key is registered.
 pub(super) fn identify(shared: &Shared, connection: &Connection) -> Result<AgentPeer, Rejection> {
-    let chain = connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
+    let chain = connection
+        .peer_identity()
+        .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
     let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
-        return Err(Rejection::new(&code::NODE_REFUSED, "a client certificate is required"));
+        return Err(Rejection::new(
+            &code::NODE_REFUSED,
+            "a client certificate is required",
+        ));
     };
-    let identity =
-        PeerIdentity::from_certificate(certificate).map_err(|e| Rejection::new(&code::NODE_REFUSED, ErrorChain(&e).to_string()))?;
+    let identity = PeerIdentity::from_certificate(certificate)
+        .map_err(|e| Rejection::new(&code::NODE_REFUSED, ErrorChain(&e).to_string()))?;
     if identity.cluster != shared.identity.cluster() {
         return Err(Rejection::new(
             &code::NODE_REFUSED,
-            format!("the certificate belongs to cluster {}, but this is cluster {}", identity.cluster, shared.identity.cluster()),
+            format!(
+                "the certificate belongs to cluster {}, but this is cluster {}",
+                identity.cluster,
+                shared.identity.cluster()
+            ),
         ));
     }
     let Role::Agent(node) = identity.role else {
-        return Err(Rejection::new(&code::NODE_REFUSED, format!("the certificate belongs to {}, not to an agent", identity.role)));
+        return Err(Rejection::new(
+            &code::NODE_REFUSED,
+            format!(
+                "the certificate belongs to {}, not to an agent",
+                identity.role
+            ),
+        ));
     };
     let only_renew = if shared.store.env.clock.now() > identity.not_after {
-        Some(format!("the node's certificate expired at {}", identity.not_after))
+        Some(format!(
+            "the node's certificate expired at {}",
+            identity.not_after
+        ))
     } else if !shared.identity.roots().has_issued(certificate) {
         Some("the node's certificate was signed by a CA that is no longer trusted".to_owned())
     } else {
         None
     };
-    Ok(AgentPeer { node, key_fingerprint: identity.key_fingerprint, not_after: identity.not_after, renew_only: only_renew })
+    Ok(AgentPeer {
+        node,
+        key_fingerprint: identity.key_fingerprint,
+        not_after: identity.not_after,
+        renew_only: only_renew,
+    })
 }
 
 /// Returns the node's row if the peer's key is the registered one. A removed node has no row, which is how it is
 /// revoked.
-pub(super) fn registered_node<'a>(state: &'a State, peer: &AgentPeer) -> Result<&'a Node, Rejection> {
+pub(super) fn registered_node<'a>(
+    state: &'a State,
+    peer: &AgentPeer,
+) -> Result<&'a Node, Rejection> {
     let Some(node) = state.nodes.get(&peer.node) else {
         return Err(Rejection::new(
             &code::NODE_REFUSED,
-            format!("node {} is not in this cluster: it was removed, or never joined", peer.node),
+            format!(
+                "node {} is not in this cluster: it was removed, or never joined",
+                peer.node
+            ),
         ));
     };
     if node.key_fingerprint != peer.key_fingerprint {
         return Err(Rejection::new(
             &code::NODE_REFUSED,
-            format!("the certificate's key does not match the key registered for node {}", peer.node),
+            format!(
+                "the certificate's key does not match the key registered for node {}",
+                peer.node
+            ),
         ));
     }
     Ok(node)
@@ -137,14 +180,27 @@ pub(super) fn cluster_version(state: &State) -> u32 {
 }
 
 /// Validates the agent's `Hello` and marks the node up. Returns the welcome, the agent's generation and its facts.
-pub(super) async fn welcome(shared: &Shared, peer: &AgentPeer, hello: Hello) -> Result<(Welcome, u64, ReportedFacts), Rejection> {
-    let Hello { versions, node, generation, facts } = hello;
-    let version =
-        negotiate(PROTOCOL, versions).ok_or_else(|| Rejection::new(&code::PROTOCOL_MISMATCH, version_mismatch_message(versions)))?;
+pub(super) async fn welcome(
+    shared: &Shared,
+    peer: &AgentPeer,
+    hello: Hello,
+) -> Result<(Welcome, u64, ReportedFacts), Rejection> {
+    let Hello {
+        versions,
+        node,
+        generation,
+        facts,
+    } = hello;
+    let version = negotiate(PROTOCOL, versions).ok_or_else(|| {
+        Rejection::new(&code::PROTOCOL_MISMATCH, version_mismatch_message(versions))
+    })?;
     if node != peer.node {
         return Err(Rejection::new(
             &code::NODE_REFUSED,
-            format!("the agent claims to be node {node}, but its certificate is for node {}", peer.node),
+            format!(
+                "the agent claims to be node {node}, but its certificate is for node {}",
+                peer.node
+            ),
         ));
     }
     ensure_serving(shared)?;
@@ -153,43 +209,83 @@ pub(super) async fn welcome(shared: &Shared, peer: &AgentPeer, hello: Hello) -> 
     let state = ensure_registered(shared, peer).await?;
     let row = registered_node(&state, peer)?;
     let told_at = cluster_version(&state);
-    if row.up && !is_same_host(&row.facts, &said) && Box::pin(calls::is_responsive(shared, node)).await {
+    if row.up
+        && !is_same_host(&row.facts, &said)
+        && Box::pin(calls::is_responsive(shared, node)).await
+    {
         return Err(reject_duplicate(shared, row, told_at, said).await);
     }
     let is_another_boot = row.up && row.facts.boot_id != said.boot_id;
     let facts = said.clone().at_version(told_at);
     if (!row.up || row.facts != facts)
-        && let ApplyResult::Refused(refusal) = shared.store.propose(Command::NodeUp { node, facts }).await.map_err(unavailable)?
+        && let ApplyResult::Refused(refusal) = shared
+            .store
+            .propose(Command::NodeUp { node, facts })
+            .await
+            .map_err(unavailable)?
     {
         return Err(Rejection::new(&code::NODE_REFUSED, refusal.to_string()));
     }
-    let facts = ReportedFacts { reported: said, recorded_version: told_at, is_another_boot };
-    Ok((Welcome { version, cluster: shared.identity.cluster(), heartbeat: HEARTBEAT.into() }, generation, facts))
+    let facts = ReportedFacts {
+        reported: said,
+        recorded_version: told_at,
+        is_another_boot,
+    };
+    Ok((
+        Welcome {
+            version,
+            cluster: shared.identity.cluster(),
+            heartbeat: HEARTBEAT.into(),
+        },
+        generation,
+        facts,
+    ))
 }
 
 /// Best-effort check that distinguishes a host from a clone of its disk. A host that rebooted or changed address also
 /// counts as different.
 fn is_same_host(recorded: &NodeFingerprint, reported: &NodeFingerprint) -> bool {
-    (&recorded.boot_id, &recorded.name, &recorded.address) == (&reported.boot_id, &reported.name, &reported.address)
+    (&recorded.boot_id, &recorded.name, &recorded.address)
+        == (&reported.boot_id, &reported.name, &reported.address)
 }
 
 /// Refuses a host that claims another live host's node identity, and records an event.
-async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: NodeFingerprint) -> Rejection {
-    let Node { id, facts: first, .. } = row;
+async fn reject_duplicate(
+    shared: &Shared,
+    row: &Node,
+    version: u32,
+    reported: NodeFingerprint,
+) -> Rejection {
+    let Node {
+        id, facts: first, ..
+    } = row;
     let subject = format!("node/{}", first.name);
     let message = EventDetail::duplicate_node(&reported.name, &reported.address).to_string();
     let now = shared.store.env.clock.now();
     let events = shared.store.state().events.clone();
-    let is_recorded =
-        events.values().any(|e| e.subject == subject && now.since(e.at) < DUPLICATE_EVENT_INTERVAL && e.render_message() == message);
-    let command = Command::RecordDuplicateNode { node: *id, name: reported.name, address: reported.address };
+    let is_recorded = events.values().any(|e| {
+        e.subject == subject
+            && now.since(e.at) < DUPLICATE_EVENT_INTERVAL
+            && e.render_message() == message
+    });
+    let command = Command::RecordDuplicateNode {
+        node: *id,
+        name: reported.name,
+        address: reported.address,
+    };
     if !is_recorded
         && command.level() <= version
         && let Err(error) = shared.store.propose(command).await
     {
         tracing::debug!(node = %id, %error, "failed to record the duplicate node event");
     }
-    Rejection::new(&code::DUPLICATE_NODE, format!("{} at {} is already connected with this node's identity", first.name, first.address))
+    Rejection::new(
+        &code::DUPLICATE_NODE,
+        format!(
+            "{} at {} is already connected with this node's identity",
+            first.name, first.address
+        ),
+    )
 }
 
 /// Refuses sessions while this server has no contact with a leader, because its agents' reports could not be delivered.
@@ -199,7 +295,10 @@ pub(super) fn ensure_serving(shared: &Shared) -> Result<(), Rejection> {
         Some(_) => Ok(()),
         None => Err(Rejection::new(
             &code::NO_LEADER,
-            format!("this server has had no contact with a leader for {} s", LEADER_CONTACT_TIMEOUT.as_secs()),
+            format!(
+                "this server has had no contact with a leader for {} s",
+                LEADER_CONTACT_TIMEOUT.as_secs()
+            ),
         )),
     }
 }
@@ -228,7 +327,9 @@ async fn wait_for_generation(shared: &Shared, generation: u64) -> Result<(), Rej
 /// Decodes and checks a node's facts. Its proxy's problems are shortened instead of rejected, because their number and
 /// text depend on what users deploy.
 pub(super) fn decode_facts(facts: &Blob) -> Result<NodeFingerprint, String> {
-    let mut facts: NodeFingerprint = facts.decode().map_err(|e| format!("failed to decode the node's facts: {e}"))?;
+    let mut facts: NodeFingerprint = facts
+        .decode()
+        .map_err(|e| format!("failed to decode the node's facts: {e}"))?;
     if let Some(proxy) = &mut facts.proxy {
         proxy.problems.truncate(FACT_ENTRIES_MAX);
         for problem in &mut proxy.problems {
@@ -276,12 +377,26 @@ fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         .chain(attributes.keys())
         .chain(attributes.values())
         .chain(conditions.iter().flat_map(|c| [&c.kind, &c.message]))
-        .chain(devices.iter().flat_map(|d| [&d.vendor, &d.kind, &d.name].into_iter().chain(&d.ids)))
-        .chain(devices.iter().flat_map(|d| d.paths.keys().chain(d.paths.values().flatten())))
-        .chain(devices.iter().flat_map(|d| d.attributes.keys().chain(d.attributes.values())));
+        .chain(
+            devices
+                .iter()
+                .flat_map(|d| [&d.vendor, &d.kind, &d.name].into_iter().chain(&d.ids)),
+        )
+        .chain(
+            devices
+                .iter()
+                .flat_map(|d| d.paths.keys().chain(d.paths.values().flatten())),
+        )
+        .chain(
+            devices
+                .iter()
+                .flat_map(|d| d.attributes.keys().chain(d.attributes.values())),
+        );
     for text in texts {
         if text.len() > FACT_TEXT_MAX || text.chars().any(char::is_control) {
-            return Err(format!("a value in the node's facts is longer than {FACT_TEXT_MAX} bytes or contains control characters"));
+            return Err(format!(
+                "a value in the node's facts is longer than {FACT_TEXT_MAX} bytes or contains control characters"
+            ));
         }
     }
     for (what, count) in [
@@ -293,12 +408,17 @@ fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         ("device types", devices.len()),
     ] {
         if count > FACT_ENTRIES_MAX {
-            return Err(format!("the node's facts list {count} {what}; the limit is {FACT_ENTRIES_MAX}"));
+            return Err(format!(
+                "the node's facts list {count} {what}; the limit is {FACT_ENTRIES_MAX}"
+            ));
         }
     }
     for group in devices {
         let ids = group.ids.len();
-        let entries = group.attributes.len().max(group.paths.values().map(Vec::len).sum());
+        let entries = group
+            .attributes
+            .len()
+            .max(group.paths.values().map(Vec::len).sum());
         if ids > FACT_ENTRIES_MAX || entries > FACT_ENTRIES_MAX {
             return Err(format!(
                 "the node's facts list a device type ({ids} devices) with more than {FACT_ENTRIES_MAX} devices, attributes or paths"
@@ -306,28 +426,50 @@ fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         }
     }
     if ports.0 > ports.1 {
-        return Err(format!("the node's port range {} to {} is empty", ports.0, ports.1));
+        return Err(format!(
+            "the node's port range {} to {} is empty",
+            ports.0, ports.1
+        ));
     }
     Ok(())
 }
 
 /// Issues a new certificate for the same node and key. Changing the key would lock out an agent that lost the response,
 /// so a new key requires joining again.
-pub(super) async fn renew(shared: &Shared, peer: &AgentPeer, request: &RenewRequest) -> Result<(RenewResponse, Timestamp), Rejection> {
+pub(super) async fn renew(
+    shared: &Shared,
+    peer: &AgentPeer,
+    request: &RenewRequest,
+) -> Result<(RenewResponse, Timestamp), Rejection> {
     ensure_registered(shared, peer).await?;
-    let key = VerifiedCsr::parse(&request.csr).map_err(|e| Rejection::new(&code::BAD_REQUEST, ErrorChain(&e).to_string()))?;
+    let key = VerifiedCsr::parse(&request.csr)
+        .map_err(|e| Rejection::new(&code::BAD_REQUEST, ErrorChain(&e).to_string()))?;
     if key.key_fingerprint != peer.key_fingerprint {
-        return Err(Rejection::new(&code::NODE_REFUSED, "a certificate can only be renewed with the same key"));
+        return Err(Rejection::new(
+            &code::NODE_REFUSED,
+            "a certificate can only be renewed with the same key",
+        ));
     }
     let issued = shared.identity.issue_agent(&key, peer.node).map_err(|e| {
         tracing::error!(node = %peer.node, error = %ErrorChain(&e), "failed to issue a certificate");
         Rejection::new(&code::INTERNAL, "the server failed to issue a certificate; see the server's log")
     })?;
-    let command =
-        Command::NodeCertificate { node: peer.node, key_fingerprint: key.key_fingerprint.to_vec(), expires_at: issued.expires_at };
+    let command = Command::NodeCertificate {
+        node: peer.node,
+        key_fingerprint: key.key_fingerprint.to_vec(),
+        expires_at: issued.expires_at,
+    };
     match shared.store.propose(command).await.map_err(unavailable)? {
-        ApplyResult::Refused(refusal) => Err(Rejection::new(&code::NODE_REFUSED, refusal.to_string())),
-        _ => Ok((RenewResponse { certificate: issued.certificate, ca: issued.issuer }, issued.expires_at)),
+        ApplyResult::Refused(refusal) => {
+            Err(Rejection::new(&code::NODE_REFUSED, refusal.to_string()))
+        }
+        _ => Ok((
+            RenewResponse {
+                certificate: issued.certificate,
+                ca: issued.issuer,
+            },
+            issued.expires_at,
+        )),
     }
 }
 
@@ -352,19 +494,55 @@ mod tests {
     #[test]
     fn proxy_problems_are_shortened() {
         let problems = vec![format!("a\n{}", "é".repeat(FACT_TEXT_MAX)); FACT_ENTRIES_MAX + 1];
-        let proxy = Some(optimus_common::protocol::ProxyFacts { problems, ..Default::default() });
-        let facts = decode_facts(&Blob::encode(&NodeFingerprint { proxy, ..NodeFingerprint::default() }));
+        let proxy = Some(optimus_common::protocol::ProxyFacts {
+            problems,
+            ..Default::default()
+        });
+        let facts = decode_facts(&Blob::encode(&NodeFingerprint {
+            proxy,
+            ..NodeFingerprint::default()
+        }));
         let expected = vec![format!("a {}", "é".repeat(FACT_TEXT_MAX / 2 - 1)); FACT_ENTRIES_MAX];
-        assert_eq!(facts.map(|facts| facts.proxy.map(|proxy| proxy.problems)), Ok(Some(expected)));
+        assert_eq!(
+            facts.map(|facts| facts.proxy.map(|proxy| proxy.problems)),
+            Ok(Some(expected))
+        );
     }
 
     #[test]
     fn facts_are_bounded() {
-        let valid = NodeFingerprint { ports: (20000, 30000), ..NodeFingerprint::default() };
+        let valid = NodeFingerprint {
+            ports: (20000, 30000),
+            ..NodeFingerprint::default()
+        };
         assert!(check_facts(&valid).is_ok());
-        assert!(check_facts(&NodeFingerprint { name: "x".repeat(FACT_TEXT_MAX + 1), ..valid.clone() }).is_err());
-        assert!(check_facts(&NodeFingerprint { kernel: "a\u{1b}[31m".into(), ..valid.clone() }).is_err());
-        assert!(check_facts(&NodeFingerprint { drivers: vec![String::new(); FACT_ENTRIES_MAX + 1], ..valid.clone() }).is_err());
-        assert!(check_facts(&NodeFingerprint { ports: (2, 1), ..valid }).is_err());
+        assert!(
+            check_facts(&NodeFingerprint {
+                name: "x".repeat(FACT_TEXT_MAX + 1),
+                ..valid.clone()
+            })
+            .is_err()
+        );
+        assert!(
+            check_facts(&NodeFingerprint {
+                kernel: "a\u{1b}[31m".into(),
+                ..valid.clone()
+            })
+            .is_err()
+        );
+        assert!(
+            check_facts(&NodeFingerprint {
+                drivers: vec![String::new(); FACT_ENTRIES_MAX + 1],
+                ..valid.clone()
+            })
+            .is_err()
+        );
+        assert!(
+            check_facts(&NodeFingerprint {
+                ports: (2, 1),
+                ..valid
+            })
+            .is_err()
+        );
     }
 }

@@ -33,6 +33,13 @@ impl PinnedKeys for KnownKeys {
     }
 
     fn node_key(&self, node: NodeId) -> Option<[u8; 32]> {
-        self.store.state().nodes.get(&node)?.key_fingerprint.as_slice().try_into().ok()
+        self.store
+            .state()
+            .nodes
+            .get(&node)?
+            .key_fingerprint
+            .as_slice()
+            .try_into()
+            .ok()
     }
 }

@@ -145,7 +145,11 @@ pub struct Gateway {
 
 impl Gateway {
     /// Binds the UDP port. Nothing is served until [`Gateway::run`].
-    pub fn bind(store: Store, identity: Arc<Identity>, config: GatewayConfig) -> Result<Arc<Self>, GatewayError> {
+    pub fn bind(
+        store: Store,
+        identity: Arc<Identity>,
+        config: GatewayConfig,
+    ) -> Result<Arc<Self>, GatewayError> {
         Self::bind_with_peers(store, identity, config, None)
     }
 
@@ -156,15 +160,28 @@ impl Gateway {
         config: GatewayConfig,
         peers: Option<Arc<dyn PeerServe>>,
     ) -> Result<Arc<Self>, GatewayError> {
-        let listen = |source| GatewayError::Listen { address: config.listen, source };
+        let listen = |source| GatewayError::Listen {
+            address: config.listen,
+            source,
+        };
         let quic = match &peers {
-            Some(peers) => identity.quic_server_with_peers(KnownKeys::new(peers.pins(), store.clone()))?,
+            Some(peers) => {
+                identity.quic_server_with_peers(KnownKeys::new(peers.pins(), store.clone()))?
+            }
             None => identity.quic_server(KnownKeys::new(Arc::new(NoPins), store.clone()))?,
         };
-        let endpoint = transport::server_endpoint(quic, config.listen, &identity.reset_secret()).map_err(listen)?;
+        let endpoint = transport::server_endpoint(quic, config.listen, &identity.reset_secret())
+            .map_err(listen)?;
         let local = endpoint.local_addr().map_err(listen)?;
-        let advertise = if config.advertise.is_empty() { vec![local.to_string()] } else { config.advertise };
-        if let Some(bad) = advertise.iter().find(|a| !optimus_common::join_token::is_host_port(a)) {
+        let advertise = if config.advertise.is_empty() {
+            vec![local.to_string()]
+        } else {
+            config.advertise
+        };
+        if let Some(bad) = advertise
+            .iter()
+            .find(|a| !optimus_common::join_token::is_host_port(a))
+        {
             return Err(GatewayError::Advertise(bad.clone()));
         }
         let breakers = Arc::new(Breakers::new(store.env.clock.clone()));
@@ -194,7 +211,11 @@ impl Gateway {
             tasks: TaskTracker::new(),
             stop,
         };
-        Ok(Arc::new(Gateway { shared: Arc::new(shared), endpoint, local }))
+        Ok(Arc::new(Gateway {
+            shared: Arc::new(shared),
+            endpoint,
+            local,
+        }))
     }
 
     pub fn local_addr(&self) -> SocketAddr {
@@ -241,7 +262,15 @@ impl Gateway {
     /// Returns how long ago this server last heard from a node.
     pub fn last_heard(&self, node: NodeId) -> Option<Span> {
         let at = self.shared.sessions.last_heard(node)?;
-        Some(self.shared.store.env.clock.monotonic().saturating_sub(at).into())
+        Some(
+            self.shared
+                .store
+                .env
+                .clock
+                .monotonic()
+                .saturating_sub(at)
+                .into(),
+        )
     }
 
     /// Serves until `shutdown`; then closes all sessions and waits for their tasks.
@@ -259,9 +288,15 @@ impl Gateway {
         self.spawn_supervised("service wake-ups", proxies::wake::run);
         self.spawn_supervised("proxy acknowledgements", proxies::acks::run);
         // Start serving before the first session, so that the earliest sessions count towards leases.
-        shared.leases.serving_since(shared.store.env.clock.monotonic(), &shared.store.status());
-        self.spawn_supervised("leases", |shared| leases::expiry_loop(shared.leases.clone()));
-        self.spawn_supervised("lease reports", |shared| leases::report_loop(shared.leases.clone()));
+        shared
+            .leases
+            .serving_since(shared.store.env.clock.monotonic(), &shared.store.status());
+        self.spawn_supervised("leases", |shared| {
+            leases::expiry_loop(shared.leases.clone())
+        });
+        self.spawn_supervised("lease reports", |shared| {
+            leases::report_loop(shared.leases.clone())
+        });
         tracing::info!(address = %self.local, "waiting for agents");
         loop {
             tokio::select! {
@@ -273,10 +308,19 @@ impl Gateway {
             }
         }
         shared.stop.cancel();
-        self.endpoint.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
+        self.endpoint.close(
+            VarInt::from_u32(close::GOING_AWAY),
+            b"the server is stopping",
+        );
         shared.tasks.close();
-        if tokio::time::timeout(CLOSE_TIMEOUT, shared.tasks.wait()).await.is_err() {
-            tracing::warn!(tasks = shared.tasks.len(), "timed out waiting for agent sessions to close");
+        if tokio::time::timeout(CLOSE_TIMEOUT, shared.tasks.wait())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                tasks = shared.tasks.len(),
+                "timed out waiting for agent sessions to close"
+            );
         }
         // Lets the close frames go out; connections linger briefly to answer late packets.
         let _ = tokio::time::timeout(Duration::from_millis(200), self.endpoint.wait_idle()).await;
@@ -291,14 +335,19 @@ impl Gateway {
         let shared = self.shared.clone();
         let task_shared = self.shared.clone();
         let start = move || run(task_shared.clone());
-        self.shared.tasks.spawn(async move { restart_on_panic(name, &*shared.store.env.clock, &shared.stop, start).await });
+        self.shared.tasks.spawn(async move {
+            restart_on_panic(name, &*shared.store.env.clock, &shared.stop, start).await
+        });
     }
 
     /// Accepts, retries or refuses an incoming connection without blocking.
     fn admit(&self, incoming: Incoming) {
         let shared = &self.shared;
         let address = incoming.remote_address();
-        if shared.admission.is_busy() && !incoming.remote_address_validated() && incoming.may_retry() {
+        if shared.admission.is_busy()
+            && !incoming.remote_address_validated()
+            && incoming.may_retry()
+        {
             // A sender with a spoofed address never sees the Retry packet, and no state is kept for it.
             let _ = incoming.retry(); // `may_retry` was true
             return;
@@ -327,7 +376,12 @@ impl Gateway {
 }
 
 /// Serves one connection from its handshake until it closes.
-async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: SocketAddr, permit: AdmissionPermit) {
+async fn serve(
+    shared: Arc<Shared>,
+    connecting: quinn::Connecting,
+    address: SocketAddr,
+    permit: AdmissionPermit,
+) {
     let connection: Connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
@@ -340,10 +394,17 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
             return;
         }
     };
-    let alpn = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok()).and_then(|data| data.protocol);
+    let alpn = connection
+        .handshake_data()
+        .and_then(|data| data.downcast::<HandshakeData>().ok())
+        .and_then(|data| data.protocol);
     match (alpn.as_deref(), &shared.peers) {
-        (Some(protocol), _) if protocol == ALPN_AGENT => session::serve(&shared, connection, permit).await,
-        (Some(protocol), _) if protocol == ALPN_JOIN => join::serve(&shared, connection, permit).await,
+        (Some(protocol), _) if protocol == ALPN_AGENT => {
+            session::serve(&shared, connection, permit).await
+        }
+        (Some(protocol), _) if protocol == ALPN_JOIN => {
+            join::serve(&shared, connection, permit).await
+        }
         (Some(protocol), Some(peers)) if protocol == ALPN_RAFT => {
             drop(permit); // non-members are refused before the first byte is read
             peers.serve(connection).await;
@@ -360,8 +421,12 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
 /// Logs a disconnect caused by the agent or the network.
 fn log_disconnect(address: SocketAddr, node: NodeId, error: &transport::FrameError) {
     match error.connection() {
-        Some(lost) => tracing::info!(%node, %address, reason = %transport::describe_connection_error(lost), "agent disconnected"),
-        None if error.is_violation() => tracing::warn!(%node, %address, error = %ErrorChain(error), "agent violated the protocol"),
+        Some(lost) => {
+            tracing::info!(%node, %address, reason = %transport::describe_connection_error(lost), "agent disconnected")
+        }
+        None if error.is_violation() => {
+            tracing::warn!(%node, %address, error = %ErrorChain(error), "agent violated the protocol")
+        }
         None => tracing::info!(%node, %address, error = %ErrorChain(error), "agent disconnected"),
     }
 }

@@ -49,7 +49,13 @@ impl Recorder {
         }
     }
 
-    fn record_recent(&mut self, recent: &RecentUsage, state: &State, now: Timestamp, usages: &BTreeMap<NodeId, NodeUsage>) {
+    fn record_recent(
+        &mut self,
+        recent: &RecentUsage,
+        state: &State,
+        now: Timestamp,
+        usages: &BTreeMap<NodeId, NodeUsage>,
+    ) {
         let total = sum_hosts(usages.values());
         // If no node has reported yet, leave a gap instead of recording zero usage.
         if total != UsageTotal::default() {
@@ -61,7 +67,11 @@ impl Recorder {
         }
         let used = workload_usage::sum_replicas(state, usages.values());
         // Agents need a moment after startup. Sample again soon, so that users do not wait a whole minute for data.
-        self.steps_to_skip = if used.is_empty() { 0 } else { workload_usage::STEP.0 / STEP.0 - 1 };
+        self.steps_to_skip = if used.is_empty() {
+            0
+        } else {
+            workload_usage::STEP.0 / STEP.0 - 1
+        };
         Arc::make_mut(&mut recent.workloads.lock()).record(used);
     }
 }
@@ -103,11 +113,24 @@ async fn collect(shared: &Shared, began: Timestamp) -> Readings {
     let monotonic = clock.monotonic();
     let local = shared.requests.counters();
     shared.requests.updated_history(began);
-    let (remote, mut requests) =
-        tokio::join!(relay::usages_by_server(shared, &shared.endpoint), relay::request_counters(shared, &shared.endpoint));
-    shared.requests.close_step(began, clock.now(), &requests, &shared.store.state());
+    let (remote, mut requests) = tokio::join!(
+        relay::usages_by_server(shared, &shared.endpoint),
+        relay::request_counters(shared, &shared.endpoint)
+    );
+    shared
+        .requests
+        .close_step(began, clock.now(), &requests, &shared.store.state());
     let servers = remote.keys().copied().chain([local.server]).collect();
     requests.push(local);
-    let usages = freshest(remote.into_values().flatten().chain(shared.usages.all()), clock.monotonic());
-    Readings { at, monotonic, usages, requests, servers }
+    let usages = freshest(
+        remote.into_values().flatten().chain(shared.usages.all()),
+        clock.monotonic(),
+    );
+    Readings {
+        at,
+        monotonic,
+        usages,
+        requests,
+        servers,
+    }
 }

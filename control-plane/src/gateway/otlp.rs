@@ -15,30 +15,59 @@ pub(super) struct SentOtlp {
 
 impl SentOtlp {
     /// Returns the frame to send if the settings have changed.
-    pub(super) fn pending_update(&mut self, state: &State, secrets: &dyn SecretBox) -> Option<OtlpSettingsFrame> {
+    pub(super) fn pending_update(
+        &mut self,
+        state: &State,
+        secrets: &dyn SecretBox,
+    ) -> Option<OtlpSettingsFrame> {
         let revision = Some(state.otlp.as_ref().map_or(0, |row| row.revision));
         if self.revision == revision || state.is_in_recovery_hold() {
             return None;
         }
         self.revision = revision;
-        match state.otlp.as_ref().map(|row| open_settings(state, row, secrets)).transpose() {
-            Ok(settings) => Some(OtlpSettingsFrame { index: state.index, settings: settings.as_ref().map(Blob::encode) }),
+        match state
+            .otlp
+            .as_ref()
+            .map(|row| open_settings(state, row, secrets))
+            .transpose()
+        {
+            Ok(settings) => Some(OtlpSettingsFrame {
+                index: state.index,
+                settings: settings.as_ref().map(Blob::encode),
+            }),
             Err(error) => {
-                tracing::error!(error, "failed to decrypt the OTLP headers; the node keeps its current settings");
+                tracing::error!(
+                    error,
+                    "failed to decrypt the OTLP headers; the node keeps its current settings"
+                );
                 None
             }
         }
     }
 }
 
-fn open_settings(state: &State, row: &OtlpRow, secrets: &dyn SecretBox) -> Result<OtlpSettings, String> {
-    let OtlpRow { export, headers, revision } = row;
+fn open_settings(
+    state: &State,
+    row: &OtlpRow,
+    secrets: &dyn SecretBox,
+) -> Result<OtlpSettings, String> {
+    let OtlpRow {
+        export,
+        headers,
+        revision,
+    } = row;
     let headers = match headers {
         Some(sealed) => {
-            let text = secrets.open(state, &OtlpRow::secret_key(), sealed).map_err(|error| ErrorChain(&error).to_string())?;
+            let text = secrets
+                .open(state, &OtlpRow::secret_key(), sealed)
+                .map_err(|error| ErrorChain(&error).to_string())?;
             serde_json::from_str(text.reveal()).map_err(|_| "the stored headers are corrupt")?
         }
         None => Default::default(),
     };
-    Ok(OtlpSettings { revision: *revision, export: export.clone(), headers })
+    Ok(OtlpSettings {
+        revision: *revision,
+        export: export.clone(),
+        headers,
+    })
 }

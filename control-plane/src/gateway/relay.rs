@@ -69,29 +69,54 @@ impl Relays {
 }
 
 /// Opens a stream to the agent of `node` through the server that it is connected to.
-pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
+pub async fn open(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    node: NodeId,
+) -> Result<(SendStream, RecvStream), AgentCallError> {
     let state = shared.store.state();
     let me = shared.store.status().server;
-    let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
-    let mut attempts: FuturesUnordered<_> = others.map(|server| open_via(shared, endpoint, server, node)).collect();
+    let others = state
+        .servers
+        .values()
+        .filter(|row| row.id != me)
+        .map(|row| row.id);
+    let mut attempts: FuturesUnordered<_> = others
+        .map(|server| open_via(shared, endpoint, server, node))
+        .collect();
     while let Some(result) = attempts.next().await {
         match result {
             Ok(Some(streams)) => return Ok(streams),
             Ok(None) => {}
-            Err(why) => tracing::debug!(%node, why, "failed to reach the node through another server"),
+            Err(why) => {
+                tracing::debug!(%node, why, "failed to reach the node through another server")
+            }
         }
     }
     Err(AgentCallError::NotConnected)
 }
 
 /// Opens a stream through `server`. Returns `None` if that server has no session with the node.
-async fn open_via(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeId) -> Result<Option<(SendStream, RecvStream)>, String> {
+async fn open_via(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    server: u64,
+    node: NodeId,
+) -> Result<Option<(SendStream, RecvStream)>, String> {
     let connection = get_or_dial(shared, endpoint, server).await?;
     let query = async {
-        let (mut send, mut receive) = connection.open_bi().await.map_err(|e| transport::describe_connection_error(&e))?;
-        send.write_all(node.0.as_bytes()).await.map_err(|e| e.to_string())?;
+        let (mut send, mut receive) = connection
+            .open_bi()
+            .await
+            .map_err(|e| transport::describe_connection_error(&e))?;
+        send.write_all(node.0.as_bytes())
+            .await
+            .map_err(|e| e.to_string())?;
         let mut first = [ELSEWHERE];
-        receive.read_exact(&mut first).await.map_err(|e| e.to_string())?;
+        receive
+            .read_exact(&mut first)
+            .await
+            .map_err(|e| e.to_string())?;
         Ok((first == [HERE]).then_some((send, receive)))
     };
     query.await
@@ -100,17 +125,29 @@ async fn open_via(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeI
 /// Returns the usage of the nodes of every other server that responds in time.
 pub async fn usages(shared: &Shared, endpoint: &Endpoint, watch: bool) -> Vec<(NodeId, NodeUsage)> {
     let query = if watch { USAGES_WATCHED } else { USAGES };
-    query_all(shared, endpoint, query, usage::decode_usages).await.into_values().flatten().collect()
+    query_all(shared, endpoint, query, usage::decode_usages)
+        .await
+        .into_values()
+        .flatten()
+        .collect()
 }
 
 /// Like [`usages`], but by server ID.
-pub async fn usages_by_server(shared: &Shared, endpoint: &Endpoint) -> BTreeMap<u64, Vec<(NodeId, NodeUsage)>> {
+pub async fn usages_by_server(
+    shared: &Shared,
+    endpoint: &Endpoint,
+) -> BTreeMap<u64, Vec<(NodeId, NodeUsage)>> {
     query_all(shared, endpoint, USAGES, usage::decode_usages).await
 }
 
 /// Returns the ingress request counters of each other server that responds in time. Older servers reply ELSEWHERE.
 pub async fn request_counters(shared: &Shared, endpoint: &Endpoint) -> Vec<RequestCounters> {
-    query_all(shared, endpoint, REQUESTS, |bytes, _| codec::from_msgpack::<RequestCounters>(bytes)).await.into_values().collect()
+    query_all(shared, endpoint, REQUESTS, |bytes, _| {
+        codec::from_msgpack::<RequestCounters>(bytes)
+    })
+    .await
+    .into_values()
+    .collect()
 }
 
 /// Queries all other servers. `read` decodes a response and also receives its arrival time on the monotonic clock.
@@ -122,15 +159,29 @@ async fn query_all<T>(
 ) -> BTreeMap<u64, T> {
     let state = shared.store.state();
     let me = shared.store.status().server;
-    let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
+    let others = state
+        .servers
+        .values()
+        .filter(|row| row.id != me)
+        .map(|row| row.id);
     let mut queries: FuturesUnordered<_> = others
         .map(|server| async move {
             let response = async {
-                let Some((_, mut receive)) = open_via(shared, endpoint, server, query).await? else { return Ok(None) };
-                let bytes = receive.read_to_end(USAGES_MAX).await.map_err(|e| e.to_string())?;
-                read(&bytes, shared.store.env.clock.monotonic()).map(Some).map_err(|e| e.to_string())
+                let Some((_, mut receive)) = open_via(shared, endpoint, server, query).await?
+                else {
+                    return Ok(None);
+                };
+                let bytes = receive
+                    .read_to_end(USAGES_MAX)
+                    .await
+                    .map_err(|e| e.to_string())?;
+                read(&bytes, shared.store.env.clock.monotonic())
+                    .map(Some)
+                    .map_err(|e| e.to_string())
             };
-            let response = tokio::time::timeout(USAGES_TIMEOUT, response).await.unwrap_or_else(|_| Err("timed out".to_owned()));
+            let response = tokio::time::timeout(USAGES_TIMEOUT, response)
+                .await
+                .unwrap_or_else(|_| Err("timed out".to_owned()));
             let response = response.unwrap_or_else(|why| {
                 tracing::debug!(server, why, "failed to get node metrics from a server");
                 None
@@ -145,27 +196,62 @@ async fn query_all<T>(
     all
 }
 
-async fn get_or_dial(shared: &Shared, endpoint: &Endpoint, server: u64) -> Result<Connection, String> {
-    let relays = shared.relays.lock().get(&server).filter(|c| c.close_reason().is_none()).cloned();
+async fn get_or_dial(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    server: u64,
+) -> Result<Connection, String> {
+    let relays = shared
+        .relays
+        .lock()
+        .get(&server)
+        .filter(|c| c.close_reason().is_none())
+        .cloned();
     if let Some(connection) = relays {
         return Ok(connection);
     }
     let members = shared.identity.members();
-    let address = members.address(server).ok_or_else(|| format!("server {server} has no address"))?;
+    let address = members
+        .address(server)
+        .ok_or_else(|| format!("server {server} has no address"))?;
     let settings = shared.identity.peer_settings(Arc::new(members.clone()));
-    let expected = ExpectedServer { cluster: settings.cluster, server };
-    let tls = tls::peer_client(&settings.roots, expected, settings.certificate, settings.pins, ALPN_RELAY, &settings.env.clock);
-    let config = transport::relay_config(tls.map_err(|e| ErrorChain(&e).to_string())?).map_err(|e| ErrorChain(&e).to_string())?;
+    let expected = ExpectedServer {
+        cluster: settings.cluster,
+        server,
+    };
+    let tls = tls::peer_client(
+        &settings.roots,
+        expected,
+        settings.certificate,
+        settings.pins,
+        ALPN_RELAY,
+        &settings.env.clock,
+    );
+    let config = transport::relay_config(tls.map_err(|e| ErrorChain(&e).to_string())?)
+        .map_err(|e| ErrorChain(&e).to_string())?;
     let dial = async {
         let ours: SocketAddr = endpoint.local_addr().map_err(|e| e.to_string())?;
-        let mut found = resolve(&address).await.map_err(|e| format!("{address}: {e}"))?.into_iter();
-        let target = found.find(|a| ours.is_ipv6() || a.is_ipv4()).ok_or_else(|| format!("{address}: no address this server can reach"))?;
-        let connecting = endpoint.connect_with(config, target, SERVER_NAME).map_err(|e| e.to_string())?;
-        connecting.await.map_err(|e| transport::describe_connection_error(&e))
+        let mut found = resolve(&address)
+            .await
+            .map_err(|e| format!("{address}: {e}"))?
+            .into_iter();
+        let target = found
+            .find(|a| ours.is_ipv6() || a.is_ipv4())
+            .ok_or_else(|| format!("{address}: no address this server can reach"))?;
+        let connecting = endpoint
+            .connect_with(config, target, SERVER_NAME)
+            .map_err(|e| e.to_string())?;
+        connecting
+            .await
+            .map_err(|e| transport::describe_connection_error(&e))
     };
-    let connection = tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| format!("timed out connecting to server {server}"))??;
+    let connection = tokio::time::timeout(DIAL_TIMEOUT, dial)
+        .await
+        .map_err(|_| format!("timed out connecting to server {server}"))??;
     let mut relays = shared.relays.lock();
-    relays.retain(|id, connection| connection.close_reason().is_none() && members.address(*id).is_some());
+    relays.retain(|id, connection| {
+        connection.close_reason().is_none() && members.address(*id).is_some()
+    });
     // If two tasks dial at once, each uses its own connection. The one that is not stored closes when idle.
     relays.insert(server, connection.clone());
     Ok(connection)
@@ -179,7 +265,9 @@ pub async fn serve(shared: &Arc<Shared>, peers: &dyn PeerServe, connection: Conn
         if let Err(reason) = peers.identify(&connection) {
             return peers::refuse(&connection, &reason);
         }
-        let Ok((send, receive)) = connection.accept_bi().await else { return };
+        let Ok((send, receive)) = connection.accept_bi().await else {
+            return;
+        };
         let stop = shared.stop.clone();
         let shared = shared.clone();
         shared.tasks.clone().spawn(async move {
@@ -193,7 +281,10 @@ pub async fn serve(shared: &Arc<Shared>, peers: &dyn PeerServe, connection: Conn
 
 async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvStream) {
     let mut id = [0u8; 16];
-    if !matches!(tokio::time::timeout(HANDSHAKE_TIMEOUT, receive.read_exact(&mut id)).await, Ok(Ok(()))) {
+    if !matches!(
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, receive.read_exact(&mut id)).await,
+        Ok(Ok(()))
+    ) {
         return;
     }
     let node = NodeId(uuid::Uuid::from_bytes(id));
@@ -205,7 +296,10 @@ async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvSt
         let response = if node == TOTAL {
             codec::to_msgpack(&cluster_usage::sum_hosts(shared.usages.fresh(now).values()))
         } else if node == WORKLOADS {
-            codec::to_msgpack(&workload_usage::sum_replicas(&shared.store.state(), shared.usages.fresh(now).values()))
+            codec::to_msgpack(&workload_usage::sum_replicas(
+                &shared.store.state(),
+                shared.usages.fresh(now).values(),
+            ))
         } else if node == REQUESTS {
             codec::to_msgpack(&shared.requests.counters())
         } else {

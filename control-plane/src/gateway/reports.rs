@@ -63,7 +63,11 @@ impl ReportQueue {
 
     /// Queues the parts of a report that belong to `node` and are newer than `state`.
     pub fn submit(&self, node: NodeId, report: Report, state: &State) {
-        let Report { generation: _, statuses, gone } = report;
+        let Report {
+            generation: _,
+            statuses,
+            gone,
+        } = report;
         let mut updates = Vec::new();
         let mut foreign = 0u32;
         let mut malformed = 0u32;
@@ -142,11 +146,19 @@ pub async fn run(shared: Arc<Shared>) {
             () = shared.reports.wake.notified() => {}
         }
         let round = std::mem::take(&mut *shared.reports.pending());
-        let commands = round.into_iter().flat_map(|(node, pending)| split(pending).map(move |batch| (node, batch)).collect::<Vec<_>>());
+        let commands = round.into_iter().flat_map(|(node, pending)| {
+            split(pending)
+                .map(move |batch| (node, batch))
+                .collect::<Vec<_>>()
+        });
         let shared = &shared;
         let mut results = futures_util::stream::iter(commands)
             .map(|(node, (statuses, gone))| async move {
-                let command = Command::Report { node, statuses: statuses.clone(), gone: gone.clone() };
+                let command = Command::Report {
+                    node,
+                    statuses: statuses.clone(),
+                    gone: gone.clone(),
+                };
                 match shared.store.propose(command).await {
                     Ok(ApplyResult::Refused(refusal)) => {
                         tracing::warn!(%node, %refusal, "report refused");
@@ -195,7 +207,11 @@ fn split(pending: Pending) -> impl Iterator<Item = (Vec<AllocStatus>, Vec<AllocI
         }
         let batch: Vec<_> = statuses.by_ref().take(STATUSES_PER_COMMAND).collect();
         // An allocation's removal must be sent with or after its last status.
-        let ended: Vec<_> = if statuses.peek().is_none() { gone.by_ref().take(STATUSES_PER_COMMAND).collect() } else { Vec::new() };
+        let ended: Vec<_> = if statuses.peek().is_none() {
+            gone.by_ref().take(STATUSES_PER_COMMAND).collect()
+        } else {
+            Vec::new()
+        };
         Some((batch, ended))
     })
 }
@@ -211,7 +227,11 @@ mod tests {
     #[test]
     fn only_newer_statuses_of_own_allocations_are_queued() {
         let name = |n: &str| Name::new(n).unwrap();
-        let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
+        let key = WorkloadKey {
+            project: name("p"),
+            environment: name("e"),
+            workload: name("w"),
+        };
         let mine = NodeId(uuid::Uuid::from_u128(1));
         let other = NodeId(uuid::Uuid::from_u128(2));
         let stored = status(10, 5);
@@ -235,15 +255,51 @@ mod tests {
         state.allocs.insert(alloc.id, Arc::new(alloc));
         let queued = |node, statuses: Vec<Blob>, gone: Vec<AllocId>| {
             let reports = ReportQueue::default();
-            reports.submit(node, Report { generation: 1, statuses, gone }, &state);
-            reports.pending.into_inner().remove(&node).map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
+            reports.submit(
+                node,
+                Report {
+                    generation: 1,
+                    statuses,
+                    gone,
+                },
+                &state,
+            );
+            reports
+                .pending
+                .into_inner()
+                .remove(&node)
+                .map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
         };
         let newer = Blob::encode(&status(10, 6));
         assert_eq!(queued(mine, vec![newer.clone()], vec![stored.id]), (1, 1));
-        assert_eq!(queued(other, vec![newer], vec![stored.id]), (0, 0), "a status from another node must be ignored");
-        assert_eq!(queued(mine, vec![Blob::encode(&stored)], vec![]), (0, 0), "an already stored status must be ignored");
-        assert_eq!(queued(mine, vec![Blob::encode(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
-        assert_eq!(queued(mine, vec![Blob(vec![0xc1]), Blob(vec![0; STATUS_MAX + 1])], vec![]), (0, 0), "malformed");
+        assert_eq!(
+            queued(other, vec![newer], vec![stored.id]),
+            (0, 0),
+            "a status from another node must be ignored"
+        );
+        assert_eq!(
+            queued(mine, vec![Blob::encode(&stored)], vec![]),
+            (0, 0),
+            "an already stored status must be ignored"
+        );
+        assert_eq!(
+            queued(
+                mine,
+                vec![Blob::encode(&status(11, 1))],
+                vec![AllocId(uuid::Uuid::from_u128(11))]
+            ),
+            (0, 0),
+            "unknown"
+        );
+        assert_eq!(
+            queued(
+                mine,
+                vec![Blob(vec![0xc1]), Blob(vec![0; STATUS_MAX + 1])],
+                vec![]
+            ),
+            (0, 0),
+            "malformed"
+        );
     }
 
     fn status(n: u128, seq: u64) -> AllocStatus {
@@ -283,7 +339,11 @@ mod tests {
             pending.gone.insert(AllocId(uuid::Uuid::from_u128(n)));
         }
         let batches: Vec<_> = split(pending).collect();
-        assert!(batches.iter().all(|(s, g)| s.len() <= STATUSES_PER_COMMAND && g.len() <= STATUSES_PER_COMMAND));
+        assert!(
+            batches
+                .iter()
+                .all(|(s, g)| s.len() <= STATUSES_PER_COMMAND && g.len() <= STATUSES_PER_COMMAND)
+        );
         assert_eq!(batches.iter().map(|(s, _)| s.len()).sum::<usize>(), 300);
         assert_eq!(batches.iter().map(|(_, g)| g.len()).sum::<usize>(), 300);
         assert!(split(Pending::default()).next().is_none());
@@ -295,6 +355,10 @@ mod tests {
         long.last_lines = vec!["é".repeat(TEXT_MAX); LAST_LINES_MAX + 5];
         let cut = truncate_status(long);
         assert_eq!(cut.last_lines.len(), LAST_LINES_MAX);
-        assert!(cut.last_lines.iter().all(|l| l.len() <= TEXT_MAX && !l.is_empty()));
+        assert!(
+            cut.last_lines
+                .iter()
+                .all(|l| l.len() <= TEXT_MAX && !l.is_empty())
+        );
     }
 }

@@ -17,16 +17,26 @@ pub(super) struct RequestStore {
 
 impl RequestStore {
     pub fn new(server: u64, now: Timestamp) -> Self {
-        let counters = RequestCounters { server, started_at: now, workloads: Default::default() };
+        let counters = RequestCounters {
+            server,
+            started_at: now,
+            workloads: Default::default(),
+        };
         let mut history = RequestHistory::default();
         history.record(now, counters.clone());
-        RequestStore { counters: Mutex::new(counters), history: Mutex::new(Arc::new(history)) }
+        RequestStore {
+            counters: Mutex::new(counters),
+            history: Mutex::new(Arc::new(history)),
+        }
     }
 
     /// Adds a proxy's counts. Those of unknown workloads are ignored.
     pub fn count(&self, traffic: &[Traffic], state: &State) {
         let mut counters = self.counters.lock();
-        for row in traffic.iter().filter(|row| state.workloads.contains_key(&row.service)) {
+        for row in traffic
+            .iter()
+            .filter(|row| state.workloads.contains_key(&row.service))
+        {
             counters.add(&row.service, &row.counts);
         }
     }
@@ -44,12 +54,27 @@ impl RequestStore {
     }
 
     /// Records the other servers' counts for the step that contains `began`, and drops what has expired by `now`.
-    pub fn close_step(&self, began: Timestamp, now: Timestamp, remote: &[RequestCounters], state: &State) {
-        self.counters.lock().workloads.retain(|key, _| state.workloads.contains_key(key));
+    pub fn close_step(
+        &self,
+        began: Timestamp,
+        now: Timestamp,
+        remote: &[RequestCounters],
+        state: &State,
+    ) {
+        self.counters
+            .lock()
+            .workloads
+            .retain(|key, _| state.workloads.contains_key(key));
         let me = self.counters.lock().server;
         let mut history = self.history.lock();
         let history = Arc::make_mut(&mut history);
-        remote.iter().for_each(|counters| history.record(began, counters.clone()));
-        history.prune(now, |key| state.workloads.contains_key(key), |server| server == me || state.servers.contains_key(&server));
+        remote
+            .iter()
+            .for_each(|counters| history.record(began, counters.clone()));
+        history.prune(
+            now,
+            |key| state.workloads.contains_key(key),
+            |server| server == me || state.servers.contains_key(&server),
+        );
     }
 }

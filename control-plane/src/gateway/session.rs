@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::protocol::{
-    ALLOCS_PER_NODE_MAX, DesiredSetDelta, DesiredSetFrame, FingerprintUpdate, LeaseGrant, LeaseRequest, Message, NodeFingerprint, Ping,
-    RenewRequest, RenewResponse, ServerList, VERSION_ARTIFACTS, VERSION_DELTAS, VERSION_OTLP, VERSION_SERVERS, VERSION_TRUST,
-    VERSION_USAGE,
+    ALLOCS_PER_NODE_MAX, DesiredSetDelta, DesiredSetFrame, FingerprintUpdate, LeaseGrant,
+    LeaseRequest, Message, NodeFingerprint, Ping, RenewRequest, RenewResponse, ServerList,
+    VERSION_ARTIFACTS, VERSION_DELTAS, VERSION_OTLP, VERSION_SERVERS, VERSION_TRUST, VERSION_USAGE,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{USAGE_INTERVAL, UsageInterval};
@@ -20,14 +20,17 @@ use optimus_common::{Span, Timestamp};
 use optimus_core::reconciler::{desired_allocs, encode_desired};
 use optimus_core::state::{ApplyResult, Command, SecretKey, SecretVersion};
 use optimus_host::telemetry::ErrorChain;
-use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, HELLO_FRAME_MAX, close};
+use optimus_host::transport::{
+    self, FrameError, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, HELLO_FRAME_MAX, close,
+};
 use quinn::{Connection, VarInt};
 use tokio::sync::{mpsc, watch};
 
 use super::admission::AdmissionPermit;
 use super::desired::SentSet;
 use super::handshake::{
-    AgentPeer, Rejection, ReportedFacts, cluster_version, decode_facts, ensure_serving, identify, registered_node, renew, welcome,
+    AgentPeer, Rejection, ReportedFacts, cluster_version, decode_facts, ensure_serving, identify,
+    registered_node, renew, welcome,
 };
 use super::otlp::SentOtlp;
 use super::proxies::session::{ProxySession, TableSender};
@@ -63,17 +66,21 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
         let first = reader.next().await;
         Ok::<_, quinn::ConnectionError>((reader, FrameWriter::new(send), first))
     };
-    let (reader, mut writer, first) = match tokio::time::timeout(HANDSHAKE_TIMEOUT, read_hello).await {
-        Ok(Ok((reader, writer, Ok(Some(first))))) => (reader, writer, first),
-        Ok(Ok((_, _, Err(error)))) => {
-            log_disconnect(address, node, &error);
-            return connection.close(VarInt::from_u32(close::PROTOCOL), b"a greeting was expected");
-        }
-        Ok(Ok((_, _, Ok(None))) | Err(_)) | Err(_) => {
-            tracing::info!(%node, %address, "agent did not send a hello message");
-            return connection.close(VarInt::from_u32(close::PROTOCOL), b"no greeting in time");
-        }
-    };
+    let (reader, mut writer, first) =
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, read_hello).await {
+            Ok(Ok((reader, writer, Ok(Some(first))))) => (reader, writer, first),
+            Ok(Ok((_, _, Err(error)))) => {
+                log_disconnect(address, node, &error);
+                return connection.close(
+                    VarInt::from_u32(close::PROTOCOL),
+                    b"a greeting was expected",
+                );
+            }
+            Ok(Ok((_, _, Ok(None))) | Err(_)) | Err(_) => {
+                tracing::info!(%node, %address, "agent did not send a hello message");
+                return connection.close(VarInt::from_u32(close::PROTOCOL), b"no greeting in time");
+            }
+        };
     let outcome = match first {
         // Allowed even with a valid certificate, because the agent's clock may be ahead of this server's.
         Message::RenewRequest(request) => match renew(shared, &peer, &request).await {
@@ -86,13 +93,17 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
             }
             Err(rejection) => Err(rejection),
         },
-        Message::Hello(_) if let Some(why) = &peer.renew_only => {
-            Err(Rejection::new(&code::CERTIFICATE_EXPIRED, format!("{why}; only certificate renewal is allowed")))
-        }
+        Message::Hello(_) if let Some(why) = &peer.renew_only => Err(Rejection::new(
+            &code::CERTIFICATE_EXPIRED,
+            format!("{why}; only certificate renewal is allowed"),
+        )),
         Message::Hello(hello) => welcome(shared, &peer, hello).await,
         _ => {
             tracing::warn!(%node, %address, "agent's first message was not a hello");
-            return connection.close(VarInt::from_u32(close::PROTOCOL), b"a greeting was expected");
+            return connection.close(
+                VarInt::from_u32(close::PROTOCOL),
+                b"a greeting was expected",
+            );
         }
     };
     let (welcome, generation, facts) = match outcome {
@@ -120,7 +131,11 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
         expires_at: AtomicU64::new(peer.not_after.0),
         trust: TrustTracker::default(),
         proxy: ProxySession::new(shared, node, welcome.version, &facts.reported),
-        leases_from: if facts.is_another_boot { now + LEASE + FENCED_AFTER } else { Duration::ZERO },
+        leases_from: if facts.is_another_boot {
+            now + LEASE + FENCED_AFTER
+        } else {
+            Duration::ZERO
+        },
     };
     match writer.send(welcome).await {
         Ok(()) => Box::pin(running.run(reader, writer, generation, facts)).await,
@@ -150,7 +165,13 @@ struct ActiveSession<'a> {
 }
 
 impl ActiveSession<'_> {
-    async fn run(&self, reader: FrameReader, writer: FrameWriter, generation: u64, facts: ReportedFacts) {
+    async fn run(
+        &self,
+        reader: FrameReader,
+        writer: FrameWriter,
+        generation: u64,
+        facts: ReportedFacts,
+    ) {
         // One renewal can queue while another runs. A node needs one per day.
         let (renew_tx, renew_rx) = mpsc::channel(1);
         let (renewed_tx, renewed_rx) = mpsc::channel(1);
@@ -186,11 +207,15 @@ impl ActiveSession<'_> {
                 log_disconnect(address, self.peer.node, &error);
             },
         }
-        self.session.connection.close(VarInt::from_u32(close::DONE), b""); // no-op if already closed with a reason
+        self.session
+            .connection
+            .close(VarInt::from_u32(close::DONE), b""); // no-op if already closed with a reason
     }
 
     fn touch(&self) {
-        self.session.heard.touch(self.shared.store.env.clock.monotonic());
+        self.session
+            .heard
+            .touch(self.shared.store.env.clock.monotonic());
     }
 
     async fn read(
@@ -205,24 +230,37 @@ impl ActiveSession<'_> {
             self.touch();
             match message {
                 Message::Pong(_) => {}
-                Message::ClockPong(pong) => self.trust.on_pong(&pong, &*self.shared.store.env.clock),
+                Message::ClockPong(pong) => {
+                    self.trust.on_pong(&pong, &*self.shared.store.env.clock)
+                }
                 Message::TrustBundleAck(ack) => self.trust.on_trust_ack(ack),
                 Message::LeaseRequest(LeaseRequest { at }) => {
                     // Replicas of a down node may have been started elsewhere, so the node must be marked up first.
-                    let up = self.shared.store.state().nodes.get(&self.peer.node).is_some_and(|node| node.up);
-                    let is_sole_holder = self.shared.store.env.clock.monotonic() >= self.leases_from;
+                    let up = self
+                        .shared
+                        .store
+                        .state()
+                        .nodes
+                        .get(&self.peer.node)
+                        .is_some_and(|node| node.up);
+                    let is_sole_holder =
+                        self.shared.store.env.clock.monotonic() >= self.leases_from;
                     if up && is_sole_holder && ensure_serving(self.shared).is_ok() {
                         leases.send_replace(Some(LeaseGrant { at }));
                     }
                 }
                 Message::Report(report) => {
-                    if report.statuses.len() > 2 * ALLOCS_PER_NODE_MAX || report.gone.len() > 2 * ALLOCS_PER_NODE_MAX {
+                    if report.statuses.len() > 2 * ALLOCS_PER_NODE_MAX
+                        || report.gone.len() > 2 * ALLOCS_PER_NODE_MAX
+                    {
                         return Err(FrameError::TooLong {
                             length: report.statuses.len().max(report.gone.len()),
                             limit: 2 * ALLOCS_PER_NODE_MAX,
                         });
                     }
-                    self.shared.reports.submit(self.peer.node, report, &self.shared.store.state());
+                    self.shared
+                        .reports
+                        .submit(self.peer.node, report, &self.shared.store.state());
                 }
                 Message::ProxyReportFrame(report) => self.proxy.on_report(&report)?,
                 Message::RenewRequest(request) => {
@@ -230,16 +268,26 @@ impl ActiveSession<'_> {
                         tracing::warn!(node = %self.peer.node, "agent requests certificate renewals too quickly; request ignored");
                     }
                 }
-                Message::FingerprintUpdate(FingerprintUpdate { facts: updated }) => match decode_facts(&updated) {
-                    Ok(updated) => {
-                        self.proxy.on_facts(&updated);
-                        facts.send_replace(Some(updated));
+                Message::FingerprintUpdate(FingerprintUpdate { facts: updated }) => {
+                    match decode_facts(&updated) {
+                        Ok(updated) => {
+                            self.proxy.on_facts(&updated);
+                            facts.send_replace(Some(updated));
+                        }
+                        Err(what) => {
+                            tracing::warn!(node = %self.peer.node, what, "the node's facts were rejected")
+                        }
                     }
-                    Err(what) => tracing::warn!(node = %self.peer.node, what, "the node's facts were rejected"),
-                },
+                }
                 other => {
-                    let kind = u16::from_le_bytes(other.encode()[4..6].try_into().expect("a frame has an eight-byte header"));
-                    return Err(optimus_common::codec::DecodeError::Unknown { kind, version: 0 }.into());
+                    let kind = u16::from_le_bytes(
+                        other.encode()[4..6]
+                            .try_into()
+                            .expect("a frame has an eight-byte header"),
+                    );
+                    return Err(
+                        optimus_common::codec::DecodeError::Unknown { kind, version: 0 }.into(),
+                    );
                 }
             }
         }
@@ -249,8 +297,16 @@ impl ActiveSession<'_> {
     /// Commits the node's facts when they change. Fields that the cluster version did not allow are committed once
     /// every server supports them: a new cluster starts at the lowest version, and its agents connect quickly. Runs
     /// until the session ends.
-    async fn sync_facts(&self, facts: ReportedFacts, mut newest: watch::Receiver<Option<NodeFingerprint>>) {
-        let ReportedFacts { reported: mut current, recorded_version: version, is_another_boot: _ } = facts;
+    async fn sync_facts(
+        &self,
+        facts: ReportedFacts,
+        mut newest: watch::Receiver<Option<NodeFingerprint>>,
+    ) {
+        let ReportedFacts {
+            reported: mut current,
+            recorded_version: version,
+            is_another_boot: _,
+        } = facts;
         let mut last_sent = current.clone().at_version(version);
         let store = &self.shared.store;
         let mut applied = store.applied();
@@ -267,7 +323,13 @@ impl ActiveSession<'_> {
                 }
                 continue;
             }
-            match store.propose(Command::NodeUp { node: self.peer.node, facts: facts.clone() }).await {
+            match store
+                .propose(Command::NodeUp {
+                    node: self.peer.node,
+                    facts: facts.clone(),
+                })
+                .await
+            {
                 Ok(ApplyResult::Refused(refusal)) => {
                     tracing::warn!(node = %self.peer.node, %refusal, "the node's facts were rejected");
                     last_sent = facts;
@@ -283,7 +345,11 @@ impl ActiveSession<'_> {
     }
 
     /// Serves certificate renewals until the session ends.
-    async fn serve_renewals(&self, mut requests: mpsc::Receiver<RenewRequest>, responses: mpsc::Sender<RenewResponse>) {
+    async fn serve_renewals(
+        &self,
+        mut requests: mpsc::Receiver<RenewRequest>,
+        responses: mpsc::Sender<RenewResponse>,
+    ) {
         while let Some(request) = requests.recv().await {
             match renew(self.shared, self.peer, &request).await {
                 Ok((response, expires_at)) => {
@@ -316,7 +382,8 @@ impl ActiveSession<'_> {
         let mut trusted = Vec::new();
         self.send_servers(&mut writer, &mut servers).await?;
         self.send_trust_bundle(&mut writer, &mut trusted).await?;
-        self.push_desired_set(&mut writer, generation, &mut sent, &mut table).await?;
+        self.push_desired_set(&mut writer, generation, &mut sent, &mut table)
+            .await?;
         // Whether this session may grant leases for the node's exclusive replicas.
         let mut may_grant_leases = false;
         let mut n = 0u64;
@@ -376,21 +443,36 @@ impl ActiveSession<'_> {
     }
 
     /// Sends the server addresses if they have changed.
-    async fn send_servers(&self, writer: &mut FrameWriter, sent: &mut Vec<String>) -> Result<(), WriteError> {
+    async fn send_servers(
+        &self,
+        writer: &mut FrameWriter,
+        sent: &mut Vec<String>,
+    ) -> Result<(), WriteError> {
         if self.version < VERSION_SERVERS {
             return Ok(());
         }
         let addresses = servers::addresses(self.shared);
         if *sent != addresses {
-            writer.send(ServerList { addresses: addresses.clone() }).await?;
+            writer
+                .send(ServerList {
+                    addresses: addresses.clone(),
+                })
+                .await?;
             *sent = addresses;
         }
         Ok(())
     }
 
     /// Sends the usage reporting interval if it has changed.
-    async fn send_usage_interval(&self, writer: &mut FrameWriter, last_sent: &mut Span) -> Result<(), WriteError> {
-        let every = self.shared.usages.report_interval(self.shared.store.env.clock.monotonic());
+    async fn send_usage_interval(
+        &self,
+        writer: &mut FrameWriter,
+        last_sent: &mut Span,
+    ) -> Result<(), WriteError> {
+        let every = self
+            .shared
+            .usages
+            .report_interval(self.shared.store.env.clock.monotonic());
         if self.version >= VERSION_USAGE && every != *last_sent {
             writer.send(UsageInterval { every }).await?;
             *last_sent = every;
@@ -399,7 +481,11 @@ impl ActiveSession<'_> {
     }
 
     /// Sends the trust bundle if it has changed.
-    async fn send_trust_bundle(&self, writer: &mut FrameWriter, sent: &mut Vec<Vec<u8>>) -> Result<(), WriteError> {
+    async fn send_trust_bundle(
+        &self,
+        writer: &mut FrameWriter,
+        sent: &mut Vec<Vec<u8>>,
+    ) -> Result<(), WriteError> {
         if self.version >= VERSION_TRUST
             && let Some(trust) = trust::pending_bundle(self.shared, sent)
         {
@@ -410,7 +496,11 @@ impl ActiveSession<'_> {
     }
 
     /// Sends the endpoints of the services that the node's replicas refer to, if they have changed.
-    async fn send_services(&self, writer: &mut FrameWriter, sent: &mut PushState) -> Result<(), WriteError> {
+    async fn send_services(
+        &self,
+        writer: &mut FrameWriter,
+        sent: &mut PushState,
+    ) -> Result<(), WriteError> {
         if self.version < VERSION_ARTIFACTS {
             return Ok(());
         }
@@ -422,7 +512,11 @@ impl ActiveSession<'_> {
     }
 
     /// Sends the settings of the OTLP export if they have changed.
-    async fn send_otlp(&self, writer: &mut FrameWriter, sent: &mut SentOtlp) -> Result<(), WriteError> {
+    async fn send_otlp(
+        &self,
+        writer: &mut FrameWriter,
+        sent: &mut SentOtlp,
+    ) -> Result<(), WriteError> {
         if self.version < VERSION_OTLP {
             return Ok(());
         }
@@ -458,21 +552,37 @@ impl ActiveSession<'_> {
             if sent.set.as_ref() == Some(&set) && sent.token_mark == token_mark {
                 return Ok(());
             }
-            let can_send_delta = self.version >= VERSION_DELTAS && sent.is_delivered && sent.token_mark == token_mark;
+            let can_send_delta = self.version >= VERSION_DELTAS
+                && sent.is_delivered
+                && sent.token_mark == token_mark;
             let before = sent.set.as_ref().filter(|_| can_send_delta);
-            let updates = desired_allocs(&state, self.peer.node).filter(|alloc| before.is_none_or(|before| !before.is_current(alloc)));
+            let updates = desired_allocs(&state, self.peer.node)
+                .filter(|alloc| before.is_none_or(|before| !before.is_current(alloc)));
             let open = |key: &SecretKey, version: &SecretVersion| {
                 let opened = self.shared.identity.open(&state, key, version);
                 opened.inspect_err(|error| tracing::error!(secret = %key, error = %ErrorChain(error), "failed to decrypt a secret")).ok()
             };
             // If a secret cannot be opened, the node keeps its current set. The next change retries.
-            let Some(mut allocs) = encode_desired(&state, updates, &open) else { return Ok(()) };
+            let Some(mut allocs) = encode_desired(&state, updates, &open) else {
+                return Ok(());
+            };
             if let Some(issuer) = &issuer {
-                allocs.iter_mut().for_each(|alloc| issuer.add_tokens(alloc, self.peer.node));
+                allocs
+                    .iter_mut()
+                    .for_each(|alloc| issuer.add_tokens(alloc, self.peer.node));
             }
             let message: Message = match before {
-                Some(before) => DesiredSetDelta { generation: state.index, allocs, gone: before.removed_in(&set) }.into(),
-                None => DesiredSetFrame { generation: state.index, allocs }.into(),
+                Some(before) => DesiredSetDelta {
+                    generation: state.index,
+                    allocs,
+                    gone: before.removed_in(&set),
+                }
+                .into(),
+                None => DesiredSetFrame {
+                    generation: state.index,
+                    allocs,
+                }
+                .into(),
             };
             sent.set = Some(set);
             sent.token_mark = token_mark;
@@ -500,27 +610,49 @@ impl ActiveSession<'_> {
     /// Checks that the session is still valid. Runs at each heartbeat, so a revocation takes effect within one.
     async fn revalidate(&self) -> Result<(), WriteError> {
         let env = &self.shared.store.env;
-        let silent = env.clock.monotonic().saturating_sub(self.session.heard.at());
+        let silent = env
+            .clock
+            .monotonic()
+            .saturating_sub(self.session.heard.at());
         if silent > LEASE {
             let message = format!("no heartbeat for {} s", silent.as_secs());
-            return Err(WriteError::Rejected(close::SILENT, Rejection::new(&code::TIMED_OUT, message)));
+            return Err(WriteError::Rejected(
+                close::SILENT,
+                Rejection::new(&code::TIMED_OUT, message),
+            ));
         }
-        ensure_serving(self.shared).map_err(|rejection| WriteError::Rejected(close::GOING_AWAY, rejection))?;
+        ensure_serving(self.shared)
+            .map_err(|rejection| WriteError::Rejected(close::GOING_AWAY, rejection))?;
         let now = env.clock.now();
         let expires_at = Timestamp(self.expires_at.load(Ordering::Relaxed));
         if now > expires_at {
-            let message = format!("the node's certificate expired at {expires_at}; only certificate renewal is allowed");
-            return Err(WriteError::Rejected(close::REFUSED, Rejection::new(&code::CERTIFICATE_EXPIRED, message)));
+            let message = format!(
+                "the node's certificate expired at {expires_at}; only certificate renewal is allowed"
+            );
+            return Err(WriteError::Rejected(
+                close::REFUSED,
+                Rejection::new(&code::CERTIFICATE_EXPIRED, message),
+            ));
         }
         let state = self.shared.store.state();
-        let row = registered_node(&state, self.peer).map_err(|rejection| WriteError::Rejected(close::REFUSED, rejection))?;
+        let row = registered_node(&state, self.peer)
+            .map_err(|rejection| WriteError::Rejected(close::REFUSED, rejection))?;
         if !row.up {
             // The node was declared down just as it reconnected.
-            let command = Command::NodeUp { node: row.id, facts: row.facts.clone() };
-            match tokio::time::timeout(Duration::from_secs(1), self.shared.store.propose(command)).await {
+            let command = Command::NodeUp {
+                node: row.id,
+                facts: row.facts.clone(),
+            };
+            match tokio::time::timeout(Duration::from_secs(1), self.shared.store.propose(command))
+                .await
+            {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "failed to mark the node up; retrying"),
-                Err(_) => tracing::debug!(node = %row.id, "timed out marking the node up; retrying"),
+                Ok(Err(error)) => {
+                    tracing::debug!(node = %row.id, %error, "failed to mark the node up; retrying")
+                }
+                Err(_) => {
+                    tracing::debug!(node = %row.id, "timed out marking the node up; retrying")
+                }
             }
         }
         self.trust.propose_changes(self.shared, &state, row).await;

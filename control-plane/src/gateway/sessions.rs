@@ -41,7 +41,10 @@ pub struct LastHeard(AtomicU64);
 
 impl LastHeard {
     pub fn touch(&self, now: Duration) {
-        self.0.fetch_max(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.0.fetch_max(
+            u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
     pub fn at(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
@@ -73,7 +76,11 @@ pub struct Sessions<L = Connection>(Mutex<Inner<L>>);
 
 impl<L> Default for Sessions<L> {
     fn default() -> Self {
-        Sessions(Mutex::new(Inner { next: 0, sessions: BTreeMap::new(), heard: BTreeMap::new() }))
+        Sessions(Mutex::new(Inner {
+            next: 0,
+            sessions: BTreeMap::new(),
+            heard: BTreeMap::new(),
+        }))
     }
 }
 
@@ -84,7 +91,13 @@ impl<L: AgentConnection> Sessions<L> {
         let mut inner = self.0.lock();
         inner.next += 1;
         let heard = inner.heard.entry(node).or_default().clone();
-        let session = Session { number: inner.next, began: now, connection, wake: Arc::new(Notify::new()), heard };
+        let session = Session {
+            number: inner.next,
+            began: now,
+            connection,
+            wake: Arc::new(Notify::new()),
+            heard,
+        };
         let older = inner.sessions.insert(node, session.clone());
         drop(inner);
         if let Some(older) = older {
@@ -98,7 +111,9 @@ impl<L: AgentConnection> Sessions<L> {
                      share one node identity"
                 );
             }
-            older.connection.disconnect(close::REPLACED, "replaced by a newer session of this node");
+            older
+                .connection
+                .disconnect(close::REPLACED, "replaced by a newer session of this node");
         }
         session.heard.touch(now);
         session
@@ -107,7 +122,10 @@ impl<L: AgentConnection> Sessions<L> {
     /// Removes an ended session. Returns false if it has already been replaced.
     pub fn unregister(&self, node: NodeId, session: &Session<L>) -> bool {
         let mut inner = self.0.lock();
-        let is_current = inner.sessions.get(&node).is_some_and(|s| s.number == session.number);
+        let is_current = inner
+            .sessions
+            .get(&node)
+            .is_some_and(|s| s.number == session.number);
         if is_current {
             inner.sessions.remove(&node);
         }
@@ -133,24 +151,41 @@ impl<L: AgentConnection> Sessions<L> {
         let hearings = inner.heard.iter().filter_map(|(&node, heard)| {
             let heard = heard.at();
             let session = inner.sessions.get(&node).map(|s| s.began);
-            (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW)
-                .then_some((node, NodeContact { last_heard: heard, session_start: session }))
+            (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW).then_some((
+                node,
+                NodeContact {
+                    last_heard: heard,
+                    session_start: session,
+                },
+            ))
         });
         hearings.collect()
     }
 
     /// Closes a node's session if it is older than the node's session on another server, which started at `newer`.
     pub fn close_if_older(&self, node: NodeId, newer: Duration) {
-        let Some(session) = self.get(node).filter(|s| s.began < newer) else { return };
+        let Some(session) = self.get(node).filter(|s| s.began < newer) else {
+            return;
+        };
         tracing::info!(%node, address = %session.connection.address(), "closing the session: the node has a newer session on another server");
-        session.connection.disconnect(close::REPLACED, "replaced by a newer session of this node at another server");
+        session.connection.disconnect(
+            close::REPLACED,
+            "replaced by a newer session of this node at another server",
+        );
     }
 
     /// Closes all sessions, so that the agents move to other servers. Returns the number of sessions.
     pub fn close_all(&self) -> usize {
         let inner = self.0.lock();
-        for session in inner.sessions.values().filter(|s| !s.connection.is_closed()) {
-            session.connection.disconnect(close::GOING_AWAY, "this server has lost contact with the leader");
+        for session in inner
+            .sessions
+            .values()
+            .filter(|s| !s.connection.is_closed())
+        {
+            session.connection.disconnect(
+                close::GOING_AWAY,
+                "this server has lost contact with the leader",
+            );
         }
         inner.sessions.len()
     }
@@ -162,9 +197,16 @@ impl<L: AgentConnection> Sessions<L> {
     /// Closes the sessions of nodes that were removed from the state, and forgets when they were last heard.
     pub fn prune(&self, state: &State) {
         let mut inner = self.0.lock();
-        for (node, session) in inner.sessions.iter().filter(|(node, _)| !state.nodes.contains_key(*node)) {
+        for (node, session) in inner
+            .sessions
+            .iter()
+            .filter(|(node, _)| !state.nodes.contains_key(*node))
+        {
             tracing::warn!(%node, "closing the session: the node was removed");
-            session.connection.disconnect(close::REFUSED, "OPT-1202 the node was removed from the cluster");
+            session.connection.disconnect(
+                close::REFUSED,
+                "OPT-1202 the node was removed from the cluster",
+            );
         }
         if inner.heard.len() > state.nodes.len() {
             inner.heard.retain(|node, _| state.nodes.contains_key(node));

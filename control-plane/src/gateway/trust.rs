@@ -45,27 +45,44 @@ impl TrustTracker {
         let mut inner = self.0.lock();
         if let Some((_, sent)) = inner.ping.take_if(|(n, _)| *n == pong.n) {
             let rtt = clock.monotonic().saturating_sub(sent);
-            inner.clock.sample(u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX), clock.now().0, pong.at.0);
+            inner.clock.sample(
+                u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX),
+                clock.now().0,
+                pong.at.0,
+            );
         }
     }
 
     /// Proposes the changes to the node's `row`. Called at each heartbeat.
     pub async fn propose_changes(&self, shared: &Shared, state: &State, row: &Node) {
-        let Some(cluster) = state.cluster.as_ref() else { return };
+        let Some(cluster) = state.cluster.as_ref() else {
+            return;
+        };
         for command in self.commands(cluster, row) {
             if command.level() > cluster.version {
                 continue;
             }
             if let Command::MemberClock { skew_ms, .. } = &command {
                 match skew_ms {
-                    Some(ms) => tracing::warn!(node = row.facts.name, "the node's clock is {}", format_skew(*ms)),
-                    None => tracing::info!(node = row.facts.name, "the node's clock is in sync with this server's again"),
+                    Some(ms) => tracing::warn!(
+                        node = row.facts.name,
+                        "the node's clock is {}",
+                        format_skew(*ms)
+                    ),
+                    None => tracing::info!(
+                        node = row.facts.name,
+                        "the node's clock is in sync with this server's again"
+                    ),
                 }
             }
             match tokio::time::timeout(PROPOSE_TIMEOUT, shared.store.propose(command)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "failed to record the node's trusted CAs or clock skew"),
-                Err(_) => tracing::debug!(node = %row.id, "timed out recording the node's trusted CAs or clock skew"),
+                Ok(Err(error)) => {
+                    tracing::debug!(node = %row.id, %error, "failed to record the node's trusted CAs or clock skew")
+                }
+                Err(_) => {
+                    tracing::debug!(node = %row.id, "timed out recording the node's trusted CAs or clock skew")
+                }
             }
         }
     }
@@ -77,7 +94,11 @@ impl TrustTracker {
         if let Some((trusted, signer)) = inner.ack.as_ref().and_then(|t| ca_numbers(cluster, t))
             && (trusted, signer) != (row.ca_trusted, row.ca_signer)
         {
-            commands.push(Command::MemberCa { member, trusted, signer });
+            commands.push(Command::MemberCa {
+                member,
+                trusted,
+                signer,
+            });
         }
         inner.heartbeats += 1;
         if inner.heartbeats.is_multiple_of(CLOCK_UPDATE_HEARTBEATS)
@@ -92,8 +113,12 @@ impl TrustTracker {
 /// Returns the numbers of the newest trusted CA and of the signing CA, or `None` if the state does not know them (yet,
 /// or any more).
 fn ca_numbers(cluster: &Cluster, ack: &TrustBundleAck) -> Option<(u32, u32)> {
-    let number = |hash: &[u8; 32]| cluster.number_of(|certificate| tls::sha256(certificate) == *hash);
-    Some((ack.roots.iter().filter_map(number).max()?, number(&ack.signer)?))
+    let number =
+        |hash: &[u8; 32]| cluster.number_of(|certificate| tls::sha256(certificate) == *hash);
+    Some((
+        ack.roots.iter().filter_map(number).max()?,
+        number(&ack.signer)?,
+    ))
 }
 
 /// Returns the trust bundle if it differs from the one last `sent`.

@@ -40,8 +40,16 @@ struct WireSample {
 }
 
 impl From<&UsageSample> for WireSample {
-    fn from(UsageSample { stats: figures, cpu }: &UsageSample) -> Self {
-        WireSample { cpu: *cpu, metrics: figures.since(&ResourceStats::default()) }
+    fn from(
+        UsageSample {
+            stats: figures,
+            cpu,
+        }: &UsageSample,
+    ) -> Self {
+        WireSample {
+            cpu: *cpu,
+            metrics: figures.since(&ResourceStats::default()),
+        }
     }
 }
 
@@ -49,25 +57,64 @@ impl From<WireSample> for UsageSample {
     fn from(wire: WireSample) -> Self {
         let mut figures = ResourceStats::default();
         figures.take(&wire.metrics);
-        UsageSample { stats: figures, cpu: wire.cpu }
+        UsageSample {
+            stats: figures,
+            cpu: wire.cpu,
+        }
     }
 }
 
 pub(super) fn encode_usages(usages: Vec<(NodeId, NodeUsage)>, now: Duration) -> Vec<u8> {
     let wire = usages.iter().map(|(node, usage)| {
-        let NodeUsage { at, received_at: received, host, allocs } = usage;
-        let allocs = allocs.iter().map(|(id, measured)| (*id, measured.into())).collect();
-        WireNodeUsage { node: *node, at: *at, age: now.saturating_sub(*received).into(), host: host.into(), allocs }
+        let NodeUsage {
+            at,
+            received_at: received,
+            host,
+            allocs,
+        } = usage;
+        let allocs = allocs
+            .iter()
+            .map(|(id, measured)| (*id, measured.into()))
+            .collect();
+        WireNodeUsage {
+            node: *node,
+            at: *at,
+            age: now.saturating_sub(*received).into(),
+            host: host.into(),
+            allocs,
+        }
     });
     codec::to_msgpack(&wire.collect::<Vec<_>>())
 }
 
-pub(super) fn decode_usages(bytes: &[u8], now: Duration) -> Result<Vec<(NodeId, NodeUsage)>, DecodeError> {
+pub(super) fn decode_usages(
+    bytes: &[u8],
+    now: Duration,
+) -> Result<Vec<(NodeId, NodeUsage)>, DecodeError> {
     let wire: Vec<WireNodeUsage> = codec::from_msgpack(bytes)?;
-    let usages = wire.into_iter().map(|WireNodeUsage { node, at, age, host, allocs }| {
-        let allocs = allocs.into_iter().map(|(id, wire)| (id, wire.into())).collect();
-        (node, NodeUsage { at, received_at: now.saturating_sub(age.as_duration()), host: host.into(), allocs })
-    });
+    let usages = wire.into_iter().map(
+        |WireNodeUsage {
+             node,
+             at,
+             age,
+             host,
+             allocs,
+         }| {
+            let allocs = allocs
+                .into_iter()
+                .map(|(id, wire)| (id, wire.into()))
+                .collect();
+            (
+                node,
+                NodeUsage {
+                    at,
+                    received_at: now.saturating_sub(age.as_duration()),
+                    host: host.into(),
+                    allocs,
+                },
+            )
+        },
+    );
     Ok(usages.collect())
 }
 
@@ -89,16 +136,26 @@ impl UsageCache {
 
     /// Records that a user is watching, which makes agents report more often for a while.
     pub fn watch(&self, now: Duration) {
-        self.watched_until.fetch_max(u64::try_from((now + WATCH_DURATION).as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.watched_until.fetch_max(
+            u64::try_from((now + WATCH_DURATION).as_millis()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
 
     /// Returns the interval at which agents should report.
     pub fn report_interval(&self, now: Duration) -> Span {
-        if now.as_millis() < u128::from(self.watched_until.load(Ordering::Relaxed)) { USAGE_INTERVAL_WATCHED } else { USAGE_INTERVAL }
+        if now.as_millis() < u128::from(self.watched_until.load(Ordering::Relaxed)) {
+            USAGE_INTERVAL_WATCHED
+        } else {
+            USAGE_INTERVAL
+        }
     }
 
     pub fn all(&self) -> Vec<(NodeId, NodeUsage)> {
-        self.lock().iter().map(|(node, usage)| (*node, usage.clone())).collect()
+        self.lock()
+            .iter()
+            .map(|(node, usage)| (*node, usage.clone()))
+            .collect()
     }
 
     /// Returns the usage of the nodes that have reported recently.
@@ -112,20 +169,34 @@ impl UsageCache {
 }
 
 /// Reads an agent's usage reports until its session ends. Older agents send none.
-pub(super) async fn read(shared: &Shared, connection: &Connection, node: NodeId, version: u16) -> Result<(), FrameError> {
+pub(super) async fn read(
+    shared: &Shared,
+    connection: &Connection,
+    node: NodeId,
+    version: u16,
+) -> Result<(), FrameError> {
     if version < VERSION_USAGE {
         return std::future::pending().await;
     }
     loop {
-        let stream = connection.accept_uni().await.map_err(quinn::ReadError::ConnectionLost)?;
+        let stream = connection
+            .accept_uni()
+            .await
+            .map_err(quinn::ReadError::ConnectionLost)?;
         let mut reader = FrameReader::new(stream, FRAME_MAX);
         let mut current = NodeUsage::default(); // a new stream starts with a full report
         while let Some(message) = reader.next().await? {
             let Message::UsageReport(usage) = message else {
-                return Err(optimus_common::codec::DecodeError::Payload("unexpected message on the usage stream".into()).into());
+                return Err(optimus_common::codec::DecodeError::Payload(
+                    "unexpected message on the usage stream".into(),
+                )
+                .into());
             };
             if !current.apply(usage, shared.store.env.clock.monotonic()) {
-                return Err(FrameError::TooLong { length: current.allocs.len(), limit: 2 * ALLOCS_PER_NODE_MAX });
+                return Err(FrameError::TooLong {
+                    length: current.allocs.len(),
+                    limit: 2 * ALLOCS_PER_NODE_MAX,
+                });
             }
             shared.usages.lock().insert(node, current.clone());
         }
@@ -145,48 +216,120 @@ mod tests {
     #[test]
     fn usage_reports_are_applied_as_deltas() {
         let alloc = AllocId(Uuid::from_u128(1));
-        let change = |value| vec![StatChange { metric: 1, value: Some(value) }];
+        let change = |value| {
+            vec![StatChange {
+                metric: 1,
+                value: Some(value),
+            }]
+        };
         let wire = |value| UsageReport {
             at: Timestamp(value * 1000),
             host: change(value),
-            allocs: vec![AllocUsage { alloc, changes: change(value) }],
+            allocs: vec![AllocUsage {
+                alloc,
+                changes: change(value),
+            }],
             gone: vec![],
         };
         let mut usage = NodeUsage::default();
         assert!(usage.apply(wire(2_000_000), Duration::from_secs(1)));
-        assert_eq!(usage.host.cpu, None, "CPU usage must be unknown without a previous sample");
-        let second = UsageReport { at: Timestamp(2_000_001_000), host: vec![], ..wire(2_500_000) };
+        assert_eq!(
+            usage.host.cpu, None,
+            "CPU usage must be unknown without a previous sample"
+        );
+        let second = UsageReport {
+            at: Timestamp(2_000_001_000),
+            host: vec![],
+            ..wire(2_500_000)
+        };
         assert!(usage.apply(second, Duration::from_secs(2)));
-        assert_eq!((usage.host.stats.cpu_usec, usage.allocs[&alloc].stats.cpu_usec), (Some(2_000_000), Some(2_500_000)));
-        assert_eq!((usage.host.cpu, usage.allocs[&alloc].cpu), (Some(Millicores(0)), Some(Millicores(500))));
-        assert!(usage.apply(UsageReport { at: Timestamp(9), host: vec![], allocs: vec![], gone: vec![alloc] }, Duration::from_secs(3)));
-        assert_eq!((usage.at, usage.received_at, usage.allocs.len()), (Timestamp(9), Duration::from_secs(3), 0));
+        assert_eq!(
+            (
+                usage.host.stats.cpu_usec,
+                usage.allocs[&alloc].stats.cpu_usec
+            ),
+            (Some(2_000_000), Some(2_500_000))
+        );
+        assert_eq!(
+            (usage.host.cpu, usage.allocs[&alloc].cpu),
+            (Some(Millicores(0)), Some(Millicores(500)))
+        );
+        assert!(usage.apply(
+            UsageReport {
+                at: Timestamp(9),
+                host: vec![],
+                allocs: vec![],
+                gone: vec![alloc]
+            },
+            Duration::from_secs(3)
+        ));
+        assert_eq!(
+            (usage.at, usage.received_at, usage.allocs.len()),
+            (Timestamp(9), Duration::from_secs(3), 0)
+        );
     }
 
     #[test]
     fn usage_round_trips_between_servers() {
         let measured = |n| UsageSample {
-            stats: ResourceStats { memory: Some(n), fds: Some(0), ..ResourceStats::default() },
+            stats: ResourceStats {
+                memory: Some(n),
+                fds: Some(0),
+                ..ResourceStats::default()
+            },
             cpu: Some(Millicores(3)),
         };
         let allocs = BTreeMap::from([(AllocId(Uuid::from_u128(7)), measured(8))]);
-        let usage = NodeUsage { at: Timestamp(5), received_at: Duration::from_secs(90), host: measured(9), allocs };
+        let usage = NodeUsage {
+            at: Timestamp(5),
+            received_at: Duration::from_secs(90),
+            host: measured(9),
+            allocs,
+        };
         let node = NodeId(Uuid::from_u128(1));
-        let decoded =
-            decode_usages(&encode_usages(vec![(node, usage.clone())], Duration::from_secs(100)), Duration::from_secs(20)).unwrap();
-        assert_eq!(decoded, [(node, NodeUsage { received_at: Duration::from_secs(10), ..usage })]);
+        let decoded = decode_usages(
+            &encode_usages(vec![(node, usage.clone())], Duration::from_secs(100)),
+            Duration::from_secs(20),
+        )
+        .unwrap();
+        assert_eq!(
+            decoded,
+            [(
+                node,
+                NodeUsage {
+                    received_at: Duration::from_secs(10),
+                    ..usage
+                }
+            )]
+        );
         assert!(decode_usages(b"nonsense", Duration::ZERO).is_err());
     }
 
     #[test]
     fn total_includes_only_fresh_hosts() {
         let usages = UsageCache::default();
-        let host = UsageSample { stats: ResourceStats { memory: Some(100), ..ResourceStats::default() }, cpu: Some(Millicores(250)) };
+        let host = UsageSample {
+            stats: ResourceStats {
+                memory: Some(100),
+                ..ResourceStats::default()
+            },
+            cpu: Some(Millicores(250)),
+        };
         for (node, received) in [(1, 10), (2, 60), (3, 70)] {
-            let usage = NodeUsage { received_at: Duration::from_secs(received), host, ..NodeUsage::default() };
+            let usage = NodeUsage {
+                received_at: Duration::from_secs(received),
+                host,
+                ..NodeUsage::default()
+            };
             usages.lock().insert(NodeId(Uuid::from_u128(node)), usage);
         }
-        assert_eq!(sum_hosts(usages.fresh(Duration::from_secs(80)).values()), UsageTotal { cpu: 500, memory: 200 });
+        assert_eq!(
+            sum_hosts(usages.fresh(Duration::from_secs(80)).values()),
+            UsageTotal {
+                cpu: 500,
+                memory: 200
+            }
+        );
     }
 
     #[test]
@@ -195,6 +338,12 @@ mod tests {
         let at = Duration::from_secs;
         assert_eq!(usages.report_interval(at(100)), USAGE_INTERVAL);
         usages.watch(at(100));
-        assert_eq!((usages.report_interval(at(101)), usages.report_interval(at(115))), (USAGE_INTERVAL_WATCHED, USAGE_INTERVAL));
+        assert_eq!(
+            (
+                usages.report_interval(at(101)),
+                usages.report_interval(at(115))
+            ),
+            (USAGE_INTERVAL_WATCHED, USAGE_INTERVAL)
+        );
     }
 }

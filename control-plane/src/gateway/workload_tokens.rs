@@ -31,7 +31,11 @@ pub struct TokenIssuer {
 /// Whether any replica on the node uses workload identity tokens.
 fn needs_tokens(state: &State, node: NodeId) -> bool {
     let uses_tokens = |spec: &WorkloadSpec| !spec.runtime.identity.is_empty();
-    desired_allocs(state, node).any(|alloc| state.release(&alloc.key, alloc.release).is_some_and(|release| uses_tokens(&release.spec)))
+    desired_allocs(state, node).any(|alloc| {
+        state
+            .release(&alloc.key, alloc.release)
+            .is_some_and(|release| uses_tokens(&release.spec))
+    })
 }
 
 impl TokenIssuer {
@@ -50,7 +54,12 @@ impl TokenIssuer {
         };
         let signer = match current {
             Some(current) => current,
-            None => match tokio::time::timeout(KEY_TIMEOUT, workload_identity::ensure_signer(tokens, store)).await {
+            None => match tokio::time::timeout(
+                KEY_TIMEOUT,
+                workload_identity::ensure_signer(tokens, store),
+            )
+            .await
+            {
                 Ok(Ok(created)) => created,
                 _ => {
                     tracing::warn!(%node, "no signing key is available; replicas will not get workload identity tokens for now");
@@ -58,12 +67,20 @@ impl TokenIssuer {
                 }
             },
         };
-        Some(TokenIssuer { signer, period_start: Timestamp(now.0 - now.0 % RENEWAL_INTERVAL.0) })
+        Some(TokenIssuer {
+            signer,
+            period_start: Timestamp(now.0 - now.0 % RENEWAL_INTERVAL.0),
+        })
     }
 
     /// Returns a value that changes whenever the tokens change.
     pub fn mark(&self) -> Vec<u8> {
-        [self.signer.id.as_bytes(), self.signer.issuer.as_bytes(), &self.period_start.0.to_le_bytes()].concat()
+        [
+            self.signer.id.as_bytes(),
+            self.signer.issuer.as_bytes(),
+            &self.period_start.0.to_le_bytes(),
+        ]
+        .concat()
     }
 
     /// Adds a replica's tokens to its entry in the desired set.
@@ -82,8 +99,14 @@ impl TokenIssuer {
             release: alloc.release,
             node,
         };
-        let token = |audience: &str| SecretValue::new(self.signer.issue(&subject, audience, self.period_start)?).ok();
-        let tokens = spec.runtime.identity.iter().filter_map(|(name, audience)| Some((name.clone(), token(audience)?)));
+        let token = |audience: &str| {
+            SecretValue::new(self.signer.issue(&subject, audience, self.period_start)?).ok()
+        };
+        let tokens = spec
+            .runtime
+            .identity
+            .iter()
+            .filter_map(|(name, audience)| Some((name.clone(), token(audience)?)));
         spec.runtime.identity_tokens = tokens.collect();
         alloc.spec = Blob::encode(&spec);
     }

@@ -66,9 +66,16 @@ struct TreeSummary {
 impl Git {
     /// Fetches `revision`, which is a full commit id or a full ref name. `directory` is the project's directory in the
     /// repository, or empty for the root.
-    pub async fn fetch(&self, remote: &Remote, revision: &str, directory: &str) -> Result<Checkout, GitError> {
+    pub async fn fetch(
+        &self,
+        remote: &Remote,
+        revision: &str,
+        directory: &str,
+    ) -> Result<Checkout, GitError> {
         if !is_commit_id(revision) && !is_ref_name(revision) {
-            return Err(GitError::Invalid(format!("{revision:?} is not a full commit id or ref name")));
+            return Err(GitError::Invalid(format!(
+                "{revision:?} is not a full commit id or ref name"
+            )));
         }
         let directory = normalize_directory(directory)?;
         let _permit = self.fetches.acquire().await;
@@ -82,18 +89,41 @@ impl Git {
         let commit = read_commit(&workspace).await?;
 
         let tree = format!("{}:{directory}", commit.id);
-        if !directory.is_empty() && !workspace.run_local(&["cat-file", "-t", &tree]).await.is_ok_and(|kind| kind == b"tree\n") {
-            return Err(GitError::NotFound(format!("directory {directory:?} does not exist in commit {}", commit.id)));
+        if !directory.is_empty()
+            && !workspace
+                .run_local(&["cat-file", "-t", &tree])
+                .await
+                .is_ok_and(|kind| kind == b"tree\n")
+        {
+            return Err(GitError::NotFound(format!(
+                "directory {directory:?} does not exist in commit {}",
+                commit.id
+            )));
         }
-        let listing = workspace.run_local(&["ls-tree", "-r", "-t", "-l", "-z", &tree]).await?;
+        let listing = workspace
+            .run_local(&["ls-tree", "-r", "-t", "-l", "-z", &tree])
+            .await?;
         let summary = check_tree(&String::from_utf8_lossy(&listing))?;
         let mut project_file = None;
         if summary.has_project_file {
-            let blob = if directory.is_empty() { format!("{tree}{PROJECT_FILE}") } else { format!("{tree}/{PROJECT_FILE}") };
+            let blob = if directory.is_empty() {
+                format!("{tree}{PROJECT_FILE}")
+            } else {
+                format!("{tree}/{PROJECT_FILE}")
+            };
             let text = String::from_utf8(workspace.run_local(&["cat-file", "blob", &blob]).await?);
-            project_file = Some(text.map_err(|_| GitError::Invalid(format!("{PROJECT_FILE} is not valid UTF-8")))?);
+            project_file =
+                Some(text.map_err(|_| {
+                    GitError::Invalid(format!("{PROJECT_FILE} is not valid UTF-8"))
+                })?);
         }
-        Ok(Checkout { commit, project_file, has_submodules: summary.has_submodules, tree, workspace })
+        Ok(Checkout {
+            commit,
+            project_file,
+            has_submodules: summary.has_submodules,
+            tree,
+            workspace,
+        })
     }
 }
 
@@ -105,10 +135,22 @@ impl Checkout {
         tokio::fs::create_dir_all(&files).await?;
         tokio::fs::create_dir_all(workspace.path("repo/info")).await?;
         tokio::fs::write(workspace.path("repo/info/attributes"), ATTRIBUTES).await?;
-        workspace.run_local(&["--work-tree=files", "read-tree", "--reset", "-u", &self.tree]).await?;
+        workspace
+            .run_local(&[
+                "--work-tree=files",
+                "read-tree",
+                "--reset",
+                "-u",
+                &self.tree,
+            ])
+            .await?;
         let pack = move || -> Result<SourceBundle, GitError> {
             let mut file = tempfile::tempfile()?;
-            let options = PackOptions { bytes_max: UPLOADED_MAX, files_max: ENTRIES_MAX, ..PackOptions::source() };
+            let options = PackOptions {
+                bytes_max: UPLOADED_MAX,
+                files_max: ENTRIES_MAX,
+                ..PackOptions::source()
+            };
             let packed = bundle::pack(&files, &mut file, &options).map_err(|error| {
                 let message = one_line(&ErrorChain(&error).to_string(), 4 * TEXT_MAX);
                 if matches!(error, PackError::Read { .. } | PackError::Write(_)) {
@@ -118,9 +160,15 @@ impl Checkout {
                 }
             })?;
             file.rewind()?;
-            Ok(SourceBundle { digest: packed.digest, size: packed.size, file })
+            Ok(SourceBundle {
+                digest: packed.digest,
+                size: packed.size,
+                file,
+            })
         };
-        tokio::task::spawn_blocking(pack).await.map_err(|error| GitError::Local(format!("packing was interrupted: {error}")))?
+        tokio::task::spawn_blocking(pack)
+            .await
+            .map_err(|error| GitError::Local(format!("packing was interrupted: {error}")))?
     }
 
     /// Returns the paths that differ from commit `base`, relative to the root of the repository. A renamed file is
@@ -133,31 +181,77 @@ impl Checkout {
             return None;
         }
         fetch_shallow(&self.workspace, base).await.ok()?;
-        let output =
-            self.workspace.run_local(&["diff-tree", "-r", "-z", "--name-only", "--no-renames", base, &self.commit.id]).await.ok()?;
-        Some(String::from_utf8_lossy(&output).split_terminator('\0').map(str::to_owned).collect())
+        let output = self
+            .workspace
+            .run_local(&[
+                "diff-tree",
+                "-r",
+                "-z",
+                "--name-only",
+                "--no-renames",
+                base,
+                &self.commit.id,
+            ])
+            .await
+            .ok()?;
+        Some(
+            String::from_utf8_lossy(&output)
+                .split_terminator('\0')
+                .map(str::to_owned)
+                .collect(),
+        )
     }
 }
 
 async fn fetch_shallow(workspace: &Workspace, revision: &str) -> Result<(), GitError> {
-    let args = ["fetch", "--quiet", "--depth=1", "--no-tags", "--no-recurse-submodules", "--", workspace.url.as_str(), revision];
+    let args = [
+        "fetch",
+        "--quiet",
+        "--depth=1",
+        "--no-tags",
+        "--no-recurse-submodules",
+        "--",
+        workspace.url.as_str(),
+        revision,
+    ];
     workspace.run_remote(&args, FETCH_TIMEOUT).await.map(drop)
 }
 
 async fn read_commit(workspace: &Workspace) -> Result<FetchedCommit, GitError> {
-    let output = workspace.run_local(&["log", "-1", "--format=%H%x00%an%x00%s", "FETCH_HEAD^{commit}", "--"]).await?;
+    let output = workspace
+        .run_local(&[
+            "log",
+            "-1",
+            "--format=%H%x00%an%x00%s",
+            "FETCH_HEAD^{commit}",
+            "--",
+        ])
+        .await?;
     let output = String::from_utf8_lossy(&output);
-    let mut fields = output.splitn(3, '\0').map(|field| one_line(field.trim(), TEXT_MAX));
+    let mut fields = output
+        .splitn(3, '\0')
+        .map(|field| one_line(field.trim(), TEXT_MAX));
     match (fields.next(), fields.next(), fields.next()) {
-        (Some(id), Some(author), Some(subject)) if is_commit_id(&id) => Ok(FetchedCommit { id, author, subject }),
-        _ => Err(GitError::Invalid("the ref does not point to a commit".into())),
+        (Some(id), Some(author), Some(subject)) if is_commit_id(&id) => Ok(FetchedCommit {
+            id,
+            author,
+            subject,
+        }),
+        _ => Err(GitError::Invalid(
+            "the ref does not point to a commit".into(),
+        )),
     }
 }
 
 fn normalize_directory(directory: &str) -> Result<String, GitError> {
-    let parts: Vec<&str> = directory.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+    let parts: Vec<&str> = directory
+        .split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .collect();
     if parts.contains(&"..") || directory.contains(char::is_control) {
-        return Err(GitError::Invalid(format!("directory {directory:?} must be a path inside the repository")));
+        return Err(GitError::Invalid(format!(
+            "directory {directory:?} must be a path inside the repository"
+        )));
     }
     Ok(parts.join("/"))
 }
@@ -165,11 +259,17 @@ fn normalize_directory(directory: &str) -> Result<String, GitError> {
 /// Checks the output of `git ls-tree -r -t -l -z` against the limits. A small download can describe a huge tree.
 fn check_tree(listing: &str) -> Result<TreeSummary, GitError> {
     let too_large = |limit: String| {
-        GitError::Invalid(format!("the source has more than {limit}; connect a subdirectory, or deploy with `optimus deploy`"))
+        GitError::Invalid(format!(
+            "the source has more than {limit}; connect a subdirectory, or deploy with `optimus deploy`"
+        ))
     };
     let mut summary = TreeSummary::default();
     let mut total = 0u64;
-    for (index, (fields, path)) in listing.split_terminator('\0').filter_map(|entry| entry.split_once('\t')).enumerate() {
+    for (index, (fields, path)) in listing
+        .split_terminator('\0')
+        .filter_map(|entry| entry.split_once('\t'))
+        .enumerate()
+    {
         let mut fields = fields.split_whitespace();
         let mode = fields.next().unwrap_or_default();
         let size = fields.nth(2).and_then(|size| size.parse::<u64>().ok());
@@ -181,13 +281,23 @@ fn check_tree(listing: &str) -> Result<TreeSummary, GitError> {
             return Err(too_large(UPLOADED_MAX.human()));
         }
         // Packing reads the ignore files, and would follow a link to a file of the server.
-        let is_read = path == PROJECT_FILE || matches!(path.rsplit('/').next(), Some(".gitignore" | ".optimusignore"));
+        let is_read = path == PROJECT_FILE
+            || matches!(
+                path.rsplit('/').next(),
+                Some(".gitignore" | ".optimusignore")
+            );
         if is_read && mode == SYMLINK_MODE {
-            return Err(GitError::Invalid(format!("{} is a symlink; replace it with a regular file", one_line(path, TEXT_MAX))));
+            return Err(GitError::Invalid(format!(
+                "{} is a symlink; replace it with a regular file",
+                one_line(path, TEXT_MAX)
+            )));
         }
         if path == PROJECT_FILE {
             if size.is_none_or(|size| size > PROJECT_FILE_MAX.0) {
-                return Err(GitError::Invalid(format!("{PROJECT_FILE} must be a file of at most {}", PROJECT_FILE_MAX.human())));
+                return Err(GitError::Invalid(format!(
+                    "{PROJECT_FILE} must be a file of at most {}",
+                    PROJECT_FILE_MAX.human()
+                )));
             }
             summary.has_project_file = true;
         }

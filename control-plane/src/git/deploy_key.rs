@@ -32,7 +32,8 @@ impl DeployKey {
     pub fn generate(env: &Env) -> Self {
         let mut seed = Zeroizing::new([0u8; 32]);
         env.entropy.fill(seed.as_mut_slice());
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_slice()).expect("any 32 bytes are an Ed25519 seed");
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_slice())
+            .expect("any 32 bytes are an Ed25519 seed");
         let point = pair.public_key().as_ref();
         let mut public = Vec::new();
         push_fields(&mut public, &[KEY_TYPE.as_bytes(), point]);
@@ -40,7 +41,10 @@ impl DeployKey {
         // The section starts with two equal check numbers, which only matter for a key with a passphrase.
         let mut section = Zeroizing::new(vec![0u8; 8]);
         let secret = Zeroizing::new([seed.as_slice(), point].concat());
-        push_fields(&mut section, &[KEY_TYPE.as_bytes(), point, secret.as_slice(), b"optimus"]);
+        push_fields(
+            &mut section,
+            &[KEY_TYPE.as_bytes(), point, secret.as_slice(), b"optimus"],
+        );
         let padding = section.len().next_multiple_of(8) - section.len();
         section.extend((1u8..).take(padding));
 
@@ -49,7 +53,10 @@ impl DeployKey {
         file.extend(1u32.to_be_bytes()); // the number of keys
         push_fields(&mut file, &[public.as_slice(), section.as_slice()]);
         let encoded = Zeroizing::new(STANDARD.encode(file.as_slice()));
-        let private = format!("-----BEGIN {PEM_LABEL}-----\n{}\n-----END {PEM_LABEL}-----\n", encoded.as_str());
+        let private = format!(
+            "-----BEGIN {PEM_LABEL}-----\n{}\n-----END {PEM_LABEL}-----\n",
+            encoded.as_str()
+        );
         DeployKey {
             private: SecretValue::new(private).expect("a key file is short text"),
             public: format!("{KEY_TYPE} {}", STANDARD.encode(public)),
@@ -61,5 +68,6 @@ impl DeployKey {
 pub fn generate_webhook_secret(env: &Env) -> SecretValue {
     let mut bytes = Zeroizing::new([0u8; 32]);
     env.entropy.fill(bytes.as_mut_slice());
-    SecretValue::new(URL_SAFE_NO_PAD.encode(bytes.as_slice())).expect("base64 of 32 bytes is short text")
+    SecretValue::new(URL_SAFE_NO_PAD.encode(bytes.as_slice()))
+        .expect("base64 of 32 bytes is short text")
 }

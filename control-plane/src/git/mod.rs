@@ -45,7 +45,11 @@ pub struct Git {
 impl Git {
     /// `allow_loopback` is the same setting as for webhooks.
     pub fn new(allow_loopback: bool) -> Self {
-        Git { allow_loopback, fetches: Arc::new(Semaphore::new(FETCHES_MAX)), client: Arc::default() }
+        Git {
+            allow_loopback,
+            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            client: Arc::default(),
+        }
     }
 }
 
@@ -67,14 +71,32 @@ pub struct Remote {
 impl Remote {
     /// Creates a remote without credentials.
     pub fn new(url: RemoteUrl, host: GitHostKind) -> Self {
-        Remote { url, host, api_url: None, token: None, deploy_key: None, known_hosts: None }
+        Remote {
+            url,
+            host,
+            api_url: None,
+            token: None,
+            deploy_key: None,
+            known_hosts: None,
+        }
     }
 
     /// Unseals the credentials of a stored connection.
-    pub fn open(secrets: &dyn SecretBox, state: &State, repository: &Repository) -> Result<Self, GitError> {
+    pub fn open(
+        secrets: &dyn SecretBox,
+        state: &State,
+        repository: &Repository,
+    ) -> Result<Self, GitError> {
         let open = |secret: RepositorySecret| {
-            let opened = repository.sealed(secret).map(|(key, version)| secrets.open(state, &key, version)).transpose();
-            opened.map_err(|error| GitError::Local(format!("failed to decrypt the repository's credentials: {error}")))
+            let opened = repository
+                .sealed(secret)
+                .map(|(key, version)| secrets.open(state, &key, version))
+                .transpose();
+            opened.map_err(|error| {
+                GitError::Local(format!(
+                    "failed to decrypt the repository's credentials: {error}"
+                ))
+            })
         };
         Ok(Remote {
             url: RemoteUrl::parse(&repository.settings.url)?,
@@ -89,8 +111,12 @@ impl Remote {
     /// Returns the token, after checking that it fits into an HTTP header and a line of git's credential protocol.
     fn checked_token(&self) -> Result<Option<&str>, GitError> {
         match self.token.as_ref().map(|token| token.reveal().trim()) {
-            Some(token) if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
-                Err(GitError::Invalid("the access token must be printable ASCII without spaces".into()))
+            Some(token)
+                if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) =>
+            {
+                Err(GitError::Invalid(
+                    "the access token must be printable ASCII without spaces".into(),
+                ))
             }
             token => Ok(token),
         }
@@ -126,6 +152,8 @@ impl GitError {
 
 impl From<std::io::Error> for GitError {
     fn from(error: std::io::Error) -> Self {
-        GitError::Local(format!("failed to run git in the server's temporary directory: {error}"))
+        GitError::Local(format!(
+            "failed to run git in the server's temporary directory: {error}"
+        ))
     }
 }

@@ -25,7 +25,9 @@ pub fn is_ref_name(text: &str) -> bool {
         && text.len() <= REF_NAME_MAX
         && !(text.contains("..") || text.contains("@{") || text.ends_with('.'))
         && !text.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c))
-        && text.split('/').all(|part| !(part.is_empty() || part.starts_with('.') || part.ends_with(".lock")))
+        && text
+            .split('/')
+            .all(|part| !(part.is_empty() || part.starts_with('.') || part.ends_with(".lock")))
 }
 
 /// Parses the output of `git ls-remote --symref`. Refs with invalid names are left out.
@@ -35,7 +37,10 @@ fn parse_refs(output: &str) -> RemoteRefs {
         // A tag's peeled line follows the tag's own line, and replaces it.
         let name = name.strip_suffix("^{}").unwrap_or(name);
         if let ("HEAD", Some(target)) = (name, value.strip_prefix("ref: ")) {
-            found.default_branch = target.strip_prefix("refs/heads/").filter(|_| is_ref_name(target)).map(str::to_owned);
+            found.default_branch = target
+                .strip_prefix("refs/heads/")
+                .filter(|_| is_ref_name(target))
+                .map(str::to_owned);
         } else if is_commit_id(value) && is_ref_name(name) {
             found.refs.insert(name.to_owned(), value.to_owned());
         }
@@ -46,36 +51,62 @@ fn parse_refs(output: &str) -> RemoteRefs {
 impl Git {
     /// Returns the default branch, and all branches and tags.
     pub async fn list_refs(&self, remote: &Remote) -> Result<RemoteRefs, GitError> {
-        let mut found = self.ls_remote(remote, &["HEAD", "refs/heads/*", "refs/tags/*"]).await?;
+        let mut found = self
+            .ls_remote(remote, &["HEAD", "refs/heads/*", "refs/tags/*"])
+            .await?;
         // Git matches a pattern against the end of a name.
-        found.refs.retain(|name, _| name.starts_with("refs/heads/") || name.starts_with("refs/tags/"));
+        found
+            .refs
+            .retain(|name, _| name.starts_with("refs/heads/") || name.starts_with("refs/tags/"));
         Ok(found)
     }
 
     /// Returns the commit that a full ref name points to now, or `None` if the ref does not exist.
-    pub async fn resolve_ref(&self, remote: &Remote, name: &str) -> Result<Option<String>, GitError> {
+    pub async fn resolve_ref(
+        &self,
+        remote: &Remote,
+        name: &str,
+    ) -> Result<Option<String>, GitError> {
         if !is_ref_name(name) {
-            return Err(GitError::Invalid(format!("{name:?} is not a valid ref name")));
+            return Err(GitError::Invalid(format!(
+                "{name:?} is not a valid ref name"
+            )));
         }
-        Ok(self.ls_remote(remote, &[name, &format!("{name}^{{}}")]).await?.refs.remove(name))
+        Ok(self
+            .ls_remote(remote, &[name, &format!("{name}^{{}}")])
+            .await?
+            .refs
+            .remove(name))
     }
 
     /// Returns the key that an SSH host presents, to be pinned as [`Remote::known_hosts`] (trust on first use). It needs
     /// no access to the repository.
     pub async fn scan_known_hosts(&self, remote: &Remote) -> Result<String, GitError> {
-        let workspace = Workspace::new(&Remote::new(remote.url.clone(), remote.host), self.allow_loopback).await?;
-        let listed = workspace.run_remote(&["ls-remote", "--", &workspace.url, "HEAD"], LIST_TIMEOUT).await;
-        let known = tokio::fs::read_to_string(workspace.path(KNOWN_HOSTS)).await.unwrap_or_default();
+        let workspace = Workspace::new(
+            &Remote::new(remote.url.clone(), remote.host),
+            self.allow_loopback,
+        )
+        .await?;
+        let listed = workspace
+            .run_remote(&["ls-remote", "--", &workspace.url, "HEAD"], LIST_TIMEOUT)
+            .await;
+        let known = tokio::fs::read_to_string(workspace.path(KNOWN_HOSTS))
+            .await
+            .unwrap_or_default();
         match known.lines().next() {
             Some(line) => Ok(line.to_owned()),
-            None => Err(listed.err().unwrap_or_else(|| GitError::Invalid("the repository URL does not use SSH".into()))),
+            None => Err(listed.err().unwrap_or_else(|| {
+                GitError::Invalid("the repository URL does not use SSH".into())
+            })),
         }
     }
 
     /// Creates a workspace for a remote whose identity can be verified.
     pub(super) async fn workspace(&self, remote: &Remote) -> Result<Workspace, GitError> {
         if remote.url.is_ssh() && remote.known_hosts.is_none() {
-            return Err(GitError::Invalid("the connection has no SSH host key; connect the repository again".into()));
+            return Err(GitError::Invalid(
+                "the connection has no SSH host key; connect the repository again".into(),
+            ));
         }
         Workspace::new(remote, self.allow_loopback).await
     }

@@ -25,14 +25,19 @@ impl RemoteUrl {
     /// Describes the problem without quoting the URL, which may contain a token.
     pub fn parse(text: &str) -> Result<Self, GitError> {
         let invalid = |why: &str| GitError::Invalid(format!("invalid repository URL: {why}"));
-        let unsupported = || invalid("use https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH");
+        let unsupported =
+            || invalid("use https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH");
         let text = text.trim();
         if text.len() > URL_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(invalid(&format!("it must be at most {URL_MAX} printable ASCII characters without spaces")));
+            return Err(invalid(&format!(
+                "it must be at most {URL_MAX} printable ASCII characters without spaces"
+            )));
         }
         let is_scp_like = !text.contains("://");
         let url = match text.split_once(':') {
-            Some((login, path)) if is_scp_like && login.contains('@') => Url::parse(&format!("ssh://{login}/{path}")),
+            Some((login, path)) if is_scp_like && login.contains('@') => {
+                Url::parse(&format!("ssh://{login}/{path}"))
+            }
             _ if is_scp_like => return Err(unsupported()),
             _ => Url::parse(text),
         };
@@ -41,18 +46,29 @@ impl RemoteUrl {
             return Err(unsupported());
         }
         if url.password().is_some() || (url.scheme() != "ssh" && !url.username().is_empty()) {
-            return Err(invalid("it must not contain credentials; pass the token separately"));
+            return Err(invalid(
+                "it must not contain credentials; pass the token separately",
+            ));
         }
         let parsed = RemoteUrl { url, is_scp_like };
         let is_plain = |part: &str, extra: &str| {
-            !part.starts_with('-') && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c) || extra.contains(c))
+            !part.starts_with('-')
+                && part
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c) || extra.contains(c))
         };
         if parsed.host().is_empty() || parsed.path().is_empty() {
             return Err(invalid("it needs a host and a path"));
         }
         let has_suffix = parsed.url.query().is_some() || parsed.url.fragment().is_some();
-        if has_suffix || !is_plain(parsed.url.username(), "") || !is_plain(parsed.host(), ":") || !is_plain(parsed.path(), "/~%+@") {
-            return Err(invalid("it contains unsupported characters; use the clone URL that the host shows"));
+        if has_suffix
+            || !is_plain(parsed.url.username(), "")
+            || !is_plain(parsed.host(), ":")
+            || !is_plain(parsed.path(), "/~%+@")
+        {
+            return Err(invalid(
+                "it contains unsupported characters; use the clone URL that the host shows",
+            ));
         }
         Ok(parsed)
     }
@@ -63,7 +79,10 @@ impl RemoteUrl {
 
     /// Returns the host name or IP address, without brackets.
     pub fn host(&self) -> &str {
-        self.url.host_str().unwrap_or_default().trim_matches(['[', ']'])
+        self.url
+            .host_str()
+            .unwrap_or_default()
+            .trim_matches(['[', ']'])
     }
 
     pub(super) fn port(&self) -> u16 {
@@ -78,12 +97,20 @@ impl RemoteUrl {
 
     /// Returns the URL to pass to `git`. GitLab redirects a URL without `.git`, and redirects are not followed.
     pub(super) fn clone_url(&self, host: GitHostKind) -> String {
-        if host == GitHostKind::Gitlab && !self.is_ssh() { format!("{}/{}.git", self.web_origin(), self.path()) } else { self.to_string() }
+        if host == GitHostKind::Gitlab && !self.is_ssh() {
+            format!("{}/{}.git", self.web_origin(), self.path())
+        } else {
+            self.to_string()
+        }
     }
 
     /// Returns the origin of the host's website. For an SSH URL, it is assumed to be HTTPS on the default port.
     fn web_origin(&self) -> String {
-        if self.is_ssh() { format!("https://{}", self.url.host_str().unwrap_or_default()) } else { self.url.origin().ascii_serialization() }
+        if self.is_ssh() {
+            format!("https://{}", self.url.host_str().unwrap_or_default())
+        } else {
+            self.url.origin().ascii_serialization()
+        }
     }
 
     /// Returns the kind of a well-known public host.
@@ -100,7 +127,9 @@ impl RemoteUrl {
     pub fn default_api_url(&self, host: GitHostKind) -> Option<String> {
         let origin = self.web_origin();
         match host {
-            GitHostKind::Github if self.host() == "github.com" => Some("https://api.github.com".to_owned()),
+            GitHostKind::Github if self.host() == "github.com" => {
+                Some("https://api.github.com".to_owned())
+            }
             GitHostKind::Github => Some(format!("{origin}/api/v3")),
             // Anything before OWNER/NAME is the subpath that Gitea is served under.
             GitHostKind::Gitea => match self.path().rsplitn(3, '/').nth(2) {
@@ -117,7 +146,13 @@ impl fmt::Display for RemoteUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_scp_like {
             let path = self.url.path();
-            write!(f, "{}@{}:{}", self.url.username(), self.host(), path.strip_prefix('/').unwrap_or(path))
+            write!(
+                f,
+                "{}@{}:{}",
+                self.url.username(),
+                self.host(),
+                path.strip_prefix('/').unwrap_or(path)
+            )
         } else {
             f.write_str(self.url.as_str())
         }

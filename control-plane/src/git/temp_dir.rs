@@ -19,7 +19,10 @@ pub(super) struct LockedTempDir {
 
 impl LockedTempDir {
     pub fn new_in(parent: &Path) -> io::Result<Self> {
-        let dir = tempfile::Builder::new().prefix(PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)?;
+        let dir = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent)?;
         let lock = File::open(dir.path())?;
         lock.lock()?;
         Ok(LockedTempDir { dir, _lock: lock })

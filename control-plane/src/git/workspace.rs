@@ -36,7 +36,16 @@ const COMMAND_NOT_FOUND: i32 = 127;
 pub(super) const KNOWN_HOSTS: &str = "known_hosts";
 
 /// The variables that git inherits from the server.
-const INHERITED: [&str; 8] = ["PATH", "SSL_CERT_DIR", "http_proxy", "https_proxy", "HTTPS_PROXY", "ALL_PROXY", "no_proxy", "NO_PROXY"];
+const INHERITED: [&str; 8] = [
+    "PATH",
+    "SSL_CERT_DIR",
+    "http_proxy",
+    "https_proxy",
+    "HTTPS_PROXY",
+    "ALL_PROXY",
+    "no_proxy",
+    "NO_PROXY",
+];
 const CONFIG: [&str; 9] = [
     "protocol.version=2",
     // A redirect could bypass the egress policy, or send the token to another host.
@@ -105,7 +114,14 @@ impl Workspace {
         let dir = LockedTempDir::new_in(&std::env::temp_dir())?;
         let root = dir.path().to_owned();
         let url = remote.url.clone_url(remote.host);
-        let mut workspace = Workspace { root, dir: Some(dir), url, config: vec![], ssh_command: None, login: None };
+        let mut workspace = Workspace {
+            root,
+            dir: Some(dir),
+            url,
+            config: vec![],
+            ssh_command: None,
+            login: None,
+        };
         if remote.url.is_ssh() {
             workspace.configure_ssh(remote, &addresses)?;
         } else {
@@ -114,17 +130,37 @@ impl Workspace {
         Ok(workspace)
     }
 
-    fn configure_http(&mut self, remote: &Remote, addresses: &[SocketAddr]) -> Result<(), GitError> {
+    fn configure_http(
+        &mut self,
+        remote: &Remote,
+        addresses: &[SocketAddr],
+    ) -> Result<(), GitError> {
         let host = remote.url.host();
         let port = remote.url.port();
         if host.parse::<IpAddr>().is_err() {
-            let literal = |address: &SocketAddr| if address.is_ipv6() { format!("[{}]", address.ip()) } else { address.ip().to_string() };
+            let literal = |address: &SocketAddr| {
+                if address.is_ipv6() {
+                    format!("[{}]", address.ip())
+                } else {
+                    address.ip().to_string()
+                }
+            };
             let literals: Vec<String> = addresses.iter().map(literal).collect();
-            self.config.push(format!("http.curloptResolve={host}:{port}:{}", literals.join(",")));
+            self.config.push(format!(
+                "http.curloptResolve={host}:{port}:{}",
+                literals.join(",")
+            ));
         }
         if let Some(token) = remote.checked_token()? {
-            let default_user = if remote.host == GitHostKind::Gitlab { "oauth2" } else { "x-access-token" };
-            let (user, password) = token.split_once(':').filter(|_| remote.host == GitHostKind::Git).unwrap_or((default_user, token));
+            let default_user = if remote.host == GitHostKind::Gitlab {
+                "oauth2"
+            } else {
+                "x-access-token"
+            };
+            let (user, password) = token
+                .split_once(':')
+                .filter(|_| remote.host == GitHostKind::Git)
+                .unwrap_or((default_user, token));
             self.login = Some((user.to_owned(), Zeroizing::new(password.to_owned())));
             self.config.push(CREDENTIAL_HELPER.to_owned());
         }
@@ -133,7 +169,10 @@ impl Workspace {
 
     fn configure_ssh(&mut self, remote: &Remote, addresses: &[SocketAddr]) -> Result<(), GitError> {
         // The file must exist even without a key, or ssh would try the server's own keys.
-        self.write("key", remote.deploy_key.as_ref().map_or("", |key| key.reveal()))?;
+        self.write(
+            "key",
+            remote.deploy_key.as_ref().map_or("", |key| key.reveal()),
+        )?;
         let checking = match &remote.known_hosts {
             Some(keys) => {
                 self.write(KNOWN_HOSTS, keys)?;
@@ -142,11 +181,19 @@ impl Workspace {
             None => "accept-new",
         };
         // ssh takes one address. IPv4 is preferred, because many servers have no IPv6 route.
-        let address = addresses.iter().min_by_key(|address| address.is_ipv6()).expect("a resolved host has an address").ip();
+        let address = addresses
+            .iter()
+            .min_by_key(|address| address.is_ipv6())
+            .expect("a resolved host has an address")
+            .ip();
         // ssh connects to the address, but must look up the key by name. A validated host name contains no quotes.
         let host = remote.url.host();
         let port = remote.url.port();
-        let alias = if port == SSH_PORT { host.to_owned() } else { format!("[{host}]:{port}") };
+        let alias = if port == SSH_PORT {
+            host.to_owned()
+        } else {
+            format!("[{host}]:{port}")
+        };
         self.ssh_command = Some(format!(
             "{SSH_COMMAND} -o UserKnownHostsFile={KNOWN_HOSTS} -o HostKeyAlias='{alias}' -o StrictHostKeyChecking={checking} \
              -o HostName={address}"
@@ -160,7 +207,12 @@ impl Workspace {
 
     /// Creates a file that only the server's user can read.
     pub fn write(&self, name: &str, content: &str) -> std::io::Result<()> {
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.path(name))?.write_all(content.as_bytes())
+        OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(self.path(name))?
+            .write_all(content.as_bytes())
     }
 
     /// Runs a command that contacts the remote, and returns its output.
@@ -175,16 +227,29 @@ impl Workspace {
 
     fn command(&self, args: &[&str]) -> Command {
         // With SIGXFSZ ignored, a write beyond the limit fails with an error that git reports.
-        let script = format!(r#"trap '' XFSZ; ulimit -f {}; exec git "$@""#, PACK_MAX.0 / 512);
+        let script = format!(
+            r#"trap '' XFSZ; ulimit -f {}; exec git "$@""#,
+            PACK_MAX.0 / 512
+        );
         let mut command = Command::new("/bin/sh");
         command.args(["-c", script.as_str(), "sh"]);
-        for setting in CONFIG.into_iter().chain(self.config.iter().map(String::as_str)) {
+        for setting in CONFIG
+            .into_iter()
+            .chain(self.config.iter().map(String::as_str))
+        {
             command.args(["-c", setting]);
         }
         command.args(args).current_dir(&self.root).env_clear();
-        command.envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        command.envs(
+            INHERITED
+                .into_iter()
+                .filter_map(|name| Some((name, std::env::var_os(name)?))),
+        );
         command.envs(std::env::var_os("SSL_CERT_FILE").map(|file| ("GIT_SSL_CAINFO", file)));
-        command.env("HOME", &self.root).env("GIT_DIR", self.path("repo")).env("GIT_ALLOC_LIMIT", ALLOCATION_MAX.0.to_string());
+        command
+            .env("HOME", &self.root)
+            .env("GIT_DIR", self.path("repo"))
+            .env("GIT_ALLOC_LIMIT", ALLOCATION_MAX.0.to_string());
         command.envs([
             ("LC_ALL", "C"),
             ("GIT_CONFIG_NOSYSTEM", "1"),
@@ -195,21 +260,35 @@ impl Workspace {
             command.env("GIT_SSH_COMMAND", ssh);
         }
         if let Some((user, password)) = &self.login {
-            command.env("REMOTE_USER", user).env("REMOTE_TOKEN", password.as_str());
+            command
+                .env("REMOTE_USER", user)
+                .env("REMOTE_TOKEN", password.as_str());
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0);
         command
     }
 
     /// `other` makes the error for a failure that is not recognized.
-    async fn run(&self, args: &[&str], timeout: Duration, other: fn(String) -> GitError) -> Result<Vec<u8>, GitError> {
+    async fn run(
+        &self,
+        args: &[&str],
+        timeout: Duration,
+        other: fn(String) -> GitError,
+    ) -> Result<Vec<u8>, GitError> {
         let mut child = self.command(args).spawn()?;
         let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
         let stdout = child.stdout.take().expect("stdout is piped");
         let mut stderr = child.stderr.take().expect("stderr is piped");
         let read_output = async {
             let mut output = Vec::new();
-            stdout.take(STDOUT_MAX.0 + 1).read_to_end(&mut output).await?;
+            stdout
+                .take(STDOUT_MAX.0 + 1)
+                .read_to_end(&mut output)
+                .await?;
             if output.len() as u64 > STDOUT_MAX.0 {
                 return Err(GitError::Invalid(format!(
                     "the repository is too large: its refs or file names exceed {}",
@@ -220,7 +299,10 @@ impl Workspace {
         };
         let read_errors = async {
             let mut errors = Vec::new();
-            (&mut stderr).take(STDERR_MAX).read_to_end(&mut errors).await?;
+            (&mut stderr)
+                .take(STDERR_MAX)
+                .read_to_end(&mut errors)
+                .await?;
             tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
             Ok::<_, GitError>(errors)
         };
@@ -228,27 +310,56 @@ impl Workspace {
             let (output, errors) = tokio::try_join!(read_output, read_errors)?;
             Ok::<_, GitError>((child.wait().await?, output, errors))
         };
-        let timed_out = |_| other(format!("git did not finish within {} seconds", timeout.as_secs()));
-        let (status, output, errors) = tokio::time::timeout(timeout, finish).await.map_err(timed_out)??;
+        let timed_out = |_| {
+            other(format!(
+                "git did not finish within {} seconds",
+                timeout.as_secs()
+            ))
+        };
+        let (status, output, errors) = tokio::time::timeout(timeout, finish)
+            .await
+            .map_err(timed_out)??;
         group.0 = None; // the process id may now be reused
         if status.success() {
             return Ok(output);
         }
         if status.code() == Some(COMMAND_NOT_FOUND) {
-            return Err(GitError::Local("git is not installed on the server; install it on every server".into()));
+            return Err(GitError::Local(
+                "git is not installed on the server; install it on every server".into(),
+            ));
         }
-        Err(explain(&String::from_utf8_lossy(&errors), self.login.as_ref().map(|(_, password)| password.as_str()), other))
+        Err(explain(
+            &String::from_utf8_lossy(&errors),
+            self.login.as_ref().map(|(_, password)| password.as_str()),
+            other,
+        ))
     }
 }
 
 /// Turns git's error output into an error with a next step.
-pub(super) fn explain(stderr: &str, token: Option<&str>, other: fn(String) -> GitError) -> GitError {
+pub(super) fn explain(
+    stderr: &str,
+    token: Option<&str>,
+    other: fn(String) -> GitError,
+) -> GitError {
     // Lines from the remote are left out. They can hold the response body of a server that is not a git host.
-    let is_own =
-        |line: &&str| !line.is_empty() && !["remote:", "warning:", "Warning:", "hint:"].iter().any(|start| line.starts_with(start));
+    let is_own = |line: &&str| {
+        !line.is_empty()
+            && !["remote:", "warning:", "Warning:", "hint:"]
+                .iter()
+                .any(|start| line.starts_with(start))
+    };
     let lines: Vec<&str> = stderr.lines().map(str::trim).filter(is_own).collect();
-    let has = |phrases: &[&str]| lines.iter().any(|line| phrases.iter().any(|phrase| line.contains(phrase)));
-    let first = lines.first().map_or("git failed without a message", |line| line.trim_start_matches("fatal: "));
+    let has = |phrases: &[&str]| {
+        lines
+            .iter()
+            .any(|line| phrases.iter().any(|phrase| line.contains(phrase)))
+    };
+    let first = lines
+        .first()
+        .map_or("git failed without a message", |line| {
+            line.trim_start_matches("fatal: ")
+        });
     let cause = match token.filter(|token| !token.is_empty()) {
         Some(token) => one_line(&first.replace(token, "***"), MESSAGE_MAX),
         None => one_line(first, MESSAGE_MAX),
@@ -256,26 +367,42 @@ pub(super) fn explain(stderr: &str, token: Option<&str>, other: fn(String) -> Gi
     if has(&["File too large", "over limit"]) {
         let pack = PACK_MAX.human();
         let file = ALLOCATION_MAX.human();
-        GitError::Invalid(format!("the commit is too large: the limits are {pack} for the download and {file} for one file"))
+        GitError::Invalid(format!(
+            "the commit is too large: the limits are {pack} for the download and {file} for one file"
+        ))
     } else if has(&["No space left on device"]) {
         GitError::Local("the server's temporary directory is full".into())
     } else if has(&["ssh: not found", "ssh: command not found"]) {
-        GitError::Local("ssh is not installed on the server; install the OpenSSH client on every server".into())
+        GitError::Local(
+            "ssh is not installed on the server; install the OpenSSH client on every server".into(),
+        )
     } else if has(&["Host key verification failed"]) {
         GitError::Denied("the host's SSH key differs from the pinned key; to trust the new key, connect again with --known-hosts".into())
     } else if has(&["Permission denied ("]) {
-        GitError::Denied("the host rejected the deploy key; add the public key to the repository".into())
+        GitError::Denied(
+            "the host rejected the deploy key; add the public key to the repository".into(),
+        )
     } else if has(&["could not read Username"]) {
         GitError::Denied("the repository is private or does not exist; check the URL, or connect with an access token".into())
-    } else if has(&["Authentication failed", "returned error: 401", "returned error: 403"]) {
+    } else if has(&[
+        "Authentication failed",
+        "returned error: 401",
+        "returned error: 403",
+    ]) {
         GitError::Denied("the host denied access; check that the access token is valid and can read the repository".into())
     } else if has(&["returned error: 30"]) {
         GitError::Invalid("the host redirects the repository URL; connect the current clone URL, which usually ends in .git".into())
     } else if has(&["dumb http", "is this a git repository?"]) {
         GitError::Invalid("the URL does not serve git's smart HTTP protocol; use the clone URL that the host shows".into())
     } else if has(&["not our ref", "unadvertised object"]) {
-        GitError::NotFound("the commit is not in the repository; a force-push may have removed it".into())
-    } else if has(&["couldn't find remote ref", "not found", "does not appear to be a git repository"]) {
+        GitError::NotFound(
+            "the commit is not in the repository; a force-push may have removed it".into(),
+        )
+    } else if has(&[
+        "couldn't find remote ref",
+        "not found",
+        "does not appear to be a git repository",
+    ]) {
         GitError::NotFound(cause)
     } else {
         other(cause)

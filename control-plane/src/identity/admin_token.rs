@@ -42,7 +42,10 @@ impl AdminToken {
         entropy.fill(&mut bytes[..SECRET_BYTES]);
         let checksum = crc32fast::hash(&bytes[..SECRET_BYTES]).to_be_bytes();
         bytes[SECRET_BYTES..].copy_from_slice(&checksum);
-        AdminToken(Zeroizing::new(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(&bytes[..]))))
+        AdminToken(Zeroizing::new(format!(
+            "{PREFIX}{}",
+            URL_SAFE_NO_PAD.encode(&bytes[..])
+        )))
     }
 
     /// Parses a token, verifying its format and checksum.
@@ -50,7 +53,8 @@ impl AdminToken {
         let text = text.trim();
         let bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?);
         let (secret, checksum) = bytes.split_at_checked(SECRET_BYTES)?;
-        (checksum == crc32fast::hash(secret).to_be_bytes()).then(|| AdminToken(Zeroizing::new(text.to_owned())))
+        (checksum == crc32fast::hash(secret).to_be_bytes())
+            .then(|| AdminToken(Zeroizing::new(text.to_owned())))
     }
 
     /// Returns the token's text, for the token file and for clients.
@@ -102,14 +106,23 @@ pub fn load_or_create(path: &Path, entropy: &dyn Entropy) -> Result<AdminToken, 
         Ok(()) => Ok(token),
         // Another process created the file first, so use its token.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            load(path)?.ok_or_else(|| TokenFileError::Write { path: path.into(), source: error })
+            load(path)?.ok_or_else(|| TokenFileError::Write {
+                path: path.into(),
+                source: error,
+            })
         }
-        Err(source) => Err(TokenFileError::Write { path: path.into(), source }),
+        Err(source) => Err(TokenFileError::Write {
+            path: path.into(),
+            source,
+        }),
     }
 }
 
 fn load(path: &Path) -> Result<Option<AdminToken>, TokenFileError> {
-    let failed = |source| TokenFileError::Read { path: path.into(), source };
+    let failed = |source| TokenFileError::Read {
+        path: path.into(),
+        source,
+    };
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -117,12 +130,19 @@ fn load(path: &Path) -> Result<Option<AdminToken>, TokenFileError> {
     };
     let mode = file.metadata().map_err(failed)?.mode() & 0o777;
     if mode & 0o077 != 0 {
-        return Err(TokenFileError::Exposed { path: path.into(), mode });
+        return Err(TokenFileError::Exposed {
+            path: path.into(),
+            mode,
+        });
     }
     let mut bytes = Zeroizing::new(Vec::new());
-    file.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
+    file.take(FILE_MAX)
+        .read_to_end(&mut bytes)
+        .map_err(failed)?;
     let token = std::str::from_utf8(&bytes).ok().and_then(AdminToken::parse);
-    token.map(Some).ok_or_else(|| TokenFileError::Damaged { path: path.into() })
+    token
+        .map(Some)
+        .ok_or_else(|| TokenFileError::Damaged { path: path.into() })
 }
 
 /// Writes a temporary file and links it into place, so that creation is atomic and never replaces an existing file.
@@ -132,7 +152,11 @@ fn create(path: &Path, token: &AdminToken) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)?;
     file.write_all(token.expose().as_bytes())?;
     file.write_all(b"\n")?;
     file.sync_all()?;
@@ -167,7 +191,11 @@ mod tests {
         assert!(AdminToken::parse(token.expose()).is_some());
         for index in PREFIX.len()..token.expose().len() {
             let mut typo = token.expose().to_owned();
-            let other = if &typo[index..=index] == "A" { "B" } else { "A" };
+            let other = if &typo[index..=index] == "A" {
+                "B"
+            } else {
+                "A"
+            };
             typo.replace_range(index..=index, other);
             assert!(AdminToken::parse(&typo).is_none(), "{typo}");
         }
@@ -188,7 +216,10 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(load_or_create(&path, &FixedEntropy(2)), Err(TokenFileError::Exposed { mode: 0o644, .. })));
+        assert!(matches!(
+            load_or_create(&path, &FixedEntropy(2)),
+            Err(TokenFileError::Exposed { mode: 0o644, .. })
+        ));
     }
 
     #[test]
@@ -197,6 +228,9 @@ mod tests {
         let path = dir.path().join("admin.token");
         std::fs::write(&path, b"\xff\xfe garbage").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-        assert!(matches!(load_or_create(&path, &FixedEntropy(2)), Err(TokenFileError::Damaged { .. })));
+        assert!(matches!(
+            load_or_create(&path, &FixedEntropy(2)),
+            Err(TokenFileError::Damaged { .. })
+        ));
     }
 }

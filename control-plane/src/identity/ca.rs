@@ -7,8 +7,9 @@ use optimus_common::env::Env;
 use optimus_common::{ClusterId, NodeId, Span, Timestamp};
 use optimus_host::tls::{self, DER_MAX, Key, Role, SERVER_NAME, TlsError};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber,
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
 
@@ -65,14 +66,21 @@ impl VerifiedCsr {
         if der.len() > DER_MAX {
             return Err(IssueError::RequestTooLong(der.len()));
         }
-        let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(der)).map_err(IssueError::Request)?;
+        let request =
+            CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(der))
+                .map_err(IssueError::Request)?;
         let public_key = request.public_key;
         // The algorithm comes from the signature. The length check ties the key itself to the curve.
-        if PublicKeyData::algorithm(&public_key) != &PKCS_ECDSA_P256_SHA256 || public_key.der_bytes().len() != P256_POINT {
+        if PublicKeyData::algorithm(&public_key) != &PKCS_ECDSA_P256_SHA256
+            || public_key.der_bytes().len() != P256_POINT
+        {
             return Err(IssueError::Algorithm);
         }
         let key_fingerprint = tls::sha256(&public_key.subject_public_key_info());
-        Ok(VerifiedCsr { public_key, key_fingerprint })
+        Ok(VerifiedCsr {
+            public_key,
+            key_fingerprint,
+        })
     }
 }
 
@@ -95,11 +103,15 @@ pub struct Ca {
 
 impl Ca {
     /// Creates the CA of a new cluster. Also returns its private key in PKCS#8.
-    pub fn create(cluster: ClusterId, env: &Env) -> Result<(Self, zeroize::Zeroizing<Vec<u8>>), IssueError> {
+    pub fn create(
+        cluster: ClusterId,
+        env: &Env,
+    ) -> Result<(Self, zeroize::Zeroizing<Vec<u8>>), IssueError> {
         let key = Key::generate()?;
         let private_key = key.to_pkcs8();
-        let certificate =
-            ca_params(format!("optimus cluster {cluster}"), MAX_PATH_LEN, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
+        let certificate = ca_params(format!("optimus cluster {cluster}"), MAX_PATH_LEN, env)
+            .self_signed(key.pair())
+            .map_err(IssueError::Sign)?;
         Ok((Self::open(cluster, certificate.der(), key)?, private_key))
     }
 
@@ -107,18 +119,31 @@ impl Ca {
     pub fn successor(&self, number: u32, env: &Env) -> Result<SuccessorCa, IssueError> {
         let key = Key::generate()?;
         let name = format!("optimus cluster {} CA {number}", self.cluster);
-        let certificate = ca_params(name.clone(), MAX_PATH_LEN, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
+        let certificate = ca_params(name.clone(), MAX_PATH_LEN, env)
+            .self_signed(key.pair())
+            .map_err(IssueError::Sign)?;
         let mut params = ca_params(name, 0, env);
         params.use_authority_key_identifier_extension = true;
-        let cross = params.signed_by(key.pair(), &self.issuer).map_err(IssueError::Sign)?;
-        Ok(SuccessorCa { certificate: certificate.der().to_vec(), cross: cross.der().to_vec(), private_key: key.to_pkcs8() })
+        let cross = params
+            .signed_by(key.pair(), &self.issuer)
+            .map_err(IssueError::Sign)?;
+        Ok(SuccessorCa {
+            certificate: certificate.der().to_vec(),
+            cross: cross.der().to_vec(),
+            private_key: key.to_pkcs8(),
+        })
     }
 
     /// Loads the CA of an existing cluster.
     pub fn open(cluster: ClusterId, certificate: &[u8], key: Key) -> Result<Self, IssueError> {
         let certificate = CertificateDer::from(certificate.to_vec());
-        let issuer = Issuer::from_ca_cert_der(&certificate, key.into_pair()).map_err(IssueError::Sign)?;
-        Ok(Ca { cluster, certificate, issuer })
+        let issuer =
+            Issuer::from_ca_cert_der(&certificate, key.into_pair()).map_err(IssueError::Sign)?;
+        Ok(Ca {
+            cluster,
+            certificate,
+            issuer,
+        })
     }
 
     pub fn certificate(&self) -> &CertificateDer<'static> {
@@ -126,7 +151,12 @@ impl Ca {
     }
 
     /// Issues an agent certificate for `node` with the key in `request`.
-    pub fn issue_agent(&self, request: &VerifiedCsr, node: NodeId, env: &Env) -> Result<IssuedCertificate, IssueError> {
+    pub fn issue_agent(
+        &self,
+        request: &VerifiedCsr,
+        node: NodeId,
+        env: &Env,
+    ) -> Result<IssuedCertificate, IssueError> {
         let mut params = base_params(format!("optimus agent {node}"), env, AGENT_LIFETIME);
         params.subject_alt_names = vec![self.uri(Role::Agent(node))?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -134,7 +164,13 @@ impl Ca {
     }
 
     /// Issues a certificate for server `number` with `key`, valid for `names`.
-    pub fn issue_server(&self, key: &Key, number: u64, names: &[String], env: &Env) -> Result<IssuedCertificate, IssueError> {
+    pub fn issue_server(
+        &self,
+        key: &Key,
+        number: u64,
+        names: &[String],
+        env: &Env,
+    ) -> Result<IssuedCertificate, IssueError> {
         let mut params = base_params(format!("optimus server {number}"), env, SERVER_LIFETIME);
         params.subject_alt_names = vec![self.uri(Role::Server(number))?, dns_san(SERVER_NAME)?];
         for name in names {
@@ -144,13 +180,18 @@ impl Ca {
             });
         }
         // Servers also dial each other.
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         self.sign(params, key.pair(), key.fingerprint(), env)
     }
 
     fn uri(&self, role: Role) -> Result<SanType, IssueError> {
         let uri = tls::spiffe_uri(self.cluster, role);
-        Ok(SanType::URI(uri.clone().try_into().map_err(|_| IssueError::Name(uri))?))
+        Ok(SanType::URI(
+            uri.clone().try_into().map_err(|_| IssueError::Name(uri))?,
+        ))
     }
 
     fn sign(
@@ -163,10 +204,18 @@ impl Ca {
         let mut params = params;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let expires_at = Timestamp(u64::try_from(params.not_after.unix_timestamp()).unwrap_or(0) * 1000);
+        let expires_at =
+            Timestamp(u64::try_from(params.not_after.unix_timestamp()).unwrap_or(0) * 1000);
         debug_assert!(expires_at > env.clock.now());
-        let certificate = params.signed_by(key, &self.issuer).map_err(IssueError::Sign)?;
-        Ok(IssuedCertificate { certificate: certificate.der().to_vec(), key_fingerprint, expires_at, issuer: self.certificate.to_vec() })
+        let certificate = params
+            .signed_by(key, &self.issuer)
+            .map_err(IssueError::Sign)?;
+        Ok(IssuedCertificate {
+            certificate: certificate.der().to_vec(),
+            key_fingerprint,
+            expires_at,
+            issuer: self.certificate.to_vec(),
+        })
     }
 }
 
@@ -186,25 +235,36 @@ fn dns_san(name: &str) -> Result<SanType, IssueError> {
                 && label.len() <= 63
                 && !label.starts_with('-')
                 && !label.ends_with('-')
-                && label.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
+                && label
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
         });
     if !valid {
         return Err(IssueError::Name(name.to_owned()));
     }
-    Ok(SanType::DnsName(name.to_owned().try_into().map_err(|_| IssueError::Name(name.to_owned()))?))
+    Ok(SanType::DnsName(
+        name.to_owned()
+            .try_into()
+            .map_err(|_| IssueError::Name(name.to_owned()))?,
+    ))
 }
 
 /// Common parameters of all certificates.
 fn base_params(common_name: String, env: &Env, lifetime: Span) -> CertificateParams {
     let now = env.clock.now();
-    let at = |time: Timestamp| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(time.0 / 1000);
+    let at = |time: Timestamp| {
+        rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(time.0 / 1000)
+    };
     let mut serial = [0u8; 16];
     env.entropy.fill(&mut serial);
     serial[0] = serial[0] & 0x3f | 0x40; // positive, and of full length
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     // The common name is limited to 64 characters.
-    params.distinguished_name.push(DnType::CommonName, common_name.chars().take(64).collect::<String>());
+    params.distinguished_name.push(
+        DnType::CommonName,
+        common_name.chars().take(64).collect::<String>(),
+    );
     params.not_before = at(now - BACKDATE);
     params.not_after = at(now + lifetime);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
@@ -228,12 +288,18 @@ mod tests {
         let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
         let issued = ca.issue_agent(&request, node, &env).unwrap();
         let identity = PeerIdentity::from_certificate(&issued.certificate).unwrap();
-        assert_eq!((identity.cluster, identity.role), (cluster, Role::Agent(node)));
+        assert_eq!(
+            (identity.cluster, identity.role),
+            (cluster, Role::Agent(node))
+        );
         assert_eq!(identity.key_fingerprint, key.fingerprint());
         assert_eq!(identity.key_fingerprint, issued.key_fingerprint);
         assert_eq!(identity.not_after, issued.expires_at);
         let now = env.clock.now();
-        assert!(now.since(identity.not_before) >= BACKDATE && identity.not_after.since(now) <= AGENT_LIFETIME);
+        assert!(
+            now.since(identity.not_before) >= BACKDATE
+                && identity.not_after.since(now) <= AGENT_LIFETIME
+        );
     }
 
     #[test]
@@ -246,8 +312,13 @@ mod tests {
         assert!(VerifiedCsr::parse(&bad).is_err());
         assert!(VerifiedCsr::parse(&vec![0x30; DER_MAX + 1]).is_err());
         let p384 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-        let request = CertificateParams::default().serialize_request(&p384).unwrap();
-        assert!(matches!(VerifiedCsr::parse(request.der()), Err(IssueError::Algorithm)));
+        let request = CertificateParams::default()
+            .serialize_request(&p384)
+            .unwrap();
+        assert!(matches!(
+            VerifiedCsr::parse(request.der()),
+            Err(IssueError::Algorithm)
+        ));
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use optimus_common::env::Env;
 use optimus_common::join_token::{JoinToken, JoinTokenError, Role};
-use optimus_common::protocol::{ALPN_JOIN, Blob, Message, PROTOCOL, PeerRejection, ServerJoinRequest, ServerJoinResponse};
+use optimus_common::protocol::{
+    ALPN_JOIN, Blob, Message, PROTOCOL, PeerRejection, ServerJoinRequest, ServerJoinResponse,
+};
 use optimus_common::reason::code;
 use optimus_core::state::{Cluster, ServerFacts, ServerRow};
 use optimus_host::dial::{DialError, dial};
@@ -33,7 +35,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub enum JoinError {
     #[error(transparent)]
     Token(#[from] JoinTokenError),
-    #[error("the join token is for an {is}; create a server token with `optimus cluster join-token`")]
+    #[error(
+        "the join token is for an {is}; create a server token with `optimus cluster join-token`"
+    )]
     Role { is: Role },
     #[error("{} already contains a server's Raft log; a joining server needs an empty data directory", path.display())]
     Occupied { path: PathBuf },
@@ -63,7 +67,12 @@ pub enum JoinError {
 
 /// Joins the cluster of `token` as the server that `facts` describe. On success, the record, the root key and the admin
 /// token are durable in `data_dir`. Retrying after a crash does not consume another use of the token.
-pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) -> Result<IdentityRecord, JoinError> {
+pub async fn join(
+    token: &str,
+    facts: &ServerFacts,
+    data_dir: &Path,
+    env: &Env,
+) -> Result<IdentityRecord, JoinError> {
     let token = JoinToken::decode(token)?;
     token.check_expiry(env.clock.now())?;
     if token.role != Role::Server {
@@ -82,17 +91,32 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
         server: Blob::encode(facts),
     };
     let (server, response) = request_with_retries(&token, &request, env).await?;
-    let malformed = |what: &str| JoinError::Answer { server: server.clone(), what: what.to_owned() };
-    let cluster: Cluster = response.cluster.decode().map_err(|_| malformed("failed to decode the cluster record"))?;
-    let servers: Vec<ServerRow> = response.servers.decode().map_err(|_| malformed("failed to decode the server list"))?;
+    let malformed = |what: &str| JoinError::Answer {
+        server: server.clone(),
+        what: what.to_owned(),
+    };
+    let cluster: Cluster = response
+        .cluster
+        .decode()
+        .map_err(|_| malformed("failed to decode the cluster record"))?;
+    let servers: Vec<ServerRow> = response
+        .servers
+        .decode()
+        .map_err(|_| malformed("failed to decode the server list"))?;
     // The pinned handshake has authenticated the server, but a faulty response must still not be stored.
-    if !cluster.roots().iter().any(|root| tls::sha256(root) == token.ca_sha256) {
+    if !cluster
+        .roots()
+        .iter()
+        .any(|root| tls::sha256(root) == token.ca_sha256)
+    {
         return Err(malformed("the CA does not match the pinned fingerprint"));
     }
-    let admin = AdminToken::parse(&response.admin_token).ok_or_else(|| malformed("malformed admin token"))?;
+    let admin = AdminToken::parse(&response.admin_token)
+        .ok_or_else(|| malformed("malformed admin token"))?;
     let root = RootKey::adopt(data_dir, &response.root_key)?;
     let path = data_dir.join(crate::identity::admin_token::TOKEN_FILE);
-    files::write_private(&path, format!("{}\n", admin.expose()).as_bytes()).map_err(|source| JoinError::Write { path, source })?;
+    files::write_private(&path, format!("{}\n", admin.expose()).as_bytes())
+        .map_err(|source| JoinError::Write { path, source })?;
     let record = IdentityRecord::new(response.server, cluster, &key, servers, &root, env);
     // Store the record last, because it makes this server a member.
     record.store(data_dir)?;
@@ -107,7 +131,8 @@ async fn request_with_retries(
     request: &ServerJoinRequest,
     env: &Env,
 ) -> Result<(String, ServerJoinResponse), JoinError> {
-    let config = transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
+    let config =
+        transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
     let endpoint = transport::client_endpoint()?;
     let deadline = env.clock.monotonic() + JOIN_TIMEOUT;
     loop {
@@ -125,23 +150,44 @@ async fn request_with_retries(
                     continue;
                 }
             };
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, send_request(&connection, request)).await;
+            let response =
+                tokio::time::timeout(RESPONSE_TIMEOUT, send_request(&connection, request)).await;
             connection.close(close::DONE.into(), b"");
             match response {
-                Ok(Ok(Message::ServerJoinResponse(response))) => return Ok((server.clone(), response)),
-                Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) if code == code::NO_LEADER.code => {
+                Ok(Ok(Message::ServerJoinResponse(response))) => {
+                    return Ok((server.clone(), response));
+                }
+                Ok(Ok(Message::PeerRejection(PeerRejection { code, message })))
+                    if code == code::NO_LEADER.code =>
+                {
                     tried.push(format!("{server}: {message}"));
                 }
-                Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => return Err(JoinError::Refused { code, message }),
-                Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "unexpected message type".into() }),
+                Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => {
+                    return Err(JoinError::Refused { code, message });
+                }
+                Ok(Ok(_)) => {
+                    return Err(JoinError::Answer {
+                        server: server.clone(),
+                        what: "unexpected message type".into(),
+                    });
+                }
                 Ok(Err(error)) if error.is_violation() => {
-                    return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
+                    return Err(JoinError::Answer {
+                        server: server.clone(),
+                        what: ErrorChain(&error).to_string(),
+                    });
                 }
                 Ok(Err(error)) => {
-                    let why = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
+                    let why = error.connection().map_or_else(
+                        || ErrorChain(&error).to_string(),
+                        transport::describe_connection_error,
+                    );
                     tried.push(format!("{server}: {why}"));
                 }
-                Err(_) => tried.push(format!("{server}: timed out after {} s", RESPONSE_TIMEOUT.as_secs())),
+                Err(_) => tried.push(format!(
+                    "{server}: timed out after {} s",
+                    RESPONSE_TIMEOUT.as_secs()
+                )),
             }
         }
         match pin_mismatch {
@@ -150,17 +196,29 @@ async fn request_with_retries(
             Some(server) if tried.is_empty() => return Err(JoinError::WrongCluster { server }),
             _ if env.clock.monotonic() >= deadline => return Err(JoinError::Unreachable { tried }),
             _ => {
-                tracing::info!(tried = tried.join("; "), "no server in the cluster has responded yet; retrying");
+                tracing::info!(
+                    tried = tried.join("; "),
+                    "no server in the cluster has responded yet; retrying"
+                );
                 env.clock.sleep(RETRY_INTERVAL).await;
             }
         }
     }
 }
 
-async fn send_request(connection: &Connection, request: &ServerJoinRequest) -> Result<Message, FrameError> {
-    let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
+async fn send_request(
+    connection: &Connection,
+    request: &ServerJoinRequest,
+) -> Result<Message, FrameError> {
+    let (send, receive) = connection
+        .open_bi()
+        .await
+        .map_err(quinn::ReadError::ConnectionLost)?;
     let mut writer = FrameWriter::new(send);
     writer.send(request.clone()).await?;
     writer.finish()?;
-    FrameReader::new(receive, RESPONSE_MAX).next().await?.ok_or(FrameError::CutOff)
+    FrameReader::new(receive, RESPONSE_MAX)
+        .next()
+        .await?
+        .ok_or(FrameError::CutOff)
 }

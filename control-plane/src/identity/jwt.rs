@@ -83,7 +83,10 @@ impl Signer {
     pub fn new(seed: &[u8]) -> Option<Self> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).ok()?;
         let hash = blake3::hash(pair.public_key().as_ref());
-        Some(Signer { id: hash.to_hex()[..16].to_owned(), pair })
+        Some(Signer {
+            id: hash.to_hex()[..16].to_owned(),
+            pair,
+        })
     }
 
     pub fn public(&self) -> &[u8] {
@@ -91,7 +94,13 @@ impl Signer {
     }
 
     /// Issues an access token and returns it with its expiry time.
-    pub fn sign(&self, cluster: ClusterId, user: &UserName, session: SessionId, now: Timestamp) -> (String, Timestamp) {
+    pub fn sign(
+        &self,
+        cluster: ClusterId,
+        user: &UserName,
+        session: SessionId,
+        now: Timestamp,
+    ) -> (String, Timestamp) {
         let issued_at = now.0 / 1000;
         let expires_at = (now + TOKEN_TTL).0 / 1000;
         let claims = Claims {
@@ -103,15 +112,36 @@ impl Signer {
             nbf: issued_at,
             exp: expires_at,
         };
-        (self.sign_claims(TYPE, &claims), Timestamp(expires_at * 1000))
+        (
+            self.sign_claims(TYPE, &claims),
+            Timestamp(expires_at * 1000),
+        )
     }
 
-    pub fn sign_head(&self, cluster: ClusterId, number: u64, hash: String, now: Timestamp) -> String {
-        self.sign_claims(HEAD_TYPE, &AuditHead { iss: issuer(cluster), number, hash, iat: now.0 / 1000 })
+    pub fn sign_head(
+        &self,
+        cluster: ClusterId,
+        number: u64,
+        hash: String,
+        now: Timestamp,
+    ) -> String {
+        self.sign_claims(
+            HEAD_TYPE,
+            &AuditHead {
+                iss: issuer(cluster),
+                number,
+                hash,
+                iat: now.0 / 1000,
+            },
+        )
     }
 
     fn sign_claims(&self, kind: &str, claims: &impl Serialize) -> String {
-        let header = Header { alg: ALGORITHM.into(), typ: kind.into(), kid: self.id.clone() };
+        let header = Header {
+            alg: ALGORITHM.into(),
+            typ: kind.into(),
+            kid: self.id.clone(),
+        };
         let signed = format!("{}.{}", encode(&header), encode(claims));
         let signature = URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes()));
         format!("{signed}.{signature}")
@@ -133,16 +163,28 @@ pub fn looks_like_jwt(text: &str) -> bool {
 
 /// Verifies that one of `keys` signed the token for this cluster and that it is currently valid. Returns the claims and
 /// the key id.
-pub fn verify(token: &str, keys: &[std::sync::Arc<SigningKey>], cluster: ClusterId, now: Timestamp) -> Option<(Claims, String)> {
-    let (claims, key): (Claims, _) =
-        verify_signature(token, TYPE, |id| keys.iter().find(|key| key.id == id).map(|key| key.public.clone()))?;
-    (claims.iss == issuer(cluster) && claims.aud == AUDIENCE && claims.is_valid_at(now)).then_some((claims, key))
+pub fn verify(
+    token: &str,
+    keys: &[std::sync::Arc<SigningKey>],
+    cluster: ClusterId,
+    now: Timestamp,
+) -> Option<(Claims, String)> {
+    let (claims, key): (Claims, _) = verify_signature(token, TYPE, |id| {
+        keys.iter()
+            .find(|key| key.id == id)
+            .map(|key| key.public.clone())
+    })?;
+    (claims.iss == issuer(cluster) && claims.aud == AUDIENCE && claims.is_valid_at(now))
+        .then_some((claims, key))
 }
 
 /// Verifies a signed audit log head against a JSON Web Key Set, regardless of its age.
 pub fn verify_head(text: &str, keys: &serde_json::Value) -> Option<AuditHead> {
     let public = |id: &str| {
-        let key = keys["keys"].as_array()?.iter().find(|key| key["kid"] == id && key["crv"] == "Ed25519")?;
+        let key = keys["keys"]
+            .as_array()?
+            .iter()
+            .find(|key| key["kid"] == id && key["crv"] == "Ed25519")?;
         URL_SAFE_NO_PAD.decode(key["x"].as_str()?).ok()
     };
     verify_signature(text, HEAD_TYPE, public).map(|(head, _)| head)
@@ -164,7 +206,9 @@ fn verify_signature<T: for<'de> Deserialize<'de>>(
         return None;
     }
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    UnparsedPublicKey::new(&ED25519, key(&header.kid)?).verify(signed.as_bytes(), &signature).ok()?;
+    UnparsedPublicKey::new(&ED25519, key(&header.kid)?)
+        .verify(signed.as_bytes(), &signature)
+        .ok()?;
     Some((decode(claims)?, header.kid))
 }
 
@@ -184,7 +228,12 @@ mod tests {
     fn key(signer: &Signer) -> Arc<SigningKey> {
         let id = signer.id.clone();
         let public = signer.public().to_vec();
-        Arc::new(SigningKey { id, public, seed_sealed: vec![], created_at: NOW })
+        Arc::new(SigningKey {
+            id,
+            public,
+            seed_sealed: vec![],
+            created_at: NOW,
+        })
     }
 
     fn claims() -> Value {
@@ -194,7 +243,11 @@ mod tests {
     }
 
     fn sign_raw(signer: &Signer, header: &str, claims: &str) -> String {
-        let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
+        let signed = format!(
+            "{}.{}",
+            URL_SAFE_NO_PAD.encode(header),
+            URL_SAFE_NO_PAD.encode(claims)
+        );
         let signature = URL_SAFE_NO_PAD.encode(signer.pair.sign(signed.as_bytes()));
         format!("{signed}.{signature}")
     }
@@ -210,11 +263,26 @@ mod tests {
         assert_eq!(check(NOW).unwrap().0.sub, user);
         assert_eq!(expires_at, NOW + TOKEN_TTL);
         assert!(check(expires_at).is_none(), "expired");
-        assert!(check(Timestamp(NOW.0 - SKEW.0 - 1000)).is_none(), "a token must be rejected before its start time");
-        assert!(verify(&token, &keys, ClusterId(Uuid::from_u128(9)), NOW).is_none(), "another cluster's token must be rejected");
-        assert!(verify(&token, &keys[..1], CLUSTER, NOW).is_none(), "a token whose key was removed must be rejected");
-        let renamed = SigningKey { id: signer.id.clone(), ..SigningKey::clone(&key(&other)) };
-        assert!(verify(&token, &[Arc::new(renamed)], CLUSTER, NOW).is_none(), "a different key with the same id must not verify the token");
+        assert!(
+            check(Timestamp(NOW.0 - SKEW.0 - 1000)).is_none(),
+            "a token must be rejected before its start time"
+        );
+        assert!(
+            verify(&token, &keys, ClusterId(Uuid::from_u128(9)), NOW).is_none(),
+            "another cluster's token must be rejected"
+        );
+        assert!(
+            verify(&token, &keys[..1], CLUSTER, NOW).is_none(),
+            "a token whose key was removed must be rejected"
+        );
+        let renamed = SigningKey {
+            id: signer.id.clone(),
+            ..SigningKey::clone(&key(&other))
+        };
+        assert!(
+            verify(&token, &[Arc::new(renamed)], CLUSTER, NOW).is_none(),
+            "a different key with the same id must not verify the token"
+        );
     }
 
     #[test]
@@ -222,7 +290,9 @@ mod tests {
         let signer = Signer::new(&[1; 32]).unwrap();
         let keys = [key(&signer)];
         let kid = &signer.id;
-        let check = |header: &str, claims: &str| verify(&sign_raw(&signer, header, claims), &keys, CLUSTER, NOW).is_some();
+        let check = |header: &str, claims: &str| {
+            verify(&sign_raw(&signer, header, claims), &keys, CLUSTER, NOW).is_some()
+        };
         let valid_header = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": kid}).to_string();
         assert!(check(&valid_header, &claims().to_string()));
         let with = |name: &str, value: Value| {
@@ -251,11 +321,33 @@ mod tests {
             assert!(!check(&header, &claims().to_string()), "{header}");
         }
         // Try no signature, and an HMAC that uses the public key as its secret.
-        let signed = |header: &str| format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims().to_string()));
-        let mac = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public()), signed(&valid_header).as_bytes());
+        let signed = |header: &str| {
+            format!(
+                "{}.{}",
+                URL_SAFE_NO_PAD.encode(header),
+                URL_SAFE_NO_PAD.encode(claims().to_string())
+            )
+        };
+        let mac = ring::hmac::sign(
+            &ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public()),
+            signed(&valid_header).as_bytes(),
+        );
         for signature in [String::new(), "AAAA".into(), URL_SAFE_NO_PAD.encode(mac)] {
-            for header in [&valid_header, &with("alg", json!("none")), &with("alg", json!("HS256"))] {
-                assert!(verify(&format!("{}.{signature}", signed(header)), &keys, CLUSTER, NOW).is_none(), "{header}");
+            for header in [
+                &valid_header,
+                &with("alg", json!("none")),
+                &with("alg", json!("HS256")),
+            ] {
+                assert!(
+                    verify(
+                        &format!("{}.{signature}", signed(header)),
+                        &keys,
+                        CLUSTER,
+                        NOW
+                    )
+                    .is_none(),
+                    "{header}"
+                );
             }
         }
     }
@@ -265,7 +357,9 @@ mod tests {
         let signer = Signer::new(&[1; 32]).unwrap();
         let keys = [key(&signer)];
         let header = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": signer.id}).to_string();
-        let check = |claims: &str| verify(&sign_raw(&signer, &header, claims), &keys, CLUSTER, NOW).is_some();
+        let check = |claims: &str| {
+            verify(&sign_raw(&signer, &header, claims), &keys, CLUSTER, NOW).is_some()
+        };
         for name in ["iss", "aud", "sub", "sid", "iat", "nbf", "exp"] {
             let mut without = claims();
             without.as_object_mut().unwrap().remove(name);
@@ -291,8 +385,13 @@ mod tests {
             other[name] = value;
             assert!(!check(&other.to_string()), "{other}");
         }
-        let twice = claims().to_string().replace("\"sub\":\"ana\"", "\"sub\":\"ana\",\"sub\":\"eve\"");
-        assert!(twice.contains("eve") && !check(&twice), "a duplicate claim must be rejected");
+        let twice = claims()
+            .to_string()
+            .replace("\"sub\":\"ana\"", "\"sub\":\"ana\",\"sub\":\"eve\"");
+        assert!(
+            twice.contains("eve") && !check(&twice),
+            "a duplicate claim must be rejected"
+        );
         assert!(!check(&format!("{} {{}}", claims())));
     }
 }

@@ -33,14 +33,26 @@ impl std::fmt::Debug for Members {
 
 impl PinnedKeys for Members {
     fn server_key(&self, id: u64) -> Option<[u8; 32]> {
-        self.0.rows.read().get(&id).and_then(|row| row.key_fingerprint.as_slice().try_into().ok())
+        self.0
+            .rows
+            .read()
+            .get(&id)
+            .and_then(|row| row.key_fingerprint.as_slice().try_into().ok())
     }
 }
 
 impl Members {
     pub fn new(record: IdentityRecord, data_dir: PathBuf) -> Self {
-        let rows = record.servers.iter().map(|row| (row.id, row.clone())).collect();
-        Members(Arc::new(Inner { rows: RwLock::new(rows), record: RwLock::new(record), data_dir }))
+        let rows = record
+            .servers
+            .iter()
+            .map(|row| (row.id, row.clone()))
+            .collect();
+        Members(Arc::new(Inner {
+            rows: RwLock::new(rows),
+            record: RwLock::new(record),
+            data_dir,
+        }))
     }
 
     /// Returns the address of server `id`.
@@ -61,12 +73,23 @@ impl Members {
     /// A state that is still being replayed lacks the servers that joined later, and one of them may be the leader that
     /// sends the rest of the log. Ids are assigned in log order, so those servers can be identified and kept.
     pub fn update(&self, state: &State) -> Result<bool, RecordError> {
-        let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return Ok(false) };
+        let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else {
+            return Ok(false);
+        };
         let cluster = cluster.without_recovery_hold();
         let fresh: BTreeMap<u64, ServerRow> = {
             let rows = self.0.rows.read();
-            let later = rows.range(state.next_server..).map(|(id, row)| (*id, row.clone()));
-            later.chain(state.servers.iter().map(|(id, row)| (*id, ServerRow::clone(row)))).collect()
+            let later = rows
+                .range(state.next_server..)
+                .map(|(id, row)| (*id, row.clone()));
+            later
+                .chain(
+                    state
+                        .servers
+                        .iter()
+                        .map(|(id, row)| (*id, ServerRow::clone(row))),
+                )
+                .collect()
         };
         let record = {
             let stored = self.0.record.read();
@@ -75,7 +98,11 @@ impl Members {
                 return Ok(false);
             }
             // A state that is still being replayed must not roll back to before a CA that others already sign with.
-            let cluster = if older { stored.cluster.clone() } else { cluster };
+            let cluster = if older {
+                stored.cluster.clone()
+            } else {
+                cluster
+            };
             stored.updated(cluster, fresh.values().cloned().collect())
         };
         record.store(&self.0.data_dir)?;
@@ -138,11 +165,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = HostEnv::new();
         let root = RootKey::create(dir.path(), &env).unwrap();
-        let record = IdentityRecord::new(90, cluster(), &Key::generate().unwrap(), [1, 40, 90].map(row).to_vec(), &root, &env);
+        let record = IdentityRecord::new(
+            90,
+            cluster(),
+            &Key::generate().unwrap(),
+            [1, 40, 90].map(row).to_vec(),
+            &root,
+            &env,
+        );
         let members = Members::new(record, dir.path().to_owned());
         let known = || [1, 40, 90].map(|id| members.server_key(id).is_some());
         for replayed in [[1].as_slice(), &[1, 40], &[1, 40, 90]] {
-            assert!(!members.update(&state(replayed)).unwrap(), "replaying {replayed:?} must not change the members");
+            assert!(
+                !members.update(&state(replayed)).unwrap(),
+                "replaying {replayed:?} must not change the members"
+            );
             assert_eq!(known(), [true; 3], "at {replayed:?}");
         }
         // A server that is missing from a later state has left.
@@ -159,14 +196,30 @@ mod tests {
         let mut restored = state(&[1]);
         let recovery_hold = |count: usize| {
             let ids = (0..count as u128).map(uuid::Uuid::from_u128);
-            Some(RecoveryHold { since: Timestamp(1), unknown_allocs: ids.map(|id| (NodeId(id), AllocId(id))).collect() })
+            Some(RecoveryHold {
+                since: Timestamp(1),
+                unknown_allocs: ids.map(|id| (NodeId(id), AllocId(id))).collect(),
+            })
         };
-        let before = Cluster { recovery_hold: recovery_hold(UNKNOWN_ALLOCS_MAX), ..cluster() };
-        let record = IdentityRecord::new(1, before, &Key::generate().unwrap(), vec![row(1)], &root, &env);
+        let before = Cluster {
+            recovery_hold: recovery_hold(UNKNOWN_ALLOCS_MAX),
+            ..cluster()
+        };
+        let record = IdentityRecord::new(
+            1,
+            before,
+            &Key::generate().unwrap(),
+            vec![row(1)],
+            &root,
+            &env,
+        );
         record.store(dir.path()).unwrap();
         assert!(IdentityRecord::load(dir.path()).unwrap().is_some());
         let members = Members::new(record, dir.path().to_owned());
         restored.cluster.as_mut().unwrap().recovery_hold = recovery_hold(UNKNOWN_ALLOCS_MAX - 1);
-        assert!(!members.update(&restored).unwrap(), "a change in the unknown replicas must not rewrite the record");
+        assert!(
+            !members.update(&restored).unwrap(),
+            "a change in the unknown replicas must not rewrite the record"
+        );
     }
 }

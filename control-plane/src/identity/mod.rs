@@ -113,13 +113,22 @@ pub struct Identity {
 impl Identity {
     /// Bootstraps the cluster in `store`: creates the root key, the CA, and this server's key and record. If
     /// interrupted, it resumes where it stopped.
-    pub async fn bootstrap(data_dir: &Path, store: &Store, names: &ServerNames) -> Result<Arc<Self>, IdentityError> {
+    pub async fn bootstrap(
+        data_dir: &Path,
+        store: &Store,
+        names: &ServerNames,
+    ) -> Result<Arc<Self>, IdentityError> {
         let env = store.env.clone();
         let key = RootKey::open(data_dir)?;
         let (cluster, key) = match (current_state(store).await?.cluster.clone(), key) {
             (Some(cluster), Some(key)) => (cluster, key),
             // A new key could not unseal the existing CA, and creating one would only hide the problem.
-            (Some(_), None) => return Err(RootKeyError::Missing { path: data_dir.join(root_key::FILE) }.into()),
+            (Some(_), None) => {
+                return Err(RootKeyError::Missing {
+                    path: data_dir.join(root_key::FILE),
+                }
+                .into());
+            }
             (None, key) => {
                 let key = match key {
                     Some(key) => key, // left by an interrupted first start
@@ -129,9 +138,18 @@ impl Identity {
             }
         };
         let record = match IdentityRecord::load(data_dir)? {
-            Some(record) if record.cluster.id == cluster.id && record.server == names.server => record,
+            Some(record) if record.cluster.id == cluster.id && record.server == names.server => {
+                record
+            }
             _ => {
-                let record = IdentityRecord::new(names.server, cluster, &Key::generate()?, vec![], &key, &env);
+                let record = IdentityRecord::new(
+                    names.server,
+                    cluster,
+                    &Key::generate()?,
+                    vec![],
+                    &key,
+                    &env,
+                );
                 record.store(data_dir)?;
                 record
             }
@@ -140,9 +158,16 @@ impl Identity {
     }
 
     /// Loads the identity from the data directory's record, without contacting other servers.
-    pub fn open(data_dir: &Path, record: IdentityRecord, names: &ServerNames, env: &Env) -> Result<Arc<Self>, IdentityError> {
+    pub fn open(
+        data_dir: &Path,
+        record: IdentityRecord,
+        names: &ServerNames,
+        env: &Env,
+    ) -> Result<Arc<Self>, IdentityError> {
         let unseals_ca = |key: &RootKey| check_root_key(&record.cluster, key).is_ok();
-        let root = RootKey::find(data_dir, unseals_ca)?.ok_or_else(|| RootKeyError::Missing { path: data_dir.join(root_key::FILE) })?;
+        let root = RootKey::find(data_dir, unseals_ca)?.ok_or_else(|| RootKeyError::Missing {
+            path: data_dir.join(root_key::FILE),
+        })?;
         let cluster = record.cluster.id;
         let authority = CaState::open(&record.cluster, &root)?;
         // After an interrupted root key rotation, the record's key may still be sealed with the previous root key.
@@ -153,7 +178,11 @@ impl Identity {
         let record = record.resealed(&key, &root, env);
         record.store(data_dir)?;
         root.replace(data_dir)?;
-        let mut all_names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
+        let mut all_names = vec![
+            "localhost".to_owned(),
+            "127.0.0.1".to_owned(),
+            "::1".to_owned(),
+        ];
         all_names.extend(host_name());
         all_names.extend(names.names.iter().cloned());
         all_names.sort();
@@ -223,7 +252,15 @@ impl Identity {
     /// Like [`Self::trusted`], along with the CA rotation progress counter.
     pub fn trust_bundle(&self) -> (u64, Vec<Vec<u8>>) {
         let ca_state = self.authority();
-        (ca_state.cluster.ca_progress(), ca_state.cluster.roots().into_iter().map(<[u8]>::to_vec).collect())
+        (
+            ca_state.cluster.ca_progress(),
+            ca_state
+                .cluster
+                .roots()
+                .into_iter()
+                .map(<[u8]>::to_vec)
+                .collect(),
+        )
     }
 
     /// The trusted CA certificates in PEM, for HTTPS clients.
@@ -237,12 +274,19 @@ impl Identity {
     }
 
     /// Issues a certificate for the agent of `node`, valid for [`ca::AGENT_LIFETIME`].
-    pub fn issue_agent(&self, request: &VerifiedCsr, node: NodeId) -> Result<IssuedCertificate, IssueError> {
+    pub fn issue_agent(
+        &self,
+        request: &VerifiedCsr,
+        node: NodeId,
+    ) -> Result<IssuedCertificate, IssueError> {
         self.authority().ca.issue_agent(request, node, &self.env)
     }
 
     /// TLS configuration for the HTTPS API. It picks up renewed certificates automatically.
-    pub fn api_tls(&self, resolver: Arc<dyn rustls::server::ResolvesServerCert>) -> Result<Arc<rustls::ServerConfig>, IdentityError> {
+    pub fn api_tls(
+        &self,
+        resolver: Arc<dyn rustls::server::ResolvesServerCert>,
+    ) -> Result<Arc<rustls::ServerConfig>, IdentityError> {
         Ok(Arc::new(tls::https_server(resolver, &self.env.clock)?))
     }
 
@@ -252,17 +296,33 @@ impl Identity {
     }
 
     /// QUIC configuration for agents and joining hosts. It picks up renewed certificates automatically.
-    pub fn quic_server(&self, pins: Arc<dyn PinnedKeys>) -> Result<quinn::ServerConfig, IdentityError> {
+    pub fn quic_server(
+        &self,
+        pins: Arc<dyn PinnedKeys>,
+    ) -> Result<quinn::ServerConfig, IdentityError> {
         self.quic(pins, &[ALPN_AGENT, ALPN_JOIN])
     }
 
     /// Like [`Self::quic_server`], but also accepts the servers whose keys are in `pins`.
-    pub fn quic_server_with_peers(&self, pins: Arc<dyn PinnedKeys>) -> Result<quinn::ServerConfig, IdentityError> {
+    pub fn quic_server_with_peers(
+        &self,
+        pins: Arc<dyn PinnedKeys>,
+    ) -> Result<quinn::ServerConfig, IdentityError> {
         self.quic(pins, &[ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_RELAY])
     }
 
-    fn quic(&self, pins: Arc<dyn PinnedKeys>, alpn: &[&[u8]]) -> Result<quinn::ServerConfig, IdentityError> {
-        let config = tls::machine_server(&self.roots, self.certificate.clone(), pins, alpn, &self.env.clock)?;
+    fn quic(
+        &self,
+        pins: Arc<dyn PinnedKeys>,
+        alpn: &[&[u8]],
+    ) -> Result<quinn::ServerConfig, IdentityError> {
+        let config = tls::machine_server(
+            &self.roots,
+            self.certificate.clone(),
+            pins,
+            alpn,
+            &self.env.clock,
+        )?;
         Ok(transport::server_config(config)?)
     }
 
@@ -273,7 +333,8 @@ impl Identity {
 
     /// The QUIC stateless reset secret for [`transport::server_endpoint`]. It is stable across restarts of this server.
     pub fn reset_secret(&self) -> [u8; 32] {
-        self.root().derive(&format!("QUIC reset of server {}", self.server))
+        self.root()
+            .derive(&format!("QUIC reset of server {}", self.server))
     }
 
     /// The settings that this server needs to call other servers.
@@ -300,7 +361,13 @@ impl Identity {
         if (installed.valid_from..installed.renew_at).contains(&self.env.clock.now()) {
             return Ok(false);
         }
-        let fresh = issue_own_certificate(&self.authority(), &self.key, self.server, &self.names, &self.env)?;
+        let fresh = issue_own_certificate(
+            &self.authority(),
+            &self.key,
+            self.server,
+            &self.names,
+            &self.env,
+        )?;
         tracing::info!(expires_at = %fresh.expires_at, "server certificate renewed");
         self.certificate.replace(fresh);
         Ok(true)
@@ -319,7 +386,9 @@ async fn current_state(store: &Store) -> Result<Arc<State>, IdentityError> {
         match store.read().await {
             Ok(state) => return Ok(state),
             Err(error @ ProposeError::Stopping) => return Err(IdentityError::Propose(error)),
-            Err(error) if store.env.clock.monotonic() >= deadline => return Err(IdentityError::Propose(error)),
+            Err(error) if store.env.clock.monotonic() >= deadline => {
+                return Err(IdentityError::Propose(error));
+            }
             Err(_) => store.env.clock.sleep(CREATE_RETRY).await,
         }
     }
@@ -331,7 +400,11 @@ async fn create_cluster(store: &Store, key: &RootKey) -> Result<Cluster, Identit
     let id = ClusterId(env.new_id());
     let (ca, secret) = Ca::create(id, env)?;
     let ca_key_sealed = key.seal(&secret, CA_KEY, id.0.as_bytes(), env);
-    let command = Command::CreateCluster { id, ca_certificate: ca.certificate().to_vec(), ca_key_sealed };
+    let command = Command::CreateCluster {
+        id,
+        ca_certificate: ca.certificate().to_vec(),
+        ca_key_sealed,
+    };
     let deadline = env.clock.monotonic() + CREATE_TIMEOUT;
     // Retry the same command, so that whichever attempt commits uses the key held here.
     loop {
@@ -343,7 +416,9 @@ async fn create_cluster(store: &Store, key: &RootKey) -> Result<Cluster, Identit
             Ok(ApplyResult::Refused(other)) => return Err(IdentityError::Refused(other)),
             Ok(_) => break,
             Err(error @ ProposeError::Stopping) => return Err(IdentityError::Propose(error)),
-            Err(error) if env.clock.monotonic() >= deadline => return Err(IdentityError::Propose(error)),
+            Err(error) if env.clock.monotonic() >= deadline => {
+                return Err(IdentityError::Propose(error));
+            }
             Err(error) => {
                 tracing::debug!(%error, "cluster not created yet");
                 env.clock.sleep(CREATE_RETRY).await;
@@ -368,7 +443,8 @@ async fn create_cluster(store: &Store, key: &RootKey) -> Result<Cluster, Identit
 /// # Errors
 /// [`RootKeyError::Wrong`] if it does not.
 pub fn check_root_key(cluster: &Cluster, key: &RootKey) -> Result<(), RootKeyError> {
-    key.unseal(&cluster.ca_key_sealed, CA_KEY, cluster.id.0.as_bytes()).map(drop)
+    key.unseal(&cluster.ca_key_sealed, CA_KEY, cluster.id.0.as_bytes())
+        .map(drop)
 }
 
 /// Returns the host name if it is valid in a certificate.
@@ -401,10 +477,22 @@ fn issue_own_certificate(
     if !cross.is_empty() {
         chain.push(cross.clone().into());
     }
-    chain.extend(authority.cluster.roots().into_iter().map(|root| CertificateDer::from(root.to_vec())));
-    let certified = CertifiedKey::from_der(chain, key.private_der(), &tls::provider()).map_err(IdentityError::Key)?;
+    chain.extend(
+        authority
+            .cluster
+            .roots()
+            .into_iter()
+            .map(|root| CertificateDer::from(root.to_vec())),
+    );
+    let certified = CertifiedKey::from_der(chain, key.private_der(), &tls::provider())
+        .map_err(IdentityError::Key)?;
     let renew_at = Timestamp(now.0 + issued.expires_at.since(now).0 / 2);
-    Ok(ServerCertificate { certified: Arc::new(certified), valid_from: now - ca::BACKDATE, expires_at: issued.expires_at, renew_at })
+    Ok(ServerCertificate {
+        certified: Arc::new(certified),
+        valid_from: now - ca::BACKDATE,
+        expires_at: issued.expires_at,
+        renew_at,
+    })
 }
 
 /// A snapshot of the signing CA and the trusted CAs.
@@ -415,8 +503,19 @@ struct CaState {
 
 impl CaState {
     fn open(cluster_row: &Cluster, root: &RootKey) -> Result<Self, IdentityError> {
-        let secret = root.unseal(&cluster_row.ca_key_sealed, CA_KEY, cluster_row.id.0.as_bytes())?;
-        Ok(CaState { cluster: cluster_row.clone(), ca: Ca::open(cluster_row.id, &cluster_row.ca_certificate, Key::from_pkcs8(&secret)?)? })
+        let secret = root.unseal(
+            &cluster_row.ca_key_sealed,
+            CA_KEY,
+            cluster_row.id.0.as_bytes(),
+        )?;
+        Ok(CaState {
+            cluster: cluster_row.clone(),
+            ca: Ca::open(
+                cluster_row.id,
+                &cluster_row.ca_certificate,
+                Key::from_pkcs8(&secret)?,
+            )?,
+        })
     }
 }
 
@@ -424,8 +523,15 @@ impl CaState {
 pub fn pem(der: &[u8]) -> String {
     use base64::Engine as _;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
-    let lines: Vec<&str> = text.as_bytes().chunks(64).map(|l| std::str::from_utf8(l).expect("base64 is ASCII")).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    let lines: Vec<&str> = text
+        .as_bytes()
+        .chunks(64)
+        .map(|l| std::str::from_utf8(l).expect("base64 is ASCII"))
+        .collect();
+    format!(
+        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+        lines.join("\n")
+    )
 }
 
 #[derive(Clone)]

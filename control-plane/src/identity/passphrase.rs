@@ -45,7 +45,10 @@ static LOCK: OnceLock<PassphraseLock> = OnceLock::new();
 /// Fails if the passphrase is too short or too long.
 pub fn set(passphrase: Zeroizing<String>) -> Result<(), String> {
     if !(PASSPHRASE_MIN..=PASSPHRASE_MAX).contains(&passphrase.len()) {
-        return Err(format!("the passphrase must be {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, found {}", passphrase.len()));
+        return Err(format!(
+            "the passphrase must be {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, found {}",
+            passphrase.len()
+        ));
     }
     let _ = LOCK.set(PassphraseLock::new(passphrase)); // only the first call has an effect
     Ok(())
@@ -77,23 +80,34 @@ pub(super) fn file_text(key: &RootKey) -> Zeroizing<String> {
 
 /// Unlocks the output of [`file_text`].
 pub(super) fn unlock(text: &[u8]) -> Result<RootKey, UnlockError> {
-    LOCK.get().ok_or(UnlockError::NoPassphrase)?.open(text).ok_or(UnlockError::Wrong)
+    LOCK.get()
+        .ok_or(UnlockError::NoPassphrase)?
+        .open(text)
+        .ok_or(UnlockError::Wrong)
 }
 
 impl PassphraseLock {
     fn new(passphrase: Zeroizing<String>) -> Self {
-        PassphraseLock { passphrase, derived: Mutex::default() }
+        PassphraseLock {
+            passphrase,
+            derived: Mutex::default(),
+        }
     }
 
     fn derive_key(&self, salt: [u8; SALT_BYTES]) -> Option<RootKey> {
         let mut cache = self.derived.lock();
-        if let Some((_, key)) = cache.as_ref().filter(|(cached_salt, _)| *cached_salt == salt) {
+        if let Some((_, key)) = cache
+            .as_ref()
+            .filter(|(cached_salt, _)| *cached_salt == salt)
+        {
             return Some(key.clone());
         }
         let params = Params::new(MEMORY_KIB, PASSES, 1, Some(32)).ok()?;
         let mut bytes = Zeroizing::new([0u8; 32]);
         let argon = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
-        argon.hash_password_into(self.passphrase.as_bytes(), &salt, bytes.as_mut_slice()).ok()?;
+        argon
+            .hash_password_into(self.passphrase.as_bytes(), &salt, bytes.as_mut_slice())
+            .ok()?;
         let key = RootKey::from_bytes(bytes.as_slice())?;
         *cache = Some((salt, key.clone()));
         Some(key)
@@ -106,7 +120,9 @@ impl PassphraseLock {
             env.entropy.fill(&mut salt);
             salt
         });
-        let lock = self.derive_key(salt).expect("the key derivation parameters are valid constants");
+        let lock = self
+            .derive_key(salt)
+            .expect("the key derivation parameters are valid constants");
         let sealed = lock.seal(key.bytes(), SEAL_PURPOSE, &salt, env);
         let mut text = TEXT_PREFIX.to_owned();
         for byte in salt.iter().chain(&sealed) {
@@ -117,11 +133,20 @@ impl PassphraseLock {
     }
 
     fn open(&self, text: &[u8]) -> Option<RootKey> {
-        let digits = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(TEXT_PREFIX)?.as_bytes();
+        let digits = std::str::from_utf8(text)
+            .ok()?
+            .trim_end()
+            .strip_prefix(TEXT_PREFIX)?
+            .as_bytes();
         let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
         let bytes: Vec<u8> = digits.chunks(2).map(byte).collect::<Option<_>>()?;
         let (salt, sealed) = bytes.split_first_chunk::<SALT_BYTES>()?;
-        RootKey::from_bytes(&self.derive_key(*salt)?.unseal(sealed, SEAL_PURPOSE, salt).ok()?)
+        RootKey::from_bytes(
+            &self
+                .derive_key(*salt)?
+                .unseal(sealed, SEAL_PURPOSE, salt)
+                .ok()?,
+        )
     }
 }
 
@@ -139,9 +164,17 @@ mod tests {
         let right = lock("correct horse battery");
         let text = right.seal(&key, &env);
         assert!(
-            text.len() <= FILE_MAX && is_locked(text.as_bytes()) && !text.contains(key.to_text().trim_end().rsplit(':').next().unwrap())
+            text.len() <= FILE_MAX
+                && is_locked(text.as_bytes())
+                && !text.contains(key.to_text().trim_end().rsplit(':').next().unwrap())
         );
-        assert_eq!(lock("correct horse battery").open(text.as_bytes()).unwrap().bytes(), key.bytes());
+        assert_eq!(
+            lock("correct horse battery")
+                .open(text.as_bytes())
+                .unwrap()
+                .bytes(),
+            key.bytes()
+        );
         assert!(lock("another passphrase").open(text.as_bytes()).is_none());
         assert!(right.open(&text.as_bytes()[..100]).is_none());
         assert!(set(Zeroizing::new("short".into())).is_err());

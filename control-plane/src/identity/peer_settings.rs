@@ -24,6 +24,10 @@ pub struct PeerSettings {
 
 impl fmt::Debug for PeerSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PeerSettings(server {} of {})", self.server, self.cluster)
+        write!(
+            f,
+            "PeerSettings(server {} of {})",
+            self.server, self.cluster
+        )
     }
 }

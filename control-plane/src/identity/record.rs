@@ -65,9 +65,24 @@ pub struct IdentityRecord {
 }
 
 impl IdentityRecord {
-    pub fn new(server: u64, cluster: Cluster, key: &Key, servers: Vec<ServerRow>, root: &RootKey, env: &Env) -> Self {
+    pub fn new(
+        server: u64,
+        cluster: Cluster,
+        key: &Key,
+        servers: Vec<ServerRow>,
+        root: &RootKey,
+        env: &Env,
+    ) -> Self {
         let key_sealed = root.seal(&key.to_pkcs8(), SERVER_KEY, cluster.id.0.as_bytes(), env);
-        IdentityRecord { server, cluster: Cluster { recovery_hold: None, ..cluster }, key_sealed, servers }
+        IdentityRecord {
+            server,
+            cluster: Cluster {
+                recovery_hold: None,
+                ..cluster
+            },
+            key_sealed,
+            servers,
+        }
     }
 
     /// Loads the record. Returns `None` if this server has neither created nor joined a cluster.
@@ -75,30 +90,52 @@ impl IdentityRecord {
         let path = data_dir.join(FILE);
         match read(&path)? {
             None => Ok(None),
-            Some(bytes) => codec::from_envelope(KIND, VERSION, &bytes).map(Some).map_err(|source| RecordError::Damaged { path, source }),
+            Some(bytes) => codec::from_envelope(KIND, VERSION, &bytes)
+                .map(Some)
+                .map_err(|source| RecordError::Damaged { path, source }),
         }
     }
 
     /// Writes the record. Durable on return.
     pub fn store(&self, data_dir: &Path) -> Result<(), RecordError> {
         let path = data_dir.join(FILE);
-        let bounded = IdentityRecord { servers: self.servers.iter().take(SERVERS_MAX).cloned().collect(), ..self.clone() };
-        files::write_private(&path, &codec::envelope(KIND, VERSION, &bounded)).map_err(|source| RecordError::Io { path, source })
+        let bounded = IdentityRecord {
+            servers: self.servers.iter().take(SERVERS_MAX).cloned().collect(),
+            ..self.clone()
+        };
+        files::write_private(&path, &codec::envelope(KIND, VERSION, &bounded))
+            .map_err(|source| RecordError::Io { path, source })
     }
 
     /// Returns the record with its secrets sealed with another root key.
     pub fn resealed(&self, key: &Key, root: &RootKey, env: &Env) -> Self {
-        IdentityRecord::new(self.server, self.cluster.clone(), key, self.servers.clone(), root, env)
+        IdentityRecord::new(
+            self.server,
+            self.cluster.clone(),
+            key,
+            self.servers.clone(),
+            root,
+            env,
+        )
     }
 
     /// Returns the record with new cluster details and servers.
     pub fn updated(&self, cluster: Cluster, servers: Vec<ServerRow>) -> Self {
-        IdentityRecord { server: self.server, cluster, key_sealed: self.key_sealed.clone(), servers }
+        IdentityRecord {
+            server: self.server,
+            cluster,
+            key_sealed: self.key_sealed.clone(),
+            servers,
+        }
     }
 
     /// This server's key pair.
     pub fn key(&self, root: &RootKey) -> Result<Key, RecordError> {
-        Ok(Key::from_pkcs8(&root.unseal(&self.key_sealed, SERVER_KEY, self.cluster.id.0.as_bytes())?)?)
+        Ok(Key::from_pkcs8(&root.unseal(
+            &self.key_sealed,
+            SERVER_KEY,
+            self.cluster.id.0.as_bytes(),
+        )?)?)
     }
 }
 
@@ -108,7 +145,12 @@ pub fn pending_key(data_dir: &Path) -> Result<Key, RecordError> {
     let path = data_dir.join(PENDING);
     if let Some(bytes) = read(&path)? {
         let secret: Vec<u8> =
-            codec::from_envelope(PENDING_KIND, VERSION, &bytes).map_err(|source| RecordError::Damaged { path: path.clone(), source })?;
+            codec::from_envelope(PENDING_KIND, VERSION, &bytes).map_err(|source| {
+                RecordError::Damaged {
+                    path: path.clone(),
+                    source,
+                }
+            })?;
         return Ok(Key::from_pkcs8(&zeroize::Zeroizing::new(secret))?);
     }
     let key = Key::generate()?;
@@ -124,7 +166,10 @@ pub fn remove_pending_key(data_dir: &Path) {
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, RecordError> {
-    let io = |source| RecordError::Io { path: path.to_owned(), source };
+    let io = |source| RecordError::Io {
+        path: path.to_owned(),
+        source,
+    };
     match files::read_bounded(path, FILE_MAX) {
         Ok(bytes) => {
             files::check_private(path).map_err(io)?;
@@ -165,14 +210,27 @@ mod tests {
         assert!(loaded == record);
         assert_eq!(loaded.key(&root).unwrap().fingerprint(), key.fingerprint());
         let bytes = std::fs::read(dir.path().join(FILE)).unwrap();
-        assert!(!bytes.windows(32).any(|w| key.to_pkcs8().windows(32).any(|k| k == w)), "the key is sealed");
+        assert!(
+            !bytes
+                .windows(32)
+                .any(|w| key.to_pkcs8().windows(32).any(|k| k == w)),
+            "the key is sealed"
+        );
 
         let other = tempfile::tempdir().unwrap();
-        assert!(loaded.key(&RootKey::create(other.path(), &env).unwrap()).is_err(), "another root key must not unseal the server key");
+        assert!(
+            loaded
+                .key(&RootKey::create(other.path(), &env).unwrap())
+                .is_err(),
+            "another root key must not unseal the server key"
+        );
         let mut bad = bytes.clone();
         *bad.last_mut().unwrap() ^= 1;
         files::write_private(&dir.path().join(FILE), &bad).unwrap();
-        assert!(matches!(IdentityRecord::load(dir.path()), Err(RecordError::Damaged { .. })));
+        assert!(matches!(
+            IdentityRecord::load(dir.path()),
+            Err(RecordError::Damaged { .. })
+        ));
     }
 
     #[test]

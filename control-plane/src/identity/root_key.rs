@@ -55,7 +55,9 @@ pub enum RootKeyError {
     Missing { path: PathBuf },
     #[error("the root key {} belongs to another cluster; a joining server needs an empty data directory", path.display())]
     Another { path: PathBuf },
-    #[error("the root key cannot decrypt the {what}: the key belongs to another cluster, or the data is corrupt")]
+    #[error(
+        "the root key cannot decrypt the {what}: the key belongs to another cluster, or the data is corrupt"
+    )]
     Wrong { what: &'static str },
 }
 
@@ -73,7 +75,10 @@ impl RootKey {
     /// Reads the data directory's key. Returns `None` if there is none yet.
     pub fn open(data_dir: &Path) -> Result<Option<Self>, RootKeyError> {
         let path = data_dir.join(FILE);
-        let io = |source| RootKeyError::Io { path: path.clone(), source };
+        let io = |source| RootKeyError::Io {
+            path: path.clone(),
+            source,
+        };
         let text = match files::read_bounded(&path, FILE_MAX) {
             Ok(bytes) => Zeroizing::new(bytes),
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -92,10 +97,15 @@ impl RootKey {
     /// Locks the retired key with the passphrase too, if there is one.
     fn lock_retired(data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(RETIRED);
-        let io = |source| RootKeyError::Io { path: path.clone(), source };
+        let io = |source| RootKeyError::Io {
+            path: path.clone(),
+            source,
+        };
         match files::read_bounded(&path, FILE_MAX).map(Zeroizing::new) {
             Ok(text) => match parse(&text) {
-                Some(old) => files::write_private(&path, passphrase::file_text(&old).as_bytes()).map_err(io),
+                Some(old) => {
+                    files::write_private(&path, passphrase::file_text(&old).as_bytes()).map_err(io)
+                }
                 None => Ok(()), // locked already
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -132,19 +142,32 @@ impl RootKey {
     /// Writes this key as the data directory's key. Durable on return.
     pub fn store(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(FILE);
-        files::write_private(&path, passphrase::file_text(self).as_bytes()).map_err(|source| RootKeyError::Io { path, source })
+        files::write_private(&path, passphrase::file_text(self).as_bytes())
+            .map_err(|source| RootKeyError::Io { path, source })
     }
 
     /// Stages this key as a possible replacement of the data directory's key. Durable on return.
     pub fn store_next(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(self.next_name());
-        let io = |source| RootKeyError::Io { path: path.clone(), source };
+        let io = |source| RootKeyError::Io {
+            path: path.clone(),
+            source,
+        };
         let mut staged: Vec<(std::time::SystemTime, PathBuf)> = Vec::new();
         for staged_path in staged_key_paths(data_dir).map_err(io)? {
-            staged.push((staged_path.metadata().and_then(|m| m.modified()).map_err(io)?, staged_path));
+            staged.push((
+                staged_path
+                    .metadata()
+                    .and_then(|m| m.modified())
+                    .map_err(io)?,
+                staged_path,
+            ));
         }
         staged.sort();
-        for (_, old) in staged.iter().take((staged.len() + 1).saturating_sub(NEXT_MAX)) {
+        for (_, old) in staged
+            .iter()
+            .take((staged.len() + 1).saturating_sub(NEXT_MAX))
+        {
             std::fs::remove_file(old).map_err(io)?;
         }
         files::write_private(&path, passphrase::file_text(self).as_bytes()).map_err(io)
@@ -152,12 +175,20 @@ impl RootKey {
 
     /// Returns the first key that `fits`, trying the current key and then the staged ones. Falls back to the current
     /// key.
-    pub fn find(data_dir: &Path, fits: impl Fn(&RootKey) -> bool) -> Result<Option<Self>, RootKeyError> {
-        let Some(key) = Self::open(data_dir)? else { return Ok(None) };
+    pub fn find(
+        data_dir: &Path,
+        fits: impl Fn(&RootKey) -> bool,
+    ) -> Result<Option<Self>, RootKeyError> {
+        let Some(key) = Self::open(data_dir)? else {
+            return Ok(None);
+        };
         if fits(&key) {
             return Ok(Some(key));
         }
-        let io = |source| RootKeyError::Io { path: data_dir.to_owned(), source };
+        let io = |source| RootKeyError::Io {
+            path: data_dir.to_owned(),
+            source,
+        };
         for path in staged_key_paths(data_dir).map_err(io)? {
             files::check_private(&path).map_err(io)?;
             let text = Zeroizing::new(files::read_bounded(&path, FILE_MAX).map_err(io)?);
@@ -174,9 +205,16 @@ impl RootKey {
     /// Keys staged later are kept: this server has confirmed that it holds them, so the log may activate one at any
     /// time.
     pub fn replace(&self, data_dir: &Path) -> Result<(), RootKeyError> {
-        let io = |source| RootKeyError::Io { path: data_dir.join(FILE), source };
+        let io = |source| RootKeyError::Io {
+            path: data_dir.join(FILE),
+            source,
+        };
         if let Some(old) = Self::open(data_dir)?.filter(|old| old.0 != self.0) {
-            files::write_private(&data_dir.join(RETIRED), passphrase::file_text(&old).as_bytes()).map_err(io)?;
+            files::write_private(
+                &data_dir.join(RETIRED),
+                passphrase::file_text(&old).as_bytes(),
+            )
+            .map_err(io)?;
         }
         self.store(data_dir)?;
         let modified_at = |path: &Path| path.metadata().and_then(|m| m.modified());
@@ -211,7 +249,11 @@ impl RootKey {
     }
 
     fn next_name(&self) -> String {
-        self.fingerprint().iter().fold(NEXT_PREFIX.to_owned(), |name, byte| format!("{name}{byte:02x}"))
+        self.fingerprint()
+            .iter()
+            .fold(NEXT_PREFIX.to_owned(), |name, byte| {
+                format!("{name}{byte:02x}")
+            })
     }
 
     /// Encodes the key in the unlocked file format.
@@ -227,7 +269,11 @@ impl RootKey {
 
     /// Parses the contents of a key file, locked or not. Returns `None` if that fails.
     pub fn from_text(text: &[u8]) -> Option<Self> {
-        if passphrase::is_locked(text) { passphrase::unlock(text).ok() } else { parse(text) }
+        if passphrase::is_locked(text) {
+            passphrase::unlock(text).ok()
+        } else {
+            parse(text)
+        }
     }
 
     /// Encrypts `plain`. Unsealing requires the same `purpose` and `context`.
@@ -237,17 +283,39 @@ impl RootKey {
         let aad = aad(purpose, context);
         let sealed = self
             .cipher()
-            .encrypt(&XNonce::from(nonce), Payload { msg: plain, aad: &aad })
+            .encrypt(
+                &XNonce::from(nonce),
+                Payload {
+                    msg: plain,
+                    aad: &aad,
+                },
+            )
             .expect("a few hundred bytes are below the cipher's limit of 256 GiB");
         [&[FORMAT], nonce.as_slice(), &sealed].concat()
     }
 
-    pub fn unseal(&self, sealed: &[u8], what: &'static str, context: &[u8]) -> Result<Zeroizing<Vec<u8>>, RootKeyError> {
+    pub fn unseal(
+        &self,
+        sealed: &[u8],
+        what: &'static str,
+        context: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, RootKeyError> {
         let wrong = || RootKeyError::Wrong { what };
-        let (&FORMAT, rest) = sealed.split_first().ok_or_else(wrong)? else { return Err(wrong()) };
+        let (&FORMAT, rest) = sealed.split_first().ok_or_else(wrong)? else {
+            return Err(wrong());
+        };
         let (nonce, body) = rest.split_first_chunk::<NONCE_BYTES>().ok_or_else(wrong)?;
         let aad = aad(what, context);
-        self.cipher().decrypt(&XNonce::from(*nonce), Payload { msg: body, aad: &aad }).map(Zeroizing::new).map_err(|_| wrong())
+        self.cipher()
+            .decrypt(
+                &XNonce::from(*nonce),
+                Payload {
+                    msg: body,
+                    aad: &aad,
+                },
+            )
+            .map(Zeroizing::new)
+            .map_err(|_| wrong())
     }
 
     /// Derives an independent secret for `purpose` that reveals nothing about this key.
@@ -292,7 +360,10 @@ fn decode_file(text: &[u8], path: &Path) -> Result<RootKey, RootKeyError> {
 }
 
 fn parse(text: &[u8]) -> Option<RootKey> {
-    let hex = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(TEXT_PREFIX)?;
+    let hex = std::str::from_utf8(text)
+        .ok()?
+        .trim_end()
+        .strip_prefix(TEXT_PREFIX)?;
     if hex.len() != 2 * KEY_BYTES || !hex.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
@@ -318,14 +389,23 @@ mod tests {
         let key = RootKey::create(dir.path(), &env).unwrap();
         let sealed = key.seal(b"secret", "CA key", b"cluster", &env);
         let reopened = RootKey::open(dir.path()).unwrap().unwrap();
-        assert_eq!(*reopened.unseal(&sealed, "CA key", b"cluster").unwrap(), b"secret");
+        assert_eq!(
+            *reopened.unseal(&sealed, "CA key", b"cluster").unwrap(),
+            b"secret"
+        );
         assert!(reopened.unseal(&sealed, "CA key", b"another").is_err());
         assert!(reopened.unseal(&sealed, "other", b"cluster").is_err());
         for i in 0..sealed.len() {
             let mut bad = sealed.clone();
             bad[i] ^= 1;
-            assert!(reopened.unseal(&bad, "CA key", b"cluster").is_err(), "byte {i}");
-            assert!(reopened.unseal(&sealed[..i], "CA key", b"cluster").is_err(), "cut at {i}");
+            assert!(
+                reopened.unseal(&bad, "CA key", b"cluster").is_err(),
+                "byte {i}"
+            );
+            assert!(
+                reopened.unseal(&sealed[..i], "CA key", b"cluster").is_err(),
+                "cut at {i}"
+            );
         }
         let other = RootKey::create(tempfile::tempdir().unwrap().path(), &env).unwrap();
         assert!(other.unseal(&sealed, "CA key", b"cluster").is_err());
@@ -340,15 +420,30 @@ mod tests {
         for next in &nexts {
             next.store_next(dir.path()).unwrap();
         }
-        assert_eq!(super::staged_key_paths(dir.path()).unwrap().len(), NEXT_MAX, "bounded");
+        assert_eq!(
+            super::staged_key_paths(dir.path()).unwrap().len(),
+            NEXT_MAX,
+            "bounded"
+        );
         let newest = nexts.last().unwrap();
         let is_newest = |key: &RootKey| key.fingerprint() == newest.fingerprint();
-        assert_eq!(RootKey::find(dir.path(), |key| key.0 == old.0).unwrap().unwrap().0, old.0);
+        assert_eq!(
+            RootKey::find(dir.path(), |key| key.0 == old.0)
+                .unwrap()
+                .unwrap()
+                .0,
+            old.0
+        );
         let found = RootKey::find(dir.path(), is_newest).unwrap().unwrap();
         found.replace(dir.path()).unwrap();
         found.replace(dir.path()).unwrap(); // repeated after a crash
         assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().0, newest.0);
-        assert_eq!(parse(&std::fs::read(dir.path().join(RETIRED)).unwrap()).unwrap().0, old.0);
+        assert_eq!(
+            parse(&std::fs::read(dir.path().join(RETIRED)).unwrap())
+                .unwrap()
+                .0,
+            old.0
+        );
         assert!(super::staged_key_paths(dir.path()).unwrap().is_empty());
     }
 
@@ -360,13 +455,23 @@ mod tests {
         let first = RootKey::generate(&env);
         let second = RootKey::generate(&env);
         first.store_next(dir.path()).unwrap();
-        let file = std::fs::File::options().write(true).open(dir.path().join(first.next_name())).unwrap();
-        file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+        let file = std::fs::File::options()
+            .write(true)
+            .open(dir.path().join(first.next_name()))
+            .unwrap();
+        file.set_modified(std::time::SystemTime::UNIX_EPOCH)
+            .unwrap();
         second.store_next(dir.path()).unwrap();
         for _ in 0..2 {
             first.replace(dir.path()).unwrap(); // the second call simulates a restart
             assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().0, first.0);
-            assert_eq!(RootKey::find(dir.path(), |key| key.0 == second.0).unwrap().unwrap().0, second.0);
+            assert_eq!(
+                RootKey::find(dir.path(), |key| key.0 == second.0)
+                    .unwrap()
+                    .unwrap()
+                    .0,
+                second.0
+            );
         }
         assert_eq!(super::staged_key_paths(dir.path()).unwrap().len(), 1);
     }
@@ -385,7 +490,12 @@ mod tests {
             files::write_private(&path, bad.as_bytes()).unwrap();
             assert!(RootKey::open(dir.path()).is_err(), "{bad:?}");
         }
-        files::write_atomic(&path, format!("{TEXT_PREFIX}{}", "ab".repeat(32)).as_bytes(), 0o644).unwrap();
+        files::write_atomic(
+            &path,
+            format!("{TEXT_PREFIX}{}", "ab".repeat(32)).as_bytes(),
+            0o644,
+        )
+        .unwrap();
         assert!(RootKey::open(dir.path()).is_err(), "readable by others");
     }
 }

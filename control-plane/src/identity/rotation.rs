@@ -29,7 +29,10 @@ impl Identity {
             let state = store.state();
             let mut wait = next_check.saturating_sub(clock.monotonic());
             // Compare by pointer first, because most state changes are unrelated.
-            if last_synced.as_ref().is_none_or(|s| !s.servers.ptr_eq(&state.servers) || s.cluster != state.cluster) {
+            if last_synced
+                .as_ref()
+                .is_none_or(|s| !s.servers.ptr_eq(&state.servers) || s.cluster != state.cluster)
+            {
                 let synced = tokio::select! {
                     () = shutdown.cancelled() => return,
                     synced = self.sync_with_state(&store, &state) => synced,
@@ -59,7 +62,9 @@ impl Identity {
             tracing::error!(error = %ErrorChain(&error), "failed to store the list of servers; trying again");
             return false;
         }
-        let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return true };
+        let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else {
+            return true;
+        };
         if let Err(error) = self.adopt(cluster) {
             tracing::error!(error = %ErrorChain(&error), "failed to load the cluster's CAs; retrying");
             return false;
@@ -80,7 +85,11 @@ impl Identity {
         self.roots.replace(&cluster.roots())?;
         let own = issue_own_certificate(&fresh, &self.key, self.server, &self.names, &self.env)?;
         self.certificate.replace(own);
-        tracing::info!(signing = cluster.authorities.signing, trusted = cluster.roots().len(), "the cluster's CAs have changed");
+        tracing::info!(
+            signing = cluster.authorities.signing,
+            trusted = cluster.roots().len(),
+            "the cluster's CAs have changed"
+        );
         *self.authority.write() = Arc::new(fresh);
         Ok(true)
     }
@@ -108,13 +117,18 @@ impl Identity {
         self.members.reseal(&self.key, &next, &self.env)?;
         next.replace(&self.data_dir)?;
         *self.root.write() = next.clone();
-        tracing::info!("root key rotated; the previous key is kept as {}", super::root_key::RETIRED);
+        tracing::info!(
+            "root key rotated; the previous key is kept as {}",
+            super::root_key::RETIRED
+        );
         Ok(next)
     }
 
     /// Stages a root key that may be activated, and returns its fingerprint. Durable on return.
     pub fn stage_root_key(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
-        let malformed = || RootKeyError::Malformed { path: self.data_dir.clone() };
+        let malformed = || RootKeyError::Malformed {
+            path: self.data_dir.clone(),
+        };
         let key = RootKey::from_text(text).ok_or_else(malformed)?;
         key.store_next(&self.data_dir)?;
         Ok(key.fingerprint())
@@ -127,32 +141,56 @@ impl Identity {
         next.store_next(&self.data_dir)?;
         let current = self.authority();
         let active_cluster = state.cluster.as_ref().unwrap_or(&current.cluster);
-        let secret = self.root_for(active_cluster)?.unseal(&active_cluster.ca_key_sealed, CA_KEY, active_cluster.id.0.as_bytes())?;
+        let secret = self.root_for(active_cluster)?.unseal(
+            &active_cluster.ca_key_sealed,
+            CA_KEY,
+            active_cluster.id.0.as_bytes(),
+        )?;
         let ca_key_sealed = next.seal(&secret, CA_KEY, active_cluster.id.0.as_bytes(), &self.env);
         let mut data_keys = Vec::new();
         for (scope, data_key) in &state.data_keys {
             let key = self.environment_key(state, scope, data_key)?;
-            data_keys.push((scope.clone(), data_key.id.clone(), secret_keys::wrap(&next, scope, &key, &self.env)));
+            data_keys.push((
+                scope.clone(),
+                data_key.id.clone(),
+                secret_keys::wrap(&next, scope, &key, &self.env),
+            ));
         }
         let revision = active_cluster.authorities.revision;
         let root_key = next.fingerprint();
         let holders = vec![self.server];
-        let rewrap = Rewrap { revision, root_key, ca_key_sealed, holders, data_keys };
+        let rewrap = Rewrap {
+            revision,
+            root_key,
+            ca_key_sealed,
+            holders,
+            data_keys,
+        };
         Ok((next, rewrap))
     }
 
     /// Returns the numbers of the newest CA that this server trusts and of the CA that signed its certificate.
     pub fn ca_numbers(&self) -> (u32, u32) {
         let current = self.authority();
-        (current.cluster.trusted().1, current.cluster.authorities.signing)
+        (
+            current.cluster.trusted().1,
+            current.cluster.authorities.signing,
+        )
     }
 
     /// Records this server's CA numbers in the state if they differ. Returns false if it must be retried.
     async fn report_ca_numbers(&self, store: &Store, state: &State) -> bool {
         let (trusted, signer) = self.ca_numbers();
-        let Some(row) = state.servers.get(&self.server) else { return true };
-        let command = Command::MemberCa { member: ClusterMember::Server(self.server), trusted, signer };
-        if (row.ca_trusted, row.ca_signer) == (trusted, signer) || !state.supports_command(&command) {
+        let Some(row) = state.servers.get(&self.server) else {
+            return true;
+        };
+        let command = Command::MemberCa {
+            member: ClusterMember::Server(self.server),
+            trusted,
+            signer,
+        };
+        if (row.ca_trusted, row.ca_signer) == (trusted, signer) || !state.supports_command(&command)
+        {
             return true;
         }
         let proposed = tokio::select! {
@@ -179,9 +217,21 @@ impl Identity {
         let cluster = state.cluster.as_ref().unwrap_or(&current.cluster);
         let root = self.root_for(cluster)?;
         let number = cluster.authorities.newest.saturating_add(1);
-        let ca::SuccessorCa { certificate, cross, private_key: secret } = CaState::open(cluster, &root)?.ca.successor(number, &self.env)?;
+        let ca::SuccessorCa {
+            certificate,
+            cross,
+            private_key: secret,
+        } = CaState::open(cluster, &root)?
+            .ca
+            .successor(number, &self.env)?;
         let key_sealed = root.seal(&secret, CA_KEY, self.cluster.0.as_bytes(), &self.env);
-        Ok(Command::RotateCa { number, certificate, key_sealed, cross, overlap })
+        Ok(Command::RotateCa {
+            number,
+            certificate,
+            key_sealed,
+            cross,
+            overlap,
+        })
     }
 }
 
@@ -198,7 +248,16 @@ mod tests {
 
     fn open(dir: &Path, env: &Env) -> Arc<Identity> {
         let record = IdentityRecord::load(dir).unwrap().unwrap();
-        Identity::open(dir, record, &ServerNames { server: 1, names: vec![] }, env).unwrap()
+        Identity::open(
+            dir,
+            record,
+            &ServerNames {
+                server: 1,
+                names: vec![],
+            },
+            env,
+        )
+        .unwrap()
     }
 
     #[tokio::test]
@@ -206,14 +265,26 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = HostEnv::new();
         let store = memory_store(env.clone());
-        let before = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let before = Identity::bootstrap(
+            dir.path(),
+            &store,
+            &ServerNames {
+                server: 1,
+                names: vec![],
+            },
+        )
+        .await
+        .unwrap();
         let mut state = State::clone(&store.state());
         let (next, rewrap) = before.next_root_key(&State::default()).unwrap();
         let cluster = state.cluster.as_mut().unwrap();
         cluster.ca_key_sealed = rewrap.ca_key_sealed;
         cluster.authorities.revision += 1;
         let cluster = cluster.clone();
-        assert!(before.root_key_text(&cluster).is_none(), "the old root key must not be given to joining servers");
+        assert!(
+            before.root_key_text(&cluster).is_none(),
+            "the old root key must not be given to joining servers"
+        );
 
         // Simulate a power failure right after the record is updated.
         let row = ServerRow {
@@ -234,8 +305,15 @@ mod tests {
         assert!(before.members.update(&state).unwrap());
         let after = open(dir.path(), &env);
         assert_eq!(after.root_key_text(&cluster).unwrap(), next.to_text());
-        assert_eq!(after.key_fingerprint(), before.key_fingerprint(), "the server key must survive the rotation");
-        assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().to_text(), next.to_text());
+        assert_eq!(
+            after.key_fingerprint(),
+            before.key_fingerprint(),
+            "the server key must survive the rotation"
+        );
+        assert_eq!(
+            RootKey::open(dir.path()).unwrap().unwrap().to_text(),
+            next.to_text()
+        );
 
         // Rotate again to completion, then apply an older state and restart.
         let (third, rewrap) = after.next_root_key(&State::default()).unwrap();
@@ -245,9 +323,15 @@ mod tests {
         state.cluster = Some(newer.clone());
         after.members.update(&state).unwrap();
         assert!(after.adopt(&newer).unwrap());
-        assert!(!after.adopt(&cluster).unwrap(), "an older state must not undo the rotation");
+        assert!(
+            !after.adopt(&cluster).unwrap(),
+            "an older state must not undo the rotation"
+        );
         assert_eq!(after.root_key_text(&newer).unwrap(), third.to_text());
-        assert_eq!(open(dir.path(), &env).key_fingerprint(), before.key_fingerprint());
+        assert_eq!(
+            open(dir.path(), &env).key_fingerprint(),
+            before.key_fingerprint()
+        );
     }
 
     #[tokio::test]
@@ -255,7 +339,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = HostEnv::new();
         let store = memory_store(env.clone());
-        let before = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let before = Identity::bootstrap(
+            dir.path(),
+            &store,
+            &ServerNames {
+                server: 1,
+                names: vec![],
+            },
+        )
+        .await
+        .unwrap();
         let (next, rewrap) = before.next_root_key(&State::default()).unwrap();
         let started = open(dir.path(), &env);
         let mut cluster = store.state().cluster.clone().unwrap();

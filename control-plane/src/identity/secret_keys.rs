@@ -28,12 +28,22 @@ pub trait SecretBox: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the root key does not unseal the environment's key.
-    fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError>;
+    fn seal(
+        &self,
+        state: &State,
+        key: &SecretKey,
+        value: &SecretValue,
+    ) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError>;
     /// Unseals one version of a secret.
     ///
     /// # Errors
     /// Fails if the version was sealed with another key or has been modified.
-    fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError>;
+    fn open(
+        &self,
+        state: &State,
+        key: &SecretKey,
+        version: &SecretVersion,
+    ) -> Result<SecretValue, RootKeyError>;
     /// Computes a keyed hash of a request body, so that the replicated state can tell requests apart without revealing
     /// their contents.
     fn keyed_digest(&self, body: &[u8]) -> Vec<u8>;
@@ -55,13 +65,23 @@ fn context(key: &SecretScope) -> Vec<u8> {
 }
 
 /// Seals an environment's key.
-pub(super) fn wrap(root: &RootKey, scope: &SecretScope, key: &RootKey, env: &optimus_common::env::Env) -> Vec<u8> {
+pub(super) fn wrap(
+    root: &RootKey,
+    scope: &SecretScope,
+    key: &RootKey,
+    env: &optimus_common::env::Env,
+) -> Vec<u8> {
     root.seal(key.bytes(), VAULT, &context(scope), env)
 }
 
 impl Identity {
     /// Returns an environment's unsealed key.
-    pub(super) fn environment_key(&self, state: &State, scope: &SecretScope, data_key: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
+    pub(super) fn environment_key(
+        &self,
+        state: &State,
+        scope: &SecretScope,
+        data_key: &WrappedDataKey,
+    ) -> Result<RootKey, RootKeyError> {
         let cache = || self.key_cache.0.lock();
         if let Some(cached) = cache().get(&data_key.id) {
             return Ok(cached.clone());
@@ -82,27 +102,59 @@ impl Identity {
     }
 
     /// Returns an environment's key in unsealed and sealed form, generating a key if there is none.
-    pub(super) fn data_key_for_sealing(&self, state: &State, scope: &SecretScope) -> Result<(RootKey, WrappedDataKey), RootKeyError> {
+    pub(super) fn data_key_for_sealing(
+        &self,
+        state: &State,
+        scope: &SecretScope,
+    ) -> Result<(RootKey, WrappedDataKey), RootKeyError> {
         if let Some(data_key) = state.data_keys.get(scope) {
-            return Ok((self.environment_key(state, scope, data_key)?, WrappedDataKey::clone(data_key)));
+            return Ok((
+                self.environment_key(state, scope, data_key)?,
+                WrappedDataKey::clone(data_key),
+            ));
         }
         let fresh = RootKey::generate(&self.env);
         let (root, root_key) = match &state.cluster {
-            Some(cluster) => (self.root_for(cluster)?, cluster.authorities.root_key.clone()),
+            Some(cluster) => (
+                self.root_for(cluster)?,
+                cluster.authorities.root_key.clone(),
+            ),
             None => (self.root(), vec![]),
         };
-        let data_key = WrappedDataKey { id: fresh.fingerprint(), key_sealed: wrap(&root, scope, &fresh, &self.env), root_key };
+        let data_key = WrappedDataKey {
+            id: fresh.fingerprint(),
+            key_sealed: wrap(&root, scope, &fresh, &self.env),
+            root_key,
+        };
         Ok((fresh, data_key))
     }
 }
 
 impl SecretBox for Identity {
-    fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
+    fn seal(
+        &self,
+        state: &State,
+        key: &SecretKey,
+        value: &SecretValue,
+    ) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
         let (data_key, vault) = self.data_key_for_sealing(state, &key.scope)?;
-        Ok((data_key.seal(value.reveal().as_bytes(), SECRET, key.to_string().as_bytes(), &self.env), vault))
+        Ok((
+            data_key.seal(
+                value.reveal().as_bytes(),
+                SECRET,
+                key.to_string().as_bytes(),
+                &self.env,
+            ),
+            vault,
+        ))
     }
 
-    fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
+    fn open(
+        &self,
+        state: &State,
+        key: &SecretKey,
+        version: &SecretVersion,
+    ) -> Result<SecretValue, RootKeyError> {
         let wrong = || RootKeyError::Wrong { what: SECRET };
         let vault = state.data_keys.get(&key.scope).ok_or_else(wrong)?;
         let data_key = self.environment_key(state, &key.scope, vault)?;
@@ -112,7 +164,9 @@ impl SecretBox for Identity {
     }
 
     fn keyed_digest(&self, body: &[u8]) -> Vec<u8> {
-        blake3::keyed_hash(&self.root().derive("request with a secret"), body).as_bytes().to_vec()
+        blake3::keyed_hash(&self.root().derive("request with a secret"), body)
+            .as_bytes()
+            .to_vec()
     }
 }
 
@@ -131,13 +185,27 @@ mod tests {
 
     fn key(environment: &str, name: &str) -> SecretKey {
         let name_of = |text: &str| Name::new(text).unwrap();
-        SecretKey { scope: SecretScope { project: name_of("shop"), environment: name_of(environment) }, name: name.to_owned() }
+        SecretKey {
+            scope: SecretScope {
+                project: name_of("shop"),
+                environment: name_of(environment),
+            },
+            name: name.to_owned(),
+        }
     }
 
     fn put(state: &mut State, identity: &Identity, key: &SecretKey, value: &str) -> SecretVersion {
-        let (sealed, data_key) = identity.seal(state, key, &SecretValue::new(value.to_owned()).unwrap()).unwrap();
-        state.data_keys.insert(key.scope.clone(), Arc::new(data_key));
-        SecretVersion { number: 1, sealed, created_at: optimus_common::Timestamp(0) }
+        let (sealed, data_key) = identity
+            .seal(state, key, &SecretValue::new(value.to_owned()).unwrap())
+            .unwrap();
+        state
+            .data_keys
+            .insert(key.scope.clone(), Arc::new(data_key));
+        SecretVersion {
+            number: 1,
+            sealed,
+            created_at: optimus_common::Timestamp(0),
+        }
     }
 
     #[tokio::test]
@@ -145,30 +213,61 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = HostEnv::new();
         let store = memory_store(env.clone());
-        let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let identity = Identity::bootstrap(
+            dir.path(),
+            &store,
+            &ServerNames {
+                server: 1,
+                names: vec![],
+            },
+        )
+        .await
+        .unwrap();
         let mut state = State::clone(&store.state());
         let url = key("prod", "URL");
         let other = key("prod", "OTHER");
         let staging = key("staging", "URL");
         let sealed = put(&mut state, &identity, &url, "postgres://x");
         assert!(!sealed.sealed.windows(8).any(|w| w == b"postgres"));
-        assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
+        assert_eq!(
+            identity.open(&state, &url, &sealed).unwrap().reveal(),
+            "postgres://x"
+        );
         put(&mut state, &identity, &staging, "y");
-        assert_ne!(state.data_keys.get(&url.scope).unwrap().id, state.data_keys.get(&staging.scope).unwrap().id);
+        assert_ne!(
+            state.data_keys.get(&url.scope).unwrap().id,
+            state.data_keys.get(&staging.scope).unwrap().id
+        );
         for wrong_key in [&other, &staging] {
-            let error = identity.open(&state, wrong_key, &sealed).unwrap_err().to_string();
+            let error = identity
+                .open(&state, wrong_key, &sealed)
+                .unwrap_err()
+                .to_string();
             assert!(!error.contains("postgres"), "{error}");
         }
         // After a root key rotation, the new key opens the same value.
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
         assert_eq!(rewrap.data_keys.len(), 2);
         for (scope, id, key_sealed) in rewrap.data_keys {
-            state.data_keys.insert(scope, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+            state.data_keys.insert(
+                scope,
+                Arc::new(WrappedDataKey {
+                    id,
+                    key_sealed,
+                    root_key: vec![],
+                }),
+            );
         }
         identity.key_cache.clear();
-        assert!(identity.open(&state, &url, &sealed).is_err(), "the secret must not open before the cluster records the new root key");
+        assert!(
+            identity.open(&state, &url, &sealed).is_err(),
+            "the secret must not open before the cluster records the new root key"
+        );
         *identity.root.write() = next;
-        assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
+        assert_eq!(
+            identity.open(&state, &url, &sealed).unwrap().reveal(),
+            "postgres://x"
+        );
     }
 
     #[tokio::test]
@@ -176,7 +275,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = HostEnv::new();
         let store = memory_store(env.clone());
-        let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let identity = Identity::bootstrap(
+            dir.path(),
+            &store,
+            &ServerNames {
+                server: 1,
+                names: vec![],
+            },
+        )
+        .await
+        .unwrap();
         let mut state = State::clone(&store.state());
         let (next, rewrap) = identity.next_root_key(&state).unwrap();
         // The state has the new root key, but this server has not adopted it yet.
@@ -191,16 +299,25 @@ mod tests {
         put(&mut state, &identity, &url, "postgres://x");
         let data_key = state.data_keys.get(&url.scope).unwrap();
         assert!(
-            next.unseal(&data_key.key_sealed, VAULT, &context(&url.scope)).is_ok(),
+            next.unseal(&data_key.key_sealed, VAULT, &context(&url.scope))
+                .is_ok(),
             "a new environment key must be sealed with the new root key"
         );
         assert_eq!(data_key.root_key, next.fingerprint());
 
         let announced = identity.next_ca(&state, Span::secs(3600)).unwrap();
-        let Command::RotateCa { key_sealed, .. } = &announced else { panic!("{announced:?}") };
-        assert!(next.unseal(key_sealed, CA_KEY, id.0.as_bytes()).is_ok(), "a new CA key must be sealed with the new root key");
+        let Command::RotateCa { key_sealed, .. } = &announced else {
+            panic!("{announced:?}")
+        };
+        assert!(
+            next.unseal(key_sealed, CA_KEY, id.0.as_bytes()).is_ok(),
+            "a new CA key must be sealed with the new root key"
+        );
 
         let (_, second_rewrap) = identity.next_root_key(&state).unwrap();
-        assert_eq!(second_rewrap.revision, steps, "the next rotation must be based on the replicated state");
+        assert_eq!(
+            second_rewrap.revision, steps,
+            "the next rotation must be based on the replicated state"
+        );
     }
 }

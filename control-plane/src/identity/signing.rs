@@ -33,7 +33,9 @@ impl TokenBox for Identity {
     }
 
     fn open_seed(&self, key: &SigningKey) -> Option<Zeroizing<Vec<u8>>> {
-        self.root().unseal(&key.seed_sealed, SIGNING, key.id.as_bytes()).ok()
+        self.root()
+            .unseal(&key.seed_sealed, SIGNING, key.id.as_bytes())
+            .ok()
     }
 
     fn next_secret(&self, presented: &[u8]) -> [u8; 32] {
@@ -41,6 +43,10 @@ impl TokenBox for Identity {
     }
 
     fn derive(&self, what: &str, data: &[u8]) -> [u8; 32] {
-        *blake3::keyed_hash(&self.root().derive(&format!("log-ins elsewhere, {what}")), data).as_bytes()
+        *blake3::keyed_hash(
+            &self.root().derive(&format!("log-ins elsewhere, {what}")),
+            data,
+        )
+        .as_bytes()
     }
 }

@@ -51,7 +51,10 @@ struct Claims<'a> {
 
 /// Returns the token issuer: the configured URL, or a name derived from the cluster id.
 pub fn issuer(access: &Access, cluster: ClusterId) -> String {
-    access.issuer.clone().unwrap_or_else(|| format!("optimus:{cluster}"))
+    access
+        .issuer
+        .clone()
+        .unwrap_or_else(|| format!("optimus:{cluster}"))
 }
 
 /// The reason that no signer is available.
@@ -80,18 +83,37 @@ fn encode(part: &impl Serialize) -> String {
 impl WorkloadTokenSigner {
     fn new(key: &SigningKey, pkcs8: &[u8], issuer: String) -> Option<Self> {
         let random = SystemRandom::new();
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &random).ok()?;
-        Some(WorkloadTokenSigner { id: key.id.clone(), issuer, pair, random })
+        let pair =
+            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &random).ok()?;
+        Some(WorkloadTokenSigner {
+            id: key.id.clone(),
+            issuer,
+            pair,
+            random,
+        })
     }
 
     /// Issues a token for a single audience. With two audiences, one could replay the token to the other.
-    pub fn issue(&self, subject: &WorkloadIdentityClaims, audience: &str, issued_at: Timestamp) -> Option<String> {
+    pub fn issue(
+        &self,
+        subject: &WorkloadIdentityClaims,
+        audience: &str,
+        issued_at: Timestamp,
+    ) -> Option<String> {
         let issued_at = issued_at.0 / 1000;
         let header = serde_json::json!({ "alg": "ES256", "typ": "JWT", "kid": self.id });
         let iss = self.issuer.as_str();
         let sub = subject.workload.to_string();
         let exp = issued_at + TTL.0 / 1000;
-        let claims = Claims { iss, sub, aud: audience, iat: issued_at, nbf: issued_at, exp, of: subject };
+        let claims = Claims {
+            iss,
+            sub,
+            aud: audience,
+            iat: issued_at,
+            nbf: issued_at,
+            exp,
+            of: subject,
+        };
         let signed = format!("{}.{}", encode(&header), encode(&claims));
         let signature = self.pair.sign(&self.random, signed.as_bytes()).ok()?;
         Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
@@ -99,23 +121,47 @@ impl WorkloadTokenSigner {
 }
 
 /// Returns the current signer, or `None` if a new key is due.
-pub fn current_signer(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<WorkloadTokenSigner> {
+pub fn current_signer(
+    tokens: &dyn TokenBox,
+    state: &State,
+    now: Timestamp,
+) -> Option<WorkloadTokenSigner> {
     let keys = &state.access.identity_keys;
-    keys.last().filter(|newest| now.since(newest.created_at) < KEY_ROTATION_INTERVAL)?;
-    let key = keys.iter().rev().find(|key| now.since(key.created_at) >= PUBLISHED_FOR).or(keys.first())?;
-    WorkloadTokenSigner::new(key, &tokens.open_seed(key)?, issuer(&state.access, state.cluster.as_ref()?.id))
+    keys.last()
+        .filter(|newest| now.since(newest.created_at) < KEY_ROTATION_INTERVAL)?;
+    let key = keys
+        .iter()
+        .rev()
+        .find(|key| now.since(key.created_at) >= PUBLISHED_FOR)
+        .or(keys.first())?;
+    WorkloadTokenSigner::new(
+        key,
+        &tokens.open_seed(key)?,
+        issuer(&state.access, state.cluster.as_ref()?.id),
+    )
 }
 
 /// Like [`current_signer`], but creates a new key if one is due. That requires a leader.
-pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<WorkloadTokenSigner, SignerError> {
+pub async fn ensure_signer(
+    tokens: &dyn TokenBox,
+    store: &Store,
+) -> Result<WorkloadTokenSigner, SignerError> {
     for _ in 0..KEY_CREATION_ATTEMPTS {
         let state = store.read().await?;
         if let Some(signer) = current_signer(tokens, &state, store.env.clock.now()) {
             return Ok(signer);
         }
         let key = new_key(tokens, &store.env).ok_or(SignerError::NoKey)?;
-        let after = state.access.identity_keys.last().map(|newest| newest.id.clone());
-        let add = Command::Access(AccessChange::AddSigningKey { key, after, for_workload_identity: true });
+        let after = state
+            .access
+            .identity_keys
+            .last()
+            .map(|newest| newest.id.clone());
+        let add = Command::Access(AccessChange::AddSigningKey {
+            key,
+            after,
+            for_workload_identity: true,
+        });
         if let ApplyResult::Refused(refusal) = store.propose(add).await? {
             return Err(refusal.into());
         }
@@ -126,11 +172,17 @@ pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<Workl
 pub fn new_key(tokens: &dyn TokenBox, env: &Env) -> Option<SigningKey> {
     let random = SystemRandom::new();
     let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).ok()?;
-    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).ok()?;
+    let pair =
+        EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).ok()?;
     let public = pair.public_key().as_ref().to_vec();
     let id = blake3::hash(&public).to_hex()[..16].to_owned();
     let seed_sealed = tokens.seal_seed(&id, pkcs8.as_ref());
-    Some(SigningKey { id, public, seed_sealed, created_at: env.clock.now() })
+    Some(SigningKey {
+        id,
+        public,
+        seed_sealed,
+        created_at: env.clock.now(),
+    })
 }
 
 #[cfg(test)]
@@ -177,13 +229,17 @@ mod tests {
             authorities: Default::default(),
             recovery_hold: None,
         });
-        Arc::make_mut(&mut state.access).identity_keys = keys.iter().cloned().map(Arc::new).collect();
+        Arc::make_mut(&mut state.access).identity_keys =
+            keys.iter().cloned().map(Arc::new).collect();
         state
     }
 
     fn key(created_at: Timestamp) -> SigningKey {
         let env = optimus_host::env::HostEnv::new();
-        SigningKey { created_at, ..new_key(&PlaintextTokenBox, &env).unwrap() }
+        SigningKey {
+            created_at,
+            ..new_key(&PlaintextTokenBox, &env).unwrap()
+        }
     }
 
     #[test]
@@ -191,7 +247,11 @@ mod tests {
         let name = |text: &str| Name::new(text).unwrap();
         let now = Timestamp(1_800_000_000_000);
         let key = key(now);
-        let workload = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
+        let workload = WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name("web"),
+        };
         let allocation = AllocId(Uuid::from_u128(3));
         let node = NodeId(Uuid::from_u128(4));
         let subject = WorkloadIdentityClaims {
@@ -204,15 +264,29 @@ mod tests {
             node,
         };
         let state = state(std::slice::from_ref(&key));
-        let token = current_signer(&PlaintextTokenBox, &state, now).unwrap().issue(&subject, "optimus", now).unwrap();
+        let token = current_signer(&PlaintextTokenBox, &state, now)
+            .unwrap()
+            .issue(&subject, "optimus", now)
+            .unwrap();
         let parts: Vec<&str> = token.split('.').collect();
-        let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
+        let claims: Value =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
         let expires_at = now.0 / 1000 + 3600;
-        assert_eq!((&claims["sub"], &claims["workload"], &claims["exp"]), (&json!("shop/prod/web"), &json!("web"), &json!(expires_at)));
-        assert_eq!(claims["iss"], "optimus:00000000-0000-0000-0000-000000000001");
+        assert_eq!(
+            (&claims["sub"], &claims["workload"], &claims["exp"]),
+            (&json!("shop/prod/web"), &json!("web"), &json!(expires_at))
+        );
+        assert_eq!(
+            claims["iss"],
+            "optimus:00000000-0000-0000-0000-000000000001"
+        );
         let signature = URL_SAFE_NO_PAD.decode(parts[2]).unwrap();
         let signed = format!("{}.{}", parts[0], parts[1]);
-        assert!(UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public).verify(signed.as_bytes(), &signature).is_ok());
+        assert!(
+            UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public)
+                .verify(signed.as_bytes(), &signature)
+                .is_ok()
+        );
         let cluster = state.cluster.as_ref().unwrap().id;
         assert!(jwt::verify(&token, &state.access.identity_keys, cluster, now).is_none());
     }
@@ -220,9 +294,15 @@ mod tests {
     #[test]
     fn a_new_key_is_published_for_a_day_before_it_signs() {
         let first = key(Timestamp(0));
-        let signs = |keys: &[SigningKey], now: Timestamp| current_signer(&PlaintextTokenBox, &state(keys), now).map(|signer| signer.id);
+        let signs = |keys: &[SigningKey], now: Timestamp| {
+            current_signer(&PlaintextTokenBox, &state(keys), now).map(|signer| signer.id)
+        };
         assert_eq!(signs(&[], Timestamp(0)), None);
-        assert_eq!(signs(std::slice::from_ref(&first), Timestamp(0)), Some(first.id.clone()), "the only key must sign immediately");
+        assert_eq!(
+            signs(std::slice::from_ref(&first), Timestamp(0)),
+            Some(first.id.clone()),
+            "the only key must sign immediately"
+        );
         let due = Timestamp(0) + KEY_ROTATION_INTERVAL;
         assert_eq!(signs(std::slice::from_ref(&first), due), None);
         let second = key(due);

@@ -21,7 +21,10 @@ pub struct AlertTask {
 
 impl AlertTask {
     pub fn new(telemetry: Telemetry) -> Self {
-        AlertTask { telemetry, evaluator: AlertEvaluator::default() }
+        AlertTask {
+            telemetry,
+            evaluator: AlertEvaluator::default(),
+        }
     }
 }
 
@@ -33,13 +36,20 @@ impl LeaderTask for AlertTask {
 
     async fn pass(&mut self, store: &Store) -> NextPass {
         let now = store.env.clock.now();
-        let change = self.evaluator.evaluate(&store.state(), self.telemetry.latest(now).as_deref(), now);
-        let Some(change) = change else { return NextPass::after(shorten(Self::PERIOD)) };
-        let is_full = matches!(&change, AlertChange::Evaluated { steps, .. } if steps.len() == STEPS_MAX);
+        let change =
+            self.evaluator
+                .evaluate(&store.state(), self.telemetry.latest(now).as_deref(), now);
+        let Some(change) = change else {
+            return NextPass::after(shorten(Self::PERIOD));
+        };
+        let is_full =
+            matches!(&change, AlertChange::Evaluated { steps, .. } if steps.len() == STEPS_MAX);
         match store.propose_as_leader(Command::Alerts(change)).await {
             Ok(ApplyResult::Done { .. }) if is_full => return NextPass::after(BACKLOG_PAUSE),
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "failed to record alert changes; the next evaluation will retry"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to record alert changes; the next evaluation will retry")
+            }
         }
         NextPass::after(shorten(Self::PERIOD))
     }

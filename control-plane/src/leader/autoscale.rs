@@ -23,7 +23,12 @@ pub struct AutoscaleTask {
 
 impl AutoscaleTask {
     pub fn new(telemetry: Telemetry) -> Self {
-        AutoscaleTask { telemetry, autoscaler: Autoscaler::default(), observed_at: None, due_at: Duration::ZERO }
+        AutoscaleTask {
+            telemetry,
+            autoscaler: Autoscaler::default(),
+            observed_at: None,
+            due_at: Duration::ZERO,
+        }
     }
 }
 
@@ -48,9 +53,17 @@ impl LeaderTask for AutoscaleTask {
         self.due_at = clock.monotonic() + OBSERVATION_INTERVAL.as_duration();
         let changes = self.autoscaler.decide(&store.state(), &observation, now);
         // A change that fails is decided again with the next observation.
-        for result in join_all(changes.into_iter().map(|change| store.propose_as_leader(Command::Autoscale(change)))).await {
+        for result in join_all(
+            changes
+                .into_iter()
+                .map(|change| store.propose_as_leader(Command::Autoscale(change))),
+        )
+        .await
+        {
             match result {
-                Ok(ApplyResult::Refused(refusal)) => tracing::debug!(%refusal, "an autoscaling decision was outdated"),
+                Ok(ApplyResult::Refused(refusal)) => {
+                    tracing::debug!(%refusal, "an autoscaling decision was outdated")
+                }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "failed to commit an autoscaling decision"),
             }

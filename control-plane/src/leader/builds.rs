@@ -37,13 +37,20 @@ pub struct BuildTask {
 
 impl BuildTask {
     pub fn new(agents: Arc<dyn AgentCalls>, secrets: Arc<dyn SecretBox>) -> Self {
-        BuildTask { agents, secrets, jobs: JoinSet::new(), requested: BTreeSet::new() }
+        BuildTask {
+            agents,
+            secrets,
+            jobs: JoinSet::new(),
+            requested: BTreeSet::new(),
+        }
     }
 }
 
 impl LeaderTask for BuildTask {
     const NAME: &'static str = "builds";
-    const WAKE: Wake = Wake::StateChange { coalesce: MIN_POLL_INTERVAL };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: MIN_POLL_INTERVAL,
+    };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
     type Job = (BuildId, NodeId);
 
@@ -56,10 +63,21 @@ impl LeaderTask for BuildTask {
         }
         for (node, build) in decision.work {
             if self.requested.insert((build.id, node)) {
-                self.jobs.spawn(drive_build(store.clone(), self.agents.clone(), self.secrets.clone(), node, build));
+                self.jobs.spawn(drive_build(
+                    store.clone(),
+                    self.agents.clone(),
+                    self.secrets.clone(),
+                    node,
+                    build,
+                ));
             }
         }
-        NextPass::by_deadline(decision.wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+        NextPass::by_deadline(
+            decision.wake_at,
+            store.env.clock.now(),
+            MIN_POLL_INTERVAL,
+            MAX_POLL_INTERVAL,
+        )
     }
 
     fn reset(&mut self) {
@@ -97,7 +115,8 @@ async fn drive_build(
     let id = build.id;
     let mut applied = store.applied();
     let unassigned = async {
-        let is_assigned = |row: &Arc<Build>| row.node == Some(node) && row.phase == BuildPhase::Working;
+        let is_assigned =
+            |row: &Arc<Build>| row.node == Some(node) && row.phase == BuildPhase::Working;
         while store.state().builds.get(&id).is_some_and(is_assigned) {
             if applied.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -114,23 +133,38 @@ async fn drive_build(
     (id, node)
 }
 
-async fn request_until_done(store: &Store, agents: &dyn AgentCalls, secrets: &dyn SecretBox, node: NodeId, build: &Build) {
+async fn request_until_done(
+    store: &Store,
+    agents: &dyn AgentCalls,
+    secrets: &dyn SecretBox,
+    node: NodeId,
+    build: &Build,
+) {
     loop {
         let step = match stream_updates(store, agents, secrets, node, build).await {
             Ok(BuildUpdate::Done(product)) => builds::success_step(&store.state(), node, product),
-            Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => {
-                BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines } }
+            Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => BuildStep::Fail {
+                reason: Reason::BuildFailed { why, last_lines },
+            },
+            Ok(BuildUpdate::NodeFailed(why)) | Err(AgentCallError::Refused(why)) => {
+                BuildStep::Requeue { node, why }
             }
-            Ok(BuildUpdate::NodeFailed(why)) | Err(AgentCallError::Refused(why)) => BuildStep::Requeue { node, why },
             Ok(BuildUpdate::Step(_)) | Err(_) => {
                 store.env.clock.sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
-        match store.propose_as_leader(Command::Build { id: build.id, step }).await {
-            Ok(ApplyResult::Refused(refusal)) => tracing::info!(build = %build.id, %refusal, "the build result was rejected; retrying"),
+        match store
+            .propose_as_leader(Command::Build { id: build.id, step })
+            .await
+        {
+            Ok(ApplyResult::Refused(refusal)) => {
+                tracing::info!(build = %build.id, %refusal, "the build result was rejected; retrying")
+            }
             Ok(_) => return,
-            Err(error) => tracing::info!(build = %build.id, %error, "failed to commit the build result; retrying"),
+            Err(error) => {
+                tracing::info!(build = %build.id, %error, "failed to commit the build result; retrying")
+            }
         }
         store.env.clock.sleep(RETRY_INTERVAL).await;
     }
@@ -138,20 +172,37 @@ async fn request_until_done(store: &Store, agents: &dyn AgentCalls, secrets: &dy
 
 /// Returns the pull settings of the first workload that waits for a Dockerfile build. The secret is decrypted for each
 /// request, so that it is never stored with the build.
-fn base_image_pull(state: &State, secrets: &dyn SecretBox, build: &Build) -> Result<BaseImagePull, String> {
+fn base_image_pull(
+    state: &State,
+    secrets: &dyn SecretBox,
+    build: &Build,
+) -> Result<BaseImagePull, String> {
     let release = build.wanted_by.iter().find_map(|key| {
-        let held = state.held_deployment(state.workload(key)?).filter(|held| held.build == Some(build.id))?;
+        let held = state
+            .held_deployment(state.workload(key)?)
+            .filter(|held| held.build == Some(build.id))?;
         state.release(key, held.release)
     });
-    let container = release.and_then(|release| release.spec.container()).filter(|_| build.plan.dockerfile.is_some());
-    let (Some(release), Some(container)) = (release, container) else { return Ok(BaseImagePull::default()) };
+    let container = release
+        .and_then(|release| release.spec.container())
+        .filter(|_| build.plan.dockerfile.is_some());
+    let (Some(release), Some(container)) = (release, container) else {
+        return Ok(BaseImagePull::default());
+    };
     let open = |name: &String| {
-        let (key, version) =
-            state.secret_of(release, name).ok_or_else(|| format!("secret {name} in `container.auth_secret` is not set"))?;
-        secrets.open(state, &key, version).map_err(|error| format!("failed to decrypt secret {name}: {error}"))
+        let (key, version) = state
+            .secret_of(release, name)
+            .ok_or_else(|| format!("secret {name} in `container.auth_secret` is not set"))?;
+        secrets
+            .open(state, &key, version)
+            .map_err(|error| format!("failed to decrypt secret {name}: {error}"))
     };
     let secret = container.auth_secret.as_ref().map(open).transpose()?;
-    Ok(BaseImagePull { always: container.pull == PullPolicy::Always, auth: container.auth.clone(), secret })
+    Ok(BaseImagePull {
+        always: container.pull == PullPolicy::Always,
+        auth: container.auth.clone(),
+        secret,
+    })
 }
 
 /// Requests the build and commits its progress. Returns the last update received before the stream ended.
@@ -162,18 +213,47 @@ async fn stream_updates(
     node: NodeId,
     build: &Build,
 ) -> Result<BuildUpdate, AgentCallError> {
-    let Build { id, key, source, dir, plan, .. } = build;
-    let servers = store.state().servers.values().flat_map(|server| [server.address.clone(), server.api.clone()]).collect();
-    let base_images = base_image_pull(&store.state(), secrets, build).map_err(AgentCallError::Refused)?;
-    let job = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers, base_images };
-    let mut updates = agents.build(node, BuildRequest::Start(Box::new(job))).await?;
+    let Build {
+        id,
+        key,
+        source,
+        dir,
+        plan,
+        ..
+    } = build;
+    let servers = store
+        .state()
+        .servers
+        .values()
+        .flat_map(|server| [server.address.clone(), server.api.clone()])
+        .collect();
+    let base_images =
+        base_image_pull(&store.state(), secrets, build).map_err(AgentCallError::Refused)?;
+    let job = BuildJob {
+        id: *id,
+        key: key.clone(),
+        source: *source,
+        dir: dir.clone(),
+        plan: (**plan).clone(),
+        servers,
+        base_images,
+    };
+    let mut updates = agents
+        .build(node, BuildRequest::Start(Box::new(job)))
+        .await?;
     let mut last = BuildUpdate::Step(0);
     while let Some(update) = updates.recv().await {
         if let BuildUpdate::Step(step) = update
             && step > 0
         {
             // Nothing depends on progress updates, so a failed commit is not retried.
-            if let Err(error) = store.propose_as_leader(Command::Build { id: *id, step: BuildStep::Progress { node, step } }).await {
+            if let Err(error) = store
+                .propose_as_leader(Command::Build {
+                    id: *id,
+                    step: BuildStep::Progress { node, step },
+                })
+                .await
+            {
                 tracing::debug!(build = %id, %error, "failed to record build progress");
             }
         }

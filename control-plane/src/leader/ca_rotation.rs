@@ -37,14 +37,23 @@ struct PhaseTimer {
 
 impl LeaderTask for CaRotationTask {
     const NAME: &'static str = "CA rotation";
-    const WAKE: Wake = Wake::StateChange { coalesce: Duration::ZERO };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: Duration::ZERO,
+    };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
     type Job = ();
 
     async fn pass(&mut self, store: &Store) -> NextPass {
         // Without a rotation, the state change that starts one triggers the next pass immediately.
-        let pause = if step(store, self).await { MIN_POLL_INTERVAL } else { Duration::ZERO };
-        NextPass { pause, timeout: MAX_POLL_INTERVAL }
+        let pause = if step(store, self).await {
+            MIN_POLL_INTERVAL
+        } else {
+            Duration::ZERO
+        };
+        NextPass {
+            pause,
+            timeout: MAX_POLL_INTERVAL,
+        }
     }
 
     fn reset(&mut self) {
@@ -55,12 +64,23 @@ impl LeaderTask for CaRotationTask {
 /// Runs one pass. Returns whether a rotation is in progress.
 async fn step(store: &Store, progress: &mut CaRotationTask) -> bool {
     let state = store.state();
-    let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else {
+    let Some(rotation) = state
+        .cluster
+        .as_ref()
+        .and_then(|c| c.authorities.rotation.as_ref())
+    else {
         *progress = CaRotationTask::default();
         return false;
     };
     if let RotationDecision::Advance(_) | RotationDecision::Abort(_) = evaluate_rotation(&state) {
-        propose(store, Command::StepRotation { number: rotation.number, from: rotation.phase }).await;
+        propose(
+            store,
+            Command::StepRotation {
+                number: rotation.number,
+                from: rotation.phase,
+            },
+        )
+        .await;
         return true;
     }
     let why = explain_rotation(&state);
@@ -70,8 +90,18 @@ async fn step(store: &Store, progress: &mut CaRotationTask) -> bool {
         }
         progress.last_logged = why;
     }
-    if let Some(waited) = elapsed_to_record(store.env.clock.monotonic(), rotation, &mut progress.timer) {
-        propose(store, Command::RotationWaited { number: rotation.number, phase: rotation.phase, waited }).await;
+    if let Some(waited) =
+        elapsed_to_record(store.env.clock.monotonic(), rotation, &mut progress.timer)
+    {
+        propose(
+            store,
+            Command::RotationWaited {
+                number: rotation.number,
+                phase: rotation.phase,
+                waited,
+            },
+        )
+        .await;
     }
     true
 }
@@ -86,18 +116,31 @@ async fn propose(store: &Store, command: Command) {
 }
 
 /// Returns the phase's elapsed time if it is due to be recorded.
-fn elapsed_to_record(now: Duration, rotation: &Rotation, timer: &mut Option<PhaseTimer>) -> Option<Span> {
+fn elapsed_to_record(
+    now: Duration,
+    rotation: &Rotation,
+    timer: &mut Option<PhaseTimer>,
+) -> Option<Span> {
     let current_phase = (rotation.number, rotation.phase);
     let running = match timer {
-        Some(running) if running.rotation_phase == current_phase && running.waited == rotation.waited => running,
+        Some(running)
+            if running.rotation_phase == current_phase && running.waited == rotation.waited =>
+        {
+            running
+        }
         _ => {
-            *timer = Some(PhaseTimer { rotation_phase: current_phase, since: now, waited: rotation.waited });
+            *timer = Some(PhaseTimer {
+                rotation_phase: current_phase,
+                since: now,
+                waited: rotation.waited,
+            });
             return None;
         }
     };
     let unrecorded = now.saturating_sub(running.since);
     let due = unrecorded >= RECORD_INTERVAL || Span::from(unrecorded) >= rotation.remaining();
-    (due && rotation.remaining() > Span(0)).then(|| Span(running.waited.0.saturating_add(Span::from(unrecorded).0)))
+    (due && rotation.remaining() > Span(0))
+        .then(|| Span(running.waited.0.saturating_add(Span::from(unrecorded).0)))
 }
 
 #[cfg(test)]
@@ -125,7 +168,10 @@ mod tests {
         let mut timer = None;
         assert_eq!(elapsed_to_record(at(0), &rotation, &mut timer), None);
         assert_eq!(elapsed_to_record(at(59), &rotation, &mut timer), None);
-        assert_eq!(elapsed_to_record(at(61), &rotation, &mut timer), Some(Span::secs(81)));
+        assert_eq!(
+            elapsed_to_record(at(61), &rotation, &mut timer),
+            Some(Span::secs(81))
+        );
         assert_eq!(
             elapsed_to_record(at(62), &rotation, &mut timer),
             Some(Span::secs(82)),
@@ -143,6 +189,10 @@ mod tests {
         );
         rotation.phase = RotationPhase::Announce;
         rotation.waited = Span(0);
-        assert_eq!(elapsed_to_record(at(500), &rotation, &mut timer), None, "a new phase must restart the timer");
+        assert_eq!(
+            elapsed_to_record(at(500), &rotation, &mut timer),
+            None,
+            "a new phase must restart the timer"
+        );
     }
 }

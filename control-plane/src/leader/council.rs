@@ -9,7 +9,9 @@ use optimus_common::model::council::{CouncilSubject, RecommendationStatus};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::council::{self, Sources, healing};
 use optimus_core::diagnosis::{Suspicion, suspicion};
-use optimus_core::state::{Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Feature, Proposal, State};
+use optimus_core::state::{
+    Actor, Applicant, ApplyResult, COUNCIL_NAME, Command, CouncilChange, Feature, Proposal, State,
+};
 use optimus_host::speedup::shorten;
 
 use super::driver::{LeaderTask, NextPass, Wake};
@@ -61,20 +63,35 @@ impl LeaderTask for CouncilTask {
 
 impl CouncilTask {
     pub fn new(agents: Arc<dyn AgentCalls>, telemetry: Telemetry) -> Self {
-        CouncilTask { agents, telemetry, next_round: None, visited: BTreeMap::new() }
+        CouncilTask {
+            agents,
+            telemetry,
+            next_round: None,
+            visited: BTreeMap::new(),
+        }
     }
 
     async fn try_pass(&mut self, store: &Store) -> Result<(), ProposeError> {
         self.conclude_actions(store).await?;
         let state = store.state();
         let now = store.env.clock.monotonic();
-        let candidates = read_sources(state.clone(), &self.telemetry, store.env.clock.now(), needing_attention).await;
+        let candidates = read_sources(
+            state.clone(),
+            &self.telemetry,
+            store.env.clock.now(),
+            needing_attention,
+        )
+        .await;
         let mut subjects = self.take_due(candidates, now);
         if now >= *self.next_round.get_or_insert(now + FULL_ROUND_INTERVAL / 2) {
             self.next_round = Some(now + FULL_ROUND_INTERVAL);
             // The workloads that are due stay first, because a round diagnoses only the first ones.
             let due: BTreeSet<CouncilSubject> = subjects.iter().cloned().collect();
-            subjects.extend(all_subjects(&state).into_iter().filter(|subject| !due.contains(subject)));
+            subjects.extend(
+                all_subjects(&state)
+                    .into_iter()
+                    .filter(|subject| !due.contains(subject)),
+            );
         }
         if subjects.is_empty() {
             return Ok(());
@@ -85,29 +102,60 @@ impl CouncilTask {
 
     /// Returns the most overdue candidates, and records their visit. A new release makes a workload due at once.
     fn take_due(&mut self, candidates: Candidates, now: Duration) -> Vec<CouncilSubject> {
-        self.visited.retain(|key, (_, release)| candidates.get(key).is_some_and(|(_, current)| current == release));
+        self.visited.retain(|key, (_, release)| {
+            candidates
+                .get(key)
+                .is_some_and(|(_, current)| current == release)
+        });
         let mut due = Vec::new();
         for (key, (urgency, release)) in candidates {
-            let interval = if urgency == Suspicion::Failing { shorten(FAILING_INTERVAL) } else { FULL_ROUND_INTERVAL };
-            let at = self.visited.get(&key).map_or(Duration::ZERO, |(at, _)| *at + interval);
+            let interval = if urgency == Suspicion::Failing {
+                shorten(FAILING_INTERVAL)
+            } else {
+                FULL_ROUND_INTERVAL
+            };
+            let at = self
+                .visited
+                .get(&key)
+                .map_or(Duration::ZERO, |(at, _)| *at + interval);
             due.extend((at <= now).then_some((at, Reverse(urgency), key, release)));
         }
         due.sort();
         due.truncate(DIAGNOSES_MAX);
-        self.visited.extend(due.iter().map(|(_, _, key, release)| (key.clone(), (now, *release))));
-        due.into_iter().map(|(_, _, key, _)| CouncilSubject::Workload(key)).collect()
+        self.visited.extend(
+            due.iter()
+                .map(|(_, _, key, release)| (key.clone(), (now, *release))),
+        );
+        due.into_iter()
+            .map(|(_, _, key, _)| CouncilSubject::Workload(key))
+            .collect()
     }
 
     async fn conclude_actions(&self, store: &Store) -> Result<(), ProposeError> {
-        let outcomes = read_sources(store.state(), &self.telemetry, store.env.clock.now(), |sources| {
-            let rows = sources.state.council.recommendations.iter();
-            Vec::from_iter(rows.filter_map(|(key, row)| Some((key.clone(), council::measure(sources, row)?))))
-        });
+        let outcomes =
+            read_sources(
+                store.state(),
+                &self.telemetry,
+                store.env.clock.now(),
+                |sources| {
+                    let rows = sources.state.council.recommendations.iter();
+                    Vec::from_iter(rows.filter_map(|(key, row)| {
+                        Some((key.clone(), council::measure(sources, row)?))
+                    }))
+                },
+            );
         for (key, (outcome, detail)) in outcomes.await {
             let id = key.1;
             let deployment = DeploymentId(store.env.new_id());
-            let change = CouncilChange::Conclude { key, outcome, detail, deployment };
-            store.propose_as_leader(audited("conclude_recommendation", id, change)).await?;
+            let change = CouncilChange::Conclude {
+                key,
+                outcome,
+                detail,
+                deployment,
+            };
+            store
+                .propose_as_leader(audited("conclude_recommendation", id, change))
+                .await?;
         }
         Ok(())
     }
@@ -118,14 +166,29 @@ type Candidates = BTreeMap<WorkloadKey, (Suspicion, u64)>;
 
 /// Returns the workloads that have symptoms, or an open recommendation that is urgent or about an earlier release.
 fn needing_attention(sources: Sources<'_>) -> Candidates {
-    let Sources { state, observation, now, .. } = sources;
-    let suspects =
-        state.workloads.iter().filter_map(|(key, row)| Some((key.clone(), (suspicion(state, observation, key, now)?, row.release))));
-    let open = state.council.recommendations.iter().filter(|(_, row)| row.status == RecommendationStatus::Open);
+    let Sources {
+        state,
+        observation,
+        now,
+        ..
+    } = sources;
+    let suspects = state.workloads.iter().filter_map(|(key, row)| {
+        Some((
+            key.clone(),
+            (suspicion(state, observation, key, now)?, row.release),
+        ))
+    });
+    let open = state
+        .council
+        .recommendations
+        .iter()
+        .filter(|(_, row)| row.status == RecommendationStatus::Open);
     let to_review = open.filter_map(|((subject, _), row)| {
         let workload = state.workload(subject.workload()?)?;
-        let is_outdated = row.deliberation.action.is_some() && row.release() != Some(workload.release);
-        (row.deliberation.topic.is_urgent() || is_outdated).then(|| (workload.key.clone(), (Suspicion::Failing, workload.release)))
+        let is_outdated =
+            row.deliberation.action.is_some() && row.release() != Some(workload.release);
+        (row.deliberation.topic.is_urgent() || is_outdated)
+            .then(|| (workload.key.clone(), (Suspicion::Failing, workload.release)))
     });
     suspects.chain(to_review).collect()
 }
@@ -133,7 +196,11 @@ fn needing_attention(sources: Sources<'_>) -> Candidates {
 /// Applies the automatic actions of subjects whose evidence was just confirmed, the most urgent first.
 async fn heal(store: &Store, deliberated: BTreeSet<CouncilSubject>) -> Result<(), ProposeError> {
     let before = store.state();
-    let rows = before.council.recommendations.iter().filter(|(key, row)| row.deliberation.action.is_some() && deliberated.contains(&key.0));
+    let rows = before
+        .council
+        .recommendations
+        .iter()
+        .filter(|(key, row)| row.deliberation.action.is_some() && deliberated.contains(&key.0));
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by_key(|(_, row)| row.deliberation.topic);
     for (key, row) in rows {
@@ -143,11 +210,25 @@ async fn heal(store: &Store, deliberated: BTreeSet<CouncilSubject>) -> Result<()
             continue;
         }
         let deployment = DeploymentId(store.env.new_id());
-        let change = CouncilChange::Apply { key: key.clone(), revision: row.revision, by: Applicant::Council, deployment };
+        let change = CouncilChange::Apply {
+            key: key.clone(),
+            revision: row.revision,
+            by: Applicant::Council,
+            deployment,
+        };
         // A refusal would add an audit entry in every pass, so try the change on a copy first.
-        let trial = Proposal { at: now, request: None, command: Command::Council(change.clone()) };
-        if matches!(State::clone(&state).apply(state.index + 1, trial), ApplyResult::Done { .. }) {
-            store.propose_as_leader(audited("apply_recommendation", key.1, change)).await?;
+        let trial = Proposal {
+            at: now,
+            request: None,
+            command: Command::Council(change.clone()),
+        };
+        if matches!(
+            State::clone(&state).apply(state.index + 1, trial),
+            ApplyResult::Done { .. }
+        ) {
+            store
+                .propose_as_leader(audited("apply_recommendation", key.1, change))
+                .await?;
         }
     }
     Ok(())
@@ -158,6 +239,17 @@ fn audited(operation: &str, id: u64, change: CouncilChange) -> Command {
     let principal = COUNCIL_NAME.to_owned();
     let operation = operation.to_owned();
     let object = format!("/v1/recommendations/{id}");
-    let by = Actor { principal, by: None, address: "leader".to_owned(), operation, object, request: String::new(), trace: None };
-    Command::Audited { actor: Box::new(by), command: Box::new(Command::Council(change)) }
+    let by = Actor {
+        principal,
+        by: None,
+        address: "leader".to_owned(),
+        operation,
+        object,
+        request: String::new(),
+        trace: None,
+    };
+    Command::Audited {
+        actor: Box::new(by),
+        command: Box::new(Command::Council(change)),
+    }
 }

@@ -19,7 +19,11 @@ pub struct MembershipTask<M: Machine> {
 
 impl<M: Machine> MembershipTask<M> {
     pub fn new(node: RaftNode<M>) -> Self {
-        MembershipTask { node, tenure: None, last_error: None }
+        MembershipTask {
+            node,
+            tenure: None,
+            last_error: None,
+        }
     }
 }
 
@@ -63,16 +67,32 @@ impl<M: Machine> LeaderTask for MembershipTask<M> {
     }
 }
 
-async fn execute_step<M: Machine>(store: &Store, node: &RaftNode<M>, state: &State, step: &Step) -> Result<(), String> {
+async fn execute_step<M: Machine>(
+    store: &Store,
+    node: &RaftNode<M>,
+    state: &State,
+    step: &Step,
+) -> Result<(), String> {
     let text = |e: optimus_raft::AdminError| e.to_string();
     match step {
         Step::AddLearner(id) => {
             let row = state.servers.get(id).ok_or("the server was removed")?;
-            node.start_learner(*id, &row.address).await.map(drop).map_err(text)
+            node.start_learner(*id, &row.address)
+                .await
+                .map(drop)
+                .map_err(text)
         }
         Step::RemoveLearner(id) => node.remove_learner(*id).await.map(drop).map_err(text),
-        Step::SetVoters(voters) => node.change_voters(voters.clone()).await.map(drop).map_err(text),
-        Step::HandOver => node.transfer_leader(None).await.map(drop).map_err(|e| e.to_string()),
+        Step::SetVoters(voters) => node
+            .change_voters(voters.clone())
+            .await
+            .map(drop)
+            .map_err(text),
+        Step::HandOver => node
+            .transfer_leader(None)
+            .await
+            .map(drop)
+            .map_err(|e| e.to_string()),
         Step::RaiseVersion(to) => propose(store, Command::RaiseVersion { to: *to }).await,
         Step::RemoveServer(id) => propose(store, Command::RemoveServer { id: *id }).await,
         Step::ForgetServer(id) => propose(store, Command::ForgetServer { id: *id }).await,

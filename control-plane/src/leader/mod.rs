@@ -60,32 +60,61 @@ type StartLoop = dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sy
 /// Returns the loop of every leader task in this crate.
 pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
     let mut loops = vec![
-        LeaderLoop::new(deps, |d| reconcile::ReconcileTask::new(d.store.clone(), Some(d.agents.clone()))),
-        LeaderLoop::new(deps, |d| builds::BuildTask::new(d.agents.clone(), d.identity.clone())),
-        LeaderLoop::new(deps, |d| backups::BackupRunTask::new(d.agents.clone(), d.backup_keys.clone())),
-        LeaderLoop::new(deps, |d| backups::wal::WalTask::new(d.agents.clone(), d.backup_keys.clone())),
-        LeaderLoop::new(deps, |d| webhooks::WebhookTask::new(d.webhooks.clone(), d.breakers.clone())),
-        LeaderLoop::new(deps, |d| notifications::NotificationTask::new(d.webhooks.clone())),
-        LeaderLoop::new(deps, |d| council::CouncilTask::new(d.agents.clone(), d.telemetry.clone())),
+        LeaderLoop::new(deps, |d| {
+            reconcile::ReconcileTask::new(d.store.clone(), Some(d.agents.clone()))
+        }),
+        LeaderLoop::new(deps, |d| {
+            builds::BuildTask::new(d.agents.clone(), d.identity.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
+            backups::BackupRunTask::new(d.agents.clone(), d.backup_keys.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
+            backups::wal::WalTask::new(d.agents.clone(), d.backup_keys.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
+            webhooks::WebhookTask::new(d.webhooks.clone(), d.breakers.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
+            notifications::NotificationTask::new(d.webhooks.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
+            council::CouncilTask::new(d.agents.clone(), d.telemetry.clone())
+        }),
         LeaderLoop::new(deps, |d| acme::AcmeTask::new(d.identity.clone())),
         LeaderLoop::new(deps, |d| autoscale::AutoscaleTask::new(d.telemetry.clone())),
         LeaderLoop::new(deps, |d| alerts::AlertTask::new(d.telemetry.clone())),
         LeaderLoop::new(deps, |_| ca_rotation::CaRotationTask::default()),
         LeaderLoop::new(deps, |d| membership::MembershipTask::new(d.raft.clone())),
     ];
-    loops.extend(deps.exports.clone().map(|schedule| LeaderLoop::new(deps, move |_| exports::ExportTask(schedule.clone()))));
+    loops.extend(
+        deps.exports
+            .clone()
+            .map(|schedule| LeaderLoop::new(deps, move |_| exports::ExportTask(schedule.clone()))),
+    );
     loops
 }
 
 impl LeaderLoop {
-    fn new<T: LeaderTask>(deps: &LeaderDeps, create: impl Fn(&LeaderDeps) -> T + Send + Sync + 'static) -> Self {
+    fn new<T: LeaderTask>(
+        deps: &LeaderDeps,
+        create: impl Fn(&LeaderDeps) -> T + Send + Sync + 'static,
+    ) -> Self {
         let deps = deps.clone();
         Self::from_fn(deps.store.clone(), move || create(&deps))
     }
 
     /// Creates the loop of a task. `create` is called at each start of the loop.
-    pub fn from_fn<T: LeaderTask>(store: Store, create: impl Fn() -> T + Send + Sync + 'static) -> Self {
-        LeaderLoop { name: T::NAME, start: Arc::new(move |shutdown| Box::pin(driver::run(store.clone(), create(), shutdown))) }
+    pub fn from_fn<T: LeaderTask>(
+        store: Store,
+        create: impl Fn() -> T + Send + Sync + 'static,
+    ) -> Self {
+        LeaderLoop {
+            name: T::NAME,
+            start: Arc::new(move |shutdown| {
+                Box::pin(driver::run(store.clone(), create(), shutdown))
+            }),
+        }
     }
 
     /// Runs a new instance of the task until `shutdown`. Call it again to restart the task after a panic.

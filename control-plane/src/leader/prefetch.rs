@@ -38,8 +38,17 @@ pub struct Prefetcher {
 impl Prefetcher {
     /// Without `agents`, nothing is prefetched, and replicas fetch when they start.
     pub fn new(store: Store, agents: Option<Arc<dyn AgentCalls>>) -> Self {
-        let findings = LeaderObservations { fetched: agents.is_some().then(BTreeMap::new), ..LeaderObservations::default() };
-        Prefetcher { store, agents, observations: findings, attempts: BTreeMap::new(), tasks: JoinSet::new() }
+        let findings = LeaderObservations {
+            fetched: agents.is_some().then(BTreeMap::new),
+            ..LeaderObservations::default()
+        };
+        Prefetcher {
+            store,
+            agents,
+            observations: findings,
+            attempts: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
     }
 
     pub fn observations(&self) -> &LeaderObservations {
@@ -48,20 +57,36 @@ impl Prefetcher {
 
     /// Starts the wanted prefetches that are not yet in progress, and forgets finished deployments.
     pub fn request(&mut self, state: &State, wanted: Vec<PrefetchTask>) {
-        let is_active = |key: &Key| state.deployments.get(&key.0).is_some_and(|d| !d.prepared && !d.phase.is_final());
+        let is_active = |key: &Key| {
+            state
+                .deployments
+                .get(&key.0)
+                .is_some_and(|d| !d.prepared && !d.phase.is_final())
+        };
         self.attempts.retain(|key, _| is_active(key));
-        self.observations.fetched.iter_mut().for_each(|fetched| fetched.retain(|key, _| is_active(key)));
+        self.observations
+            .fetched
+            .iter_mut()
+            .for_each(|fetched| fetched.retain(|key, _| is_active(key)));
         for PrefetchTask { deployment, node } in wanted {
             let key = (deployment, node);
-            let spec = state.deployments.get(&deployment).and_then(|d| state.release(&d.key, d.release)).map(|r| r.spec.clone());
-            let Some(spec) = spec.filter(|_| !self.attempts.contains_key(&key)) else { continue };
+            let spec = state
+                .deployments
+                .get(&deployment)
+                .and_then(|d| state.release(&d.key, d.release))
+                .map(|r| r.spec.clone());
+            let Some(spec) = spec.filter(|_| !self.attempts.contains_key(&key)) else {
+                continue;
+            };
             self.attempts.insert(key, 0);
             self.spawn(key, spec, Duration::ZERO);
         }
     }
 
     fn spawn(&mut self, key: Key, spec: Arc<WorkloadSpec>, after: Duration) {
-        let Some(agents) = self.agents.clone() else { return };
+        let Some(agents) = self.agents.clone() else {
+            return;
+        };
         let clock = self.store.env.clock.clone();
         self.tasks.spawn(async move {
             if !after.is_zero() {
@@ -78,10 +103,14 @@ impl Prefetcher {
 
     /// Records the result of a prefetch, and retries a refused one.
     pub fn record(&mut self, (key, result): PrefetchOutput) {
-        let Some(tries) = self.attempts.get_mut(&key) else { return }; // the result is no longer needed
+        let Some(tries) = self.attempts.get_mut(&key) else {
+            return;
+        }; // the result is no longer needed
         *tries += 1;
         let outcome = match result {
-            Err(AgentCallError::Refused(why)) if *tries >= MAX_ATTEMPTS => PrefetchResult::Failed(why),
+            Err(AgentCallError::Refused(why)) if *tries >= MAX_ATTEMPTS => {
+                PrefetchResult::Failed(why)
+            }
             Err(AgentCallError::Refused(why)) => {
                 let state = self.store.state();
                 let row = state.deployments.get(&key.0);
@@ -93,6 +122,9 @@ impl Prefetcher {
             // Do not wait for an unreachable node: its replicas fetch when they start.
             Ok(()) | Err(_) => PrefetchResult::Done,
         };
-        self.observations.fetched.iter_mut().for_each(|fetched| drop(fetched.insert(key, outcome.clone())));
+        self.observations
+            .fetched
+            .iter_mut()
+            .for_each(|fetched| drop(fetched.insert(key, outcome.clone())));
     }
 }

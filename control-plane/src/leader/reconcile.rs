@@ -43,13 +43,19 @@ pub struct ReconcileTask {
 impl ReconcileTask {
     /// `agents` is used to prefetch the images and artifacts of new releases.
     pub fn new(store: Store, agents: Option<Arc<dyn AgentCalls>>) -> Self {
-        ReconcileTask { prefetcher: Prefetcher::new(store, agents), progress: LoopState::default(), ineffective_plans: 0 }
+        ReconcileTask {
+            prefetcher: Prefetcher::new(store, agents),
+            progress: LoopState::default(),
+            ineffective_plans: 0,
+        }
     }
 }
 
 impl LeaderTask for ReconcileTask {
     const NAME: &'static str = "leader";
-    const WAKE: Wake = Wake::StateChange { coalesce: Duration::ZERO };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: Duration::ZERO,
+    };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
     type Job = PrefetchOutput;
 
@@ -57,14 +63,22 @@ impl LeaderTask for ReconcileTask {
         match reconcile_pass(store, &mut self.prefetcher, &mut self.progress).await {
             Ok(PassOutcome::WakeAt(wake_at)) => {
                 self.ineffective_plans = 0;
-                NextPass::by_deadline(wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+                NextPass::by_deadline(
+                    wake_at,
+                    store.env.clock.now(),
+                    MIN_POLL_INTERVAL,
+                    MAX_POLL_INTERVAL,
+                )
             }
             Ok(PassOutcome::Ineffective) => {
                 self.ineffective_plans += 1;
                 if self.ineffective_plans < MAX_INEFFECTIVE_PLANS {
                     return NextPass::NOW; // the state changed meanwhile
                 }
-                tracing::error!(plans = self.ineffective_plans, "committed plans have no effect; pausing the reconcile loop");
+                tracing::error!(
+                    plans = self.ineffective_plans,
+                    "committed plans have no effect; pausing the reconcile loop"
+                );
                 NextPass::after(MAX_POLL_INTERVAL)
             }
             Err(error) => {
@@ -116,7 +130,9 @@ impl LoopState {
     /// one of this leader. A concurrent plan could stop the replica that those plans left running.
     fn all_plans_applied(&mut self, status: &ConsensusStatus, applied: u64) -> bool {
         let existing = self.barrier.filter(|(term, _)| *term == status.term);
-        let (_, end) = *self.barrier.insert(existing.unwrap_or((status.term, status.last_log)));
+        let (_, end) = *self
+            .barrier
+            .insert(existing.unwrap_or((status.term, status.last_log)));
         applied >= end
     }
 }
@@ -133,22 +149,36 @@ impl DownNodes {
         let mut down = BTreeMap::new();
         for node in state.nodes.values().filter(|node| !node.up) {
             // A node that was up in between has a different `changed_at`, which restarts its timer.
-            let since = self.0.get(&node.id).filter(|(changed_at, _)| *changed_at == node.changed_at).map_or(now, |(_, since)| *since);
+            let since = self
+                .0
+                .get(&node.id)
+                .filter(|(changed_at, _)| *changed_at == node.changed_at)
+                .map_or(now, |(_, since)| *since);
             down.insert(node.id, (node.changed_at, since));
         }
         self.0 = down;
-        self.0.iter().filter(|(_, (_, since))| now.saturating_sub(*since) >= FENCED_AFTER).map(|(id, _)| *id).collect()
+        self.0
+            .iter()
+            .filter(|(_, (_, since))| now.saturating_sub(*since) >= FENCED_AFTER)
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
-async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &mut LoopState) -> Result<PassOutcome, ProposeError> {
+async fn reconcile_pass(
+    store: &Store,
+    prefetcher: &mut Prefetcher,
+    progress: &mut LoopState,
+) -> Result<PassOutcome, ProposeError> {
     let status = store.status();
     if !progress.all_plans_applied(&status, *store.applied().borrow()) {
         return Ok(PassOutcome::WakeAt(None)); // the next applied entry wakes the loop
     }
     if progress.has_unresolved_proposal {
         // Propose an empty plan as a barrier: once it is applied, so is any earlier proposal that a slow disk delayed.
-        store.propose_as_leader(Command::Plan(Plan::default())).await?;
+        store
+            .propose_as_leader(Command::Plan(Plan::default()))
+            .await?;
         progress.has_unresolved_proposal = false;
     }
     let state = store.state();
@@ -157,18 +187,32 @@ async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &m
     }
     let env = &store.env;
     let started_at = env.clock.monotonic();
-    let observations =
-        LeaderObservations { fenced: progress.down_nodes.fenced_nodes(&state, started_at), ..prefetcher.observations().clone() };
+    let observations = LeaderObservations {
+        fenced: progress.down_nodes.fenced_nodes(&state, started_at),
+        ..prefetcher.observations().clone()
+    };
     let decide = || {
-        reconciler::reconcile_incremental(&mut progress.workloads, &state, &observations, env.clock.now(), &mut || AllocId(env.new_id()))
+        reconciler::reconcile_incremental(
+            &mut progress.workloads,
+            &state,
+            &observations,
+            env.clock.now(),
+            &mut || AllocId(env.new_id()),
+        )
     };
     let outcome = match catch_unwind(AssertUnwindSafe(decide)) {
         Ok(outcome) => outcome,
         // In debug builds, surface the bug immediately.
         Err(panic) if cfg!(debug_assertions) => resume_unwind(panic),
         Err(_) => {
-            let about = progress.workloads.quarantine_current().map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
-            tracing::error!(about, "a reconcile decision panicked (this is a bug); continuing with the others");
+            let about = progress
+                .workloads
+                .quarantine_current()
+                .map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
+            tracing::error!(
+                about,
+                "a reconcile decision panicked (this is a bug); continuing with the others"
+            );
             return Ok(PassOutcome::Ineffective);
         }
     };
@@ -176,17 +220,26 @@ async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &m
     let mut acted = false;
     let took = env.clock.monotonic().saturating_sub(started_at);
     for command in outcome.commands {
-        acted |= matches!(store.propose_as_leader(command).await?, ApplyResult::Done { .. });
+        acted |= matches!(
+            store.propose_as_leader(command).await?,
+            ApplyResult::Done { .. }
+        );
     }
     if is_injected("plan-unchecked") {
         // Injected bug: plan again as if the last plan were unknown. The slot check that would catch this is disabled
         // too.
-        let duplicate = reconciler::reconcile_with(&state, &observations, env.clock.now(), &mut || AllocId(env.new_id()));
-        store.propose_as_leader(Command::Plan(duplicate.plan)).await?;
+        let duplicate =
+            reconciler::reconcile_with(&state, &observations, env.clock.now(), &mut || {
+                AllocId(env.new_id())
+            });
+        store
+            .propose_as_leader(Command::Plan(duplicate.plan))
+            .await?;
     }
     if !outcome.plan.is_empty() {
         // Applying the plan advances the applied index, which triggers the next pass.
-        if let ApplyResult::Unchanged { .. } = store.propose_as_leader(Command::Plan(outcome.plan)).await?
+        if let ApplyResult::Unchanged { .. } =
+            store.propose_as_leader(Command::Plan(outcome.plan)).await?
             && !acted
         {
             return Ok(PassOutcome::Ineffective);
@@ -227,19 +280,29 @@ mod tests {
     const LAST_LOG: u64 = 3;
 
     impl Consensus for LaggingConsensus {
-        fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        fn propose(
+            &self,
+            proposal: Proposal,
+        ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
             self.inner.propose(proposal)
         }
 
-        fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
-            let Some(late) = &self.late else { return self.inner.propose_as_leader(proposal) };
+        fn propose_as_leader(
+            &self,
+            proposal: Proposal,
+        ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+            let Some(late) = &self.late else {
+                return self.inner.propose_as_leader(proposal);
+            };
             let mut all = late.lock();
             all.push(proposal.clone());
             let first = all.first().filter(|_| all.len() == 2).cloned();
             let is_first = all.len() == 1;
             Box::pin(async move {
                 if is_first {
-                    return Err(ProposeError::Unknown { retry_after: Span::secs(1) });
+                    return Err(ProposeError::Unknown {
+                        retry_after: Span::secs(1),
+                    });
                 }
                 if let Some(first) = first {
                     self.inner.propose(first).await?;
@@ -256,38 +319,87 @@ mod tests {
             self.inner.applied()
         }
 
-        fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
+        fn linearizable(
+            &self,
+        ) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
             self.inner.linearizable()
         }
 
         fn status(&self) -> ConsensusStatus {
             let status = self.inner.status();
-            ConsensusStatus { last_log: self.last_log.max(status.last_log), ..status }
+            ConsensusStatus {
+                last_log: self.last_log.max(status.last_log),
+                ..status
+            }
         }
     }
 
     #[tokio::test]
     async fn new_leader_waits_until_the_previous_leaders_entries_are_applied() {
-        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: LAST_LOG, late: None }));
+        let store = memory_store(HostEnv::new()).wrapped(|inner| {
+            Arc::new(LaggingConsensus {
+                inner,
+                last_log: LAST_LOG,
+                late: None,
+            })
+        });
         let mut prefetcher = Prefetcher::new(store.clone(), None);
         let mut progress = LoopState::default();
         // Creates immediate work: a rebalance is due as soon as this is set.
-        store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
+        store
+            .propose(Command::SetRebalance {
+                automatic: true,
+                moves: 1,
+                every: Span::secs(1),
+            })
+            .await
+            .unwrap();
         for index in 1..LAST_LOG {
-            reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
-            assert_eq!(store.state().index, index, "nothing must be proposed before earlier entries are applied");
-            store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
+            reconcile_pass(&store, &mut prefetcher, &mut progress)
+                .await
+                .unwrap();
+            assert_eq!(
+                store.state().index,
+                index,
+                "nothing must be proposed before earlier entries are applied"
+            );
+            store
+                .propose(Command::AckEvents {
+                    subscriber: "root/test".to_owned(),
+                    seq: 0,
+                })
+                .await
+                .unwrap();
         }
-        reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
-        assert_eq!(store.state().index, LAST_LOG + 1, "the due rebalance must be proposed");
+        reconcile_pass(&store, &mut prefetcher, &mut progress)
+            .await
+            .unwrap();
+        assert_eq!(
+            store.state().index,
+            LAST_LOG + 1,
+            "the due rebalance must be proposed"
+        );
     }
 
     #[tokio::test]
     async fn timed_out_proposal_is_not_repeated_while_it_may_be_in_flight() {
         let proposed: Arc<Mutex<Vec<Proposal>>> = Arc::default();
         let late = Some(proposed.clone());
-        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: 0, late }));
-        store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(3600) }).await.unwrap();
+        let store = memory_store(HostEnv::new()).wrapped(|inner| {
+            Arc::new(LaggingConsensus {
+                inner,
+                last_log: 0,
+                late,
+            })
+        });
+        store
+            .propose(Command::SetRebalance {
+                automatic: true,
+                moves: 1,
+                every: Span::secs(3600),
+            })
+            .await
+            .unwrap();
         let end = CancellationToken::new();
         let mut applied = store.applied();
         tokio::select! {
@@ -295,7 +407,11 @@ mod tests {
             // Wait for the delayed proposal and the one after it.
             progress = applied.wait_for(|index| *index >= 3) => drop(progress.unwrap()),
         }
-        let decided = proposed.lock().iter().filter(|p| matches!(p.command, Command::Rebalance { .. })).count();
+        let decided = proposed
+            .lock()
+            .iter()
+            .filter(|p| matches!(p.command, Command::Rebalance { .. }))
+            .count();
         assert_eq!(decided, 1);
     }
 }

@@ -88,20 +88,32 @@ struct ProposalTime {
 
 /// Returns when a command was proposed, or `None` if the bytes are not a command.
 pub(crate) fn time_of(command: &[u8]) -> Option<Timestamp> {
-    codec::from_msgpack_lenient::<ProposalTime>(command).ok().map(|c| c.at)
+    codec::from_msgpack_lenient::<ProposalTime>(command)
+        .ok()
+        .map(|c| c.at)
 }
 
 /// Earliest and latest time of the commands of `entries`.
 pub(crate) fn times_of(entries: &[LogEntry]) -> Option<(Timestamp, Timestamp)> {
-    let mut times = entries.iter().flat_map(|e| &e.commands).filter_map(|c| time_of(c));
+    let mut times = entries
+        .iter()
+        .flat_map(|e| &e.commands)
+        .filter_map(|c| time_of(c));
     let first = times.next()?;
     Some(times.fold((first, first), |(min, max), at| (min.min(at), max.max(at))))
 }
 
 /// Encodes and encrypts a segment.
-pub(crate) fn seal(encryption_key: &EncryptionKey, head: &ArchiveSegmentHeader, entries: &[LogEntry]) -> Result<Vec<u8>, CryptError> {
-    let stored =
-        |e: &LogEntry| StoredEntry { term: e.term, index: e.index, commands: e.commands.iter().map(|c| RawCommand(c.to_vec())).collect() };
+pub(crate) fn seal(
+    encryption_key: &EncryptionKey,
+    head: &ArchiveSegmentHeader,
+    entries: &[LogEntry],
+) -> Result<Vec<u8>, CryptError> {
+    let stored = |e: &LogEntry| StoredEntry {
+        term: e.term,
+        index: e.index,
+        commands: e.commands.iter().map(|c| RawCommand(c.to_vec())).collect(),
+    };
     let content = codec::to_msgpack(&entries.iter().map(stored).collect::<Vec<_>>());
     file_format::write(Vec::new(), encryption_key, SEGMENT, head, &content)
 }
@@ -110,9 +122,13 @@ pub(crate) fn seal(encryption_key: &EncryptionKey, head: &ArchiveSegmentHeader, 
 ///
 /// # Errors
 /// [`ReadError`] if the file is not exactly as it was written.
-pub fn read_segment(path: &Path, key: &DecryptionKey) -> Result<(ArchiveSegmentHeader, Vec<LogEntry>), ReadError> {
+pub fn read_segment(
+    path: &Path,
+    key: &DecryptionKey,
+) -> Result<(ArchiveSegmentHeader, Vec<LogEntry>), ReadError> {
     let file = fs::File::open(path).map_err(ReadError::Open)?;
-    let (head, content): (ArchiveSegmentHeader, _) = file_format::read(BufReader::with_capacity(64 << 10, file), key, SEGMENT)?;
+    let (head, content): (ArchiveSegmentHeader, _) =
+        file_format::read(BufReader::with_capacity(64 << 10, file), key, SEGMENT)?;
     let stored: Vec<StoredEntry> = codec::from_msgpack(&content).map_err(ReadError::Entries)?;
     let indexes = stored.iter().map(|e| e.index);
     if head.to < head.from || !indexes.eq(head.from..=head.to) {
@@ -121,8 +137,11 @@ pub fn read_segment(path: &Path, key: &DecryptionKey) -> Result<(ArchiveSegmentH
             head.from, head.to
         )));
     }
-    let entry =
-        |e: StoredEntry| LogEntry { term: e.term, index: e.index, commands: e.commands.into_iter().map(|p| Bytes::from(p.0)).collect() };
+    let entry = |e: StoredEntry| LogEntry {
+        term: e.term,
+        index: e.index,
+        commands: e.commands.into_iter().map(|p| Bytes::from(p.0)).collect(),
+    };
     Ok((head, stored.into_iter().map(entry).collect()))
 }
 
@@ -141,10 +160,16 @@ impl ArchiveFile {
         let stem = name.strip_suffix(SUFFIX)?;
         if let Some(base) = stem.strip_prefix("base-") {
             let (index, at) = base.split_once('-')?;
-            return Some(Self::Base { index: digits(index)?, at: Timestamp(digits(at)?) });
+            return Some(Self::Base {
+                index: digits(index)?,
+                at: Timestamp(digits(at)?),
+            });
         }
         let (from, to) = stem.strip_prefix("segment-")?.split_once('-')?;
-        Some(Self::Segment { from: digits(from)?, to: digits(to)? })
+        Some(Self::Segment {
+            from: digits(from)?,
+            to: digits(to)?,
+        })
     }
 
     pub fn name(self) -> String {
@@ -183,9 +208,18 @@ pub enum ArchiveError {
         source: ReadError,
     },
     #[error("the header of {} declares entries {from} to {to} of server {server}, which does not match the file name", path.display())]
-    Name { path: PathBuf, from: u64, to: u64, server: u64 },
+    Name {
+        path: PathBuf,
+        from: u64,
+        to: u64,
+        server: u64,
+    },
     #[error("{} belongs to cluster {found}, expected {expected}", path.display())]
-    Cluster { path: PathBuf, found: ClusterId, expected: ClusterId },
+    Cluster {
+        path: PathBuf,
+        found: ClusterId,
+        expected: ClusterId,
+    },
     #[error("the archive has a gap: entries {from} to {to} are missing; the latest index that can be restored without them is {}", from - 1)]
     Gap { from: u64, to: u64 },
     #[error("the archive's hash chain is broken: the file before {} is missing or was replaced", path.display())]
@@ -214,7 +248,12 @@ pub(crate) fn merged_segments(files: &[ArchiveFile]) -> Vec<ArchiveFile> {
             is_covered
         }
     };
-    files.iter().rev().copied().filter(|file| is_merged(file)).collect()
+    files
+        .iter()
+        .rev()
+        .copied()
+        .filter(|file| is_merged(file))
+        .collect()
 }
 
 /// A segment file and its predecessor in the chain.
@@ -267,7 +306,9 @@ impl Archive {
             }
         }
         // Longer segments first, so that another server's shorter segment is compared instead of leaving a gap.
-        segments.sort_by(|a, b| (a.from, Reverse(a.to), &a.path).cmp(&(b.from, Reverse(b.to), &b.path)));
+        segments.sort_by(|a, b| {
+            (a.from, Reverse(a.to), &a.path).cmp(&(b.from, Reverse(b.to), &b.path))
+        });
         Ok(Self { segments, cluster })
     }
 
@@ -289,10 +330,17 @@ impl Archive {
         let mut hashes: BTreeMap<u64, [u8; 32]> = BTreeMap::new();
         for listed in self.segments.iter().filter(|s| s.to > after) {
             if reached >= upto {
-                return Ok(WalkOutcome { reached, stopped: true });
+                return Ok(WalkOutcome {
+                    reached,
+                    stopped: true,
+                });
             }
             if listed.from > reached + 1 {
-                return Err(ArchiveError::Gap { from: reached + 1, to: listed.from - 1 }.into());
+                return Err(ArchiveError::Gap {
+                    from: reached + 1,
+                    to: listed.from - 1,
+                }
+                .into());
             }
             hashes = hashes.split_off(&listed.from);
             for entry in self.load(listed, key)? {
@@ -302,33 +350,63 @@ impl Archive {
                 let hash = hash_of(&entry);
                 if entry.index <= reached {
                     if hashes.get(&entry.index).is_some_and(|known| *known != hash) {
-                        return Err(ArchiveError::Differs { path: listed.path.clone(), index: entry.index }.into());
+                        return Err(ArchiveError::Differs {
+                            path: listed.path.clone(),
+                            index: entry.index,
+                        }
+                        .into());
                     }
                     continue;
                 }
                 let index = entry.index;
                 if index > upto || !wants(entry)? {
-                    return Ok(WalkOutcome { reached, stopped: true });
+                    return Ok(WalkOutcome {
+                        reached,
+                        stopped: true,
+                    });
                 }
                 hashes.insert(index, hash);
                 reached = index;
             }
         }
-        Ok(WalkOutcome { reached, stopped: false })
+        Ok(WalkOutcome {
+            reached,
+            stopped: false,
+        })
     }
 
-    fn load(&self, listed: &ListedSegment, key: &DecryptionKey) -> Result<Vec<LogEntry>, ArchiveError> {
+    fn load(
+        &self,
+        listed: &ListedSegment,
+        key: &DecryptionKey,
+    ) -> Result<Vec<LogEntry>, ArchiveError> {
         let path = || listed.path.clone();
-        let (head, entries) = read_segment(&listed.path, key).map_err(|source| ArchiveError::Segment { path: path(), source })?;
+        let (head, entries) =
+            read_segment(&listed.path, key).map_err(|source| ArchiveError::Segment {
+                path: path(),
+                source,
+            })?;
         if (head.server, head.from, head.to) != (listed.server, listed.from, listed.to) {
-            return Err(ArchiveError::Name { path: path(), from: head.from, to: head.to, server: head.server });
+            return Err(ArchiveError::Name {
+                path: path(),
+                from: head.from,
+                to: head.to,
+                server: head.server,
+            });
         }
         if head.cluster != self.cluster {
-            return Err(ArchiveError::Cluster { path: path(), found: head.cluster, expected: self.cluster });
+            return Err(ArchiveError::Cluster {
+                path: path(),
+                found: head.cluster,
+                expected: self.cluster,
+            });
         }
         // A directory's first file has no predecessor once older files have been pruned.
         if let Some(predecessor_path) = &listed.predecessor {
-            let hash = hash_file(predecessor_path).map_err(|source| ArchiveError::List { path: predecessor_path.clone(), source })?;
+            let hash = hash_file(predecessor_path).map_err(|source| ArchiveError::List {
+                path: predecessor_path.clone(),
+                source,
+            })?;
             if hash != head.previous {
                 return Err(ArchiveError::Chain { path: path() });
             }
@@ -378,24 +456,35 @@ pub fn server_dir(dir: &Path, server: u64) -> PathBuf {
 }
 
 fn server_of(dir: &Path) -> Option<u64> {
-    dir.file_name()?.to_str()?.strip_prefix("server-")?.parse().ok()
+    dir.file_name()?
+        .to_str()?
+        .strip_prefix("server-")?
+        .parse()
+        .ok()
 }
 
 fn entries(dir: &Path) -> Result<Vec<PathBuf>, ArchiveError> {
-    let failed = |source| ArchiveError::List { path: dir.to_owned(), source };
+    let failed = |source| ArchiveError::List {
+        path: dir.to_owned(),
+        source,
+    };
     let mut all = Vec::new();
     for entry in fs::read_dir(dir).map_err(failed)? {
         all.push(entry.map_err(failed)?.path());
         if all.len() > FILES_MAX {
-            return Err(ArchiveError::TooMany { path: dir.to_owned() });
+            return Err(ArchiveError::TooMany {
+                path: dir.to_owned(),
+            });
         }
     }
     Ok(all)
 }
 
 fn list(dir: &Path, server: u64, into: &mut Vec<ListedSegment>) -> Result<(), ArchiveError> {
-    let named = |path: PathBuf| ArchiveFile::parse(path.file_name()?.to_str()?).map(|named| (named, path));
-    let mut files: Vec<(ArchiveFile, PathBuf)> = entries(dir)?.into_iter().filter_map(named).collect();
+    let named =
+        |path: PathBuf| ArchiveFile::parse(path.file_name()?.to_str()?).map(|named| (named, path));
+    let mut files: Vec<(ArchiveFile, PathBuf)> =
+        entries(dir)?.into_iter().filter_map(named).collect();
     files.sort_by_key(|(named, _)| write_order(named));
     let merged = merged_segments(&files.iter().map(|(named, _)| *named).collect::<Vec<_>>());
     files.retain(|(named, _)| !merged.contains(named));
@@ -403,8 +492,17 @@ fn list(dir: &Path, server: u64, into: &mut Vec<ListedSegment>) -> Result<(), Ar
     for (named, path) in files {
         if let ArchiveFile::Segment { from, to } = named {
             // If indexes are missing, skip the chain check and report a gap instead, unless another server has them.
-            let written_after = previous_file.take().filter(|(end, _)| end + 1 == from).map(|(_, path)| path);
-            into.push(ListedSegment { server, from, to, path: path.clone(), predecessor: written_after });
+            let written_after = previous_file
+                .take()
+                .filter(|(end, _)| end + 1 == from)
+                .map(|(_, path)| path);
+            into.push(ListedSegment {
+                server,
+                from,
+                to,
+                path: path.clone(),
+                predecessor: written_after,
+            });
         }
         previous_file = Some((named.end(), path));
     }

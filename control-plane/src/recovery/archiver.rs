@@ -52,7 +52,9 @@ pub struct ArchiveOptions {
 pub enum ArchiverError {
     #[error("failed to read the archive")]
     Read(#[source] std::io::Error),
-    #[error("the archive belongs to another cluster ({found}); use a separate directory for each cluster")]
+    #[error(
+        "the archive belongs to another cluster ({found}); use a separate directory for each cluster"
+    )]
     Foreign { found: String },
     #[error(transparent)]
     Put(#[from] WriteFileError),
@@ -104,7 +106,11 @@ impl PendingEntries {
         if !self.has_unwritten() {
             self.since = now;
         }
-        self.bytes += read.iter().flat_map(|entry| &entry.commands).map(|command| command.len() + 16).sum::<usize>();
+        self.bytes += read
+            .iter()
+            .flat_map(|entry| &entry.commands)
+            .map(|command| command.len() + 16)
+            .sum::<usize>();
         self.entries.extend(read);
     }
 }
@@ -183,29 +189,41 @@ impl Archiver {
     /// Reads new entries and writes those that are due. Returns the time until the next write is due, or `None` if
     /// nothing is pending.
     pub(super) async fn step(&mut self, is_final: bool) -> Result<Option<Duration>, ArchiverError> {
-        let Some(cluster) = self.store.state().cluster.as_ref().map(|c| c.id) else { return Ok(None) };
+        let Some(cluster) = self.store.state().cluster.as_ref().map(|c| c.id) else {
+            return Ok(None);
+        };
         if self.chain.is_none() {
             self.chain = self.open(cluster).await?;
         }
         while self.chain.is_none() || !self.read(u64::MAX).await? {
             if let Some(tip) = self.chain {
-                tracing::warn!(after = tip.end, "the log was purged before it was archived; starting a new archive chain");
+                tracing::warn!(
+                    after = tip.end,
+                    "the log was purged before it was archived; starting a new archive chain"
+                );
             }
             self.write_base(cluster).await?;
         }
         let now = self.store.env.clock.monotonic();
-        let is_due = |since: Duration, after: Duration| is_final || now.saturating_sub(since) >= after;
+        let is_due =
+            |since: Duration, after: Duration| is_final || now.saturating_sub(since) >= after;
         if !self.pending.entries.is_empty() && is_due(self.pending.opened, SEGMENT_AGE) {
             self.merge().await?;
         } else if self.pending.has_unwritten() && is_due(self.pending.since, WRITE_AFTER) {
             self.write().await?;
         }
         let wall_now = self.store.env.clock.now();
-        if self.chain.is_some_and(|tip| tip.has_segments && wall_now.since(tip.base) >= BASE_EVERY) {
+        if self
+            .chain
+            .is_some_and(|tip| tip.has_segments && wall_now.since(tip.base) >= BASE_EVERY)
+        {
             self.write_base(cluster).await?;
             self.prune(wall_now).await?;
         }
-        Ok(self.pending.has_unwritten().then(|| WRITE_AFTER.saturating_sub(now.saturating_sub(self.pending.since))))
+        Ok(self
+            .pending
+            .has_unwritten()
+            .then(|| WRITE_AFTER.saturating_sub(now.saturating_sub(self.pending.since))))
     }
 
     /// Reads further entries up to `upto`. Returns false if the log was purged past the next entry.
@@ -236,11 +254,26 @@ impl Archiver {
         let found = self.on_disk(move |disk| {
             file_format::remove_temp_files(disk)?;
             let names = disk.list()?;
-            let foreign = names.iter().find(|n| n.starts_with("cluster-") && **n != marker).cloned();
-            let mut files: Vec<ArchiveFile> = names.iter().filter_map(|n| ArchiveFile::parse(n)).collect();
+            let foreign = names
+                .iter()
+                .find(|n| n.starts_with("cluster-") && **n != marker)
+                .cloned();
+            let mut files: Vec<ArchiveFile> =
+                names.iter().filter_map(|n| ArchiveFile::parse(n)).collect();
             files.sort_by_key(write_order);
-            archive::merged_segments(&files).iter().try_for_each(|file| disk.remove(&file.name()))?;
-            let base = files.iter().filter_map(|f| if let ArchiveFile::Base { at, .. } = f { Some(*at) } else { None }).max();
+            archive::merged_segments(&files)
+                .iter()
+                .try_for_each(|file| disk.remove(&file.name()))?;
+            let base = files
+                .iter()
+                .filter_map(|f| {
+                    if let ArchiveFile::Base { at, .. } = f {
+                        Some(*at)
+                    } else {
+                        None
+                    }
+                })
+                .max();
             let newest = match files.last() {
                 Some(newest) => Some((*newest, hash(disk, &newest.name())?)),
                 None => None,
@@ -268,32 +301,49 @@ impl Archiver {
     /// Writes an export of the current state as a new base. The entries before it are archived first, so that restores
     /// from earlier bases can continue through it.
     pub(super) async fn write_base(&mut self, cluster: ClusterId) -> Result<(), ArchiverError> {
-        let Some((head, state)) = ExportHeader::capture(&self.store) else { return Err(ArchiverError::Lost) };
+        let Some((head, state)) = ExportHeader::capture(&self.store) else {
+            return Err(ArchiverError::Lost);
+        };
         if self.chain.is_some() {
             self.read(head.covered_index).await?; // unless already purged
             self.merge().await?;
         }
-        let archive_file = ArchiveFile::Base { index: head.covered_index, at: head.taken_at };
+        let archive_file = ArchiveFile::Base {
+            index: head.covered_index,
+            at: head.taken_at,
+        };
         let lock = self.encryption_key.clone();
         let base = head.taken_at;
         let end = head.covered_index;
         let hash = self
             .on_disk(move |disk| {
-                let put = file_format::write_atomic(disk, &archive_file.name(), |out| export::write(out, &lock, &head, &state).map(drop));
+                let put = file_format::write_atomic(disk, &archive_file.name(), |out| {
+                    export::write(out, &lock, &head, &state).map(drop)
+                });
                 Ok(put.map(|()| hash(disk, &archive_file.name())))
             })
             .await??
             .map_err(ArchiverError::Read)?;
         self.metrics.record_write(self.store.env.clock.now(), end);
-        self.chain = Some(ChainTip { cluster, end, hash, base, has_segments: false });
+        self.chain = Some(ChainTip {
+            cluster,
+            end,
+            hash,
+            base,
+            has_segments: false,
+        });
         Ok(())
     }
 
     /// Writes the unwritten entries as a small segment, which is merged later.
     async fn write(&mut self) -> Result<(), ArchiverError> {
-        let Some(ChainTip { hash: previous, .. }) = self.chain else { return Ok(()) };
+        let Some(ChainTip { hash: previous, .. }) = self.chain else {
+            return Ok(());
+        };
         let new = self.pending.entries[self.pending.written..].to_vec();
-        let Some(archive_file) = self.write_segment(new, previous).await? else { return Ok(()) };
+        let Some(archive_file) = self.write_segment(new, previous).await? else {
+            return Ok(());
+        };
         if self.pending.segments.is_empty() {
             self.pending.previous_hash = previous;
         }
@@ -304,38 +354,77 @@ impl Archiver {
 
     /// Merges all pending entries into one segment.
     async fn merge(&mut self) -> Result<(), ArchiverError> {
-        let Some(ChainTip { hash, .. }) = self.chain else { return Ok(()) };
-        let PendingEntries { entries, written, segments, previous_hash: before, .. } = std::mem::take(&mut self.pending);
+        let Some(ChainTip { hash, .. }) = self.chain else {
+            return Ok(());
+        };
+        let PendingEntries {
+            entries,
+            written,
+            segments,
+            previous_hash: before,
+            ..
+        } = std::mem::take(&mut self.pending);
         if segments.len() == 1 && written == entries.len() {
             return Ok(()); // already a single segment
         }
-        if self.write_segment(entries, if segments.is_empty() { hash } else { before }).await?.is_none() {
+        if self
+            .write_segment(entries, if segments.is_empty() { hash } else { before })
+            .await?
+            .is_none()
+        {
             return Ok(());
         }
         let before = std::mem::replace(&mut self.superseded, segments);
-        self.on_disk(move |disk| before.iter().try_for_each(|archive_file| disk.remove(&archive_file.name()))).await
+        self.on_disk(move |disk| {
+            before
+                .iter()
+                .try_for_each(|archive_file| disk.remove(&archive_file.name()))
+        })
+        .await
     }
 
     /// Writes a segment, which becomes the tip of the chain.
-    async fn write_segment(&mut self, entries: Vec<LogEntry>, previous: [u8; 32]) -> Result<Option<ArchiveFile>, ArchiverError> {
-        let (Some(tip), Some(first), Some(last)) = (self.chain, entries.first(), entries.last()) else { return Ok(None) };
+    async fn write_segment(
+        &mut self,
+        entries: Vec<LogEntry>,
+        previous: [u8; 32],
+    ) -> Result<Option<ArchiveFile>, ArchiverError> {
+        let (Some(tip), Some(first), Some(last)) = (self.chain, entries.first(), entries.last())
+        else {
+            return Ok(None);
+        };
         let from = first.index;
         let to = last.index;
-        let head =
-            ArchiveSegmentHeader { cluster: tip.cluster, server: self.node.id(), from, to, times: archive::times_of(&entries), previous };
+        let head = ArchiveSegmentHeader {
+            cluster: tip.cluster,
+            server: self.node.id(),
+            from,
+            to,
+            times: archive::times_of(&entries),
+            previous,
+        };
         let lock = self.encryption_key.clone();
         let archive_file = ArchiveFile::Segment { from, to };
         let hash = self
             .on_disk(move |disk| {
-                Ok(file_format::write_atomic(disk, &archive_file.name(), |mut out| {
-                    use std::io::Write as _;
-                    let bytes = archive::seal(&lock, &head, &entries)?;
-                    out.write_all(&bytes).map_err(super::CryptError::write)?;
-                    Ok(*blake3::hash(&bytes).as_bytes())
-                }))
+                Ok(file_format::write_atomic(
+                    disk,
+                    &archive_file.name(),
+                    |mut out| {
+                        use std::io::Write as _;
+                        let bytes = archive::seal(&lock, &head, &entries)?;
+                        out.write_all(&bytes).map_err(super::CryptError::write)?;
+                        Ok(*blake3::hash(&bytes).as_bytes())
+                    },
+                ))
             })
             .await??;
-        self.chain = Some(ChainTip { end: to, hash, has_segments: true, ..tip });
+        self.chain = Some(ChainTip {
+            end: to,
+            hash,
+            has_segments: true,
+            ..tip
+        });
         self.metrics.record_write(self.store.env.clock.now(), to);
         Ok(Some(archive_file))
     }
@@ -360,7 +449,9 @@ impl Archiver {
         work: impl FnOnce(&dyn Disk) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, ArchiverError> {
         let disk = self.disk.clone();
-        let done = tokio::task::spawn_blocking(move || work(&*disk)).await.map_err(|_| ArchiverError::Lost)?;
+        let done = tokio::task::spawn_blocking(move || work(&*disk))
+            .await
+            .map_err(|_| ArchiverError::Lost)?;
         done.map_err(ArchiverError::Read)
     }
 }

@@ -19,7 +19,10 @@ pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = path
+        .parent()
+        .filter(|p| !p.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     std::fs::File::open(parent)?.sync_all()
 }
 
@@ -43,9 +46,15 @@ mod tests {
         exchange(&a, &b).unwrap();
         assert_eq!(fs::read_to_string(a.join("file")).unwrap(), "was b");
         assert_eq!(fs::read_to_string(b.join("file")).unwrap(), "was a");
-        assert!(rename_new(&a, &b).is_err(), "renaming onto an existing directory must fail");
+        assert!(
+            rename_new(&a, &b).is_err(),
+            "renaming onto an existing directory must fail"
+        );
         rename_new(&a, &c).unwrap();
         assert!(!a.exists() && c.exists());
-        assert!(exchange(&a, &b).is_err(), "exchanging with a missing directory must fail");
+        assert!(
+            exchange(&a, &b).is_err(),
+            "exchanging with a missing directory must fail"
+        );
     }
 }

@@ -25,12 +25,17 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 /// Error from parsing a key, encrypting or decrypting.
 #[derive(Debug, thiserror::Error)]
 pub enum CryptError {
-    #[error("a recipient or a passphrase is required: an export contains the cluster's encrypted keys and all configuration")]
+    #[error(
+        "a recipient or a passphrase is required: an export contains the cluster's encrypted keys and all configuration"
+    )]
     NoLock,
     #[error("specify recipients or a passphrase, not both")]
     TwoLocks,
     #[error("`{recipient}` is not a valid age recipient (age1...): {reason}")]
-    Recipient { recipient: String, reason: &'static str },
+    Recipient {
+        recipient: String,
+        reason: &'static str,
+    },
     #[error("{0} recipients exceed the limit of {RECIPIENTS_MAX}")]
     TooManyRecipients(usize),
     #[error("the passphrase must be {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, found {0}")]
@@ -91,15 +96,24 @@ impl EncryptionKey {
     pub fn new(recipients: &[String], passphrase: Option<String>) -> Result<Self, CryptError> {
         match (recipients, passphrase) {
             ([], None) => Err(CryptError::NoLock),
-            ([], Some(passphrase)) => check_passphrase(passphrase).map(|p| EncryptionKey(EncryptionMethod::Passphrase(p))),
+            ([], Some(passphrase)) => {
+                check_passphrase(passphrase).map(|p| EncryptionKey(EncryptionMethod::Passphrase(p)))
+            }
             (_, Some(_)) => Err(CryptError::TwoLocks),
-            (all, None) if all.len() > RECIPIENTS_MAX => Err(CryptError::TooManyRecipients(all.len())),
+            (all, None) if all.len() > RECIPIENTS_MAX => {
+                Err(CryptError::TooManyRecipients(all.len()))
+            }
             (all, None) => {
                 let parse = |text: &String| {
                     let recipient = text.trim().to_owned();
-                    recipient.parse().map_err(|reason| CryptError::Recipient { recipient, reason })
+                    recipient
+                        .parse()
+                        .map_err(|reason| CryptError::Recipient { recipient, reason })
                 };
-                all.iter().map(parse).collect::<Result<_, _>>().map(|all| EncryptionKey(EncryptionMethod::Recipients(all)))
+                all.iter()
+                    .map(parse)
+                    .collect::<Result<_, _>>()
+                    .map(|all| EncryptionKey(EncryptionMethod::Recipients(all)))
             }
         }
     }
@@ -107,7 +121,9 @@ impl EncryptionKey {
     /// Returns a writer that encrypts to `out`. [`StreamWriter::finish`] completes the file.
     pub(crate) fn wrap<W: Write>(&self, out: W) -> Result<StreamWriter<W>, CryptError> {
         let encryptor = match &self.0 {
-            EncryptionMethod::Recipients(all) => Encryptor::with_recipients(all.iter().map(|r| r as &dyn Recipient)),
+            EncryptionMethod::Recipients(all) => {
+                Encryptor::with_recipients(all.iter().map(|r| r as &dyn Recipient))
+            }
             EncryptionMethod::Passphrase(passphrase) => {
                 let mut recipient = age::scrypt::Recipient::new(passphrase.clone());
                 recipient.set_work_factor(WORK_FACTOR);
@@ -162,20 +178,29 @@ impl DecryptionKey {
         match (&self.0, decryptor.is_scrypt()) {
             (DecryptionMethod::Identities(_), true) => Err(CryptError::NeedsPassphrase),
             (DecryptionMethod::Passphrase(_), false) => Err(CryptError::NeedsIdentity),
-            (DecryptionMethod::Identities(all), false) => decryptor.decrypt(all.iter().map(|i| &**i)).map_err(|e| self.map_error(e)),
+            (DecryptionMethod::Identities(all), false) => decryptor
+                .decrypt(all.iter().map(|i| &**i))
+                .map_err(|e| self.map_error(e)),
             (DecryptionMethod::Passphrase(passphrase), true) => {
                 let mut identity = age::scrypt::Identity::new(passphrase.clone());
                 identity.set_max_work_factor(WORK_FACTOR_MAX);
-                decryptor.decrypt(std::iter::once(&identity as &dyn Identity)).map_err(|e| self.map_error(e))
+                decryptor
+                    .decrypt(std::iter::once(&identity as &dyn Identity))
+                    .map_err(|e| self.map_error(e))
             }
         }
     }
 
     fn map_error(&self, error: DecryptError) -> CryptError {
         match (error, &self.0) {
-            (DecryptError::Io(e), _) if e.kind() != io::ErrorKind::UnexpectedEof => CryptError::Read(e),
+            (DecryptError::Io(e), _) if e.kind() != io::ErrorKind::UnexpectedEof => {
+                CryptError::Read(e)
+            }
             (DecryptError::ExcessiveWork { required, .. }, _) => CryptError::TooMuchWork(required),
-            (DecryptError::InvalidHeader | DecryptError::UnknownFormat | DecryptError::Io(_), _) => CryptError::NotAge,
+            (
+                DecryptError::InvalidHeader | DecryptError::UnknownFormat | DecryptError::Io(_),
+                _,
+            ) => CryptError::NotAge,
             (_, DecryptionMethod::Passphrase(_)) => CryptError::WrongPassphrase,
             (_, DecryptionMethod::Identities(_)) => CryptError::WrongIdentity,
         }
@@ -210,12 +235,22 @@ pub fn encrypt(encryption_key: &EncryptionKey, plain: &[u8]) -> Result<Vec<u8>, 
 ///
 /// # Errors
 /// Fails if the key is wrong, or the file is damaged or too long.
-pub fn decrypt(key: &DecryptionKey, sealed: &[u8], max: usize) -> Result<zeroize::Zeroizing<Vec<u8>>, CryptError> {
+pub fn decrypt(
+    key: &DecryptionKey,
+    sealed: &[u8],
+    max: usize,
+) -> Result<zeroize::Zeroizing<Vec<u8>>, CryptError> {
     use std::io::Read as _;
     let mut plain = zeroize::Zeroizing::new(Vec::with_capacity(max + 1));
-    key.open(sealed)?.take(max as u64 + 1).read_to_end(&mut plain).map_err(CryptError::Read)?;
+    key.open(sealed)?
+        .take(max as u64 + 1)
+        .read_to_end(&mut plain)
+        .map_err(CryptError::Read)?;
     if plain.len() > max {
-        return Err(CryptError::Read(io::Error::new(io::ErrorKind::InvalidData, format!("the content is larger than {max} bytes"))));
+        return Err(CryptError::Read(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the content is larger than {max} bytes"),
+        )));
     }
     Ok(plain)
 }
@@ -230,7 +265,11 @@ pub(crate) mod tests {
         let identity = age::x25519::Identity::generate();
         let recipient = identity.to_public().to_string();
         let text = identity.to_string().expose_secret().to_owned();
-        (EncryptionKey::new(&[recipient], None).unwrap(), DecryptionKey::identities(&text).unwrap(), text)
+        (
+            EncryptionKey::new(&[recipient], None).unwrap(),
+            DecryptionKey::identities(&text).unwrap(),
+            text,
+        )
     }
 
     #[test]
@@ -241,9 +280,15 @@ pub(crate) mod tests {
         assert!(is_age(&sealed));
         assert_eq!(&*decrypt(&key, &sealed, 6).unwrap(), b"secret");
         assert!(decrypt(&key, &sealed, 5).is_err(), "longer than allowed");
-        assert!(matches!(decrypt(&other, &sealed, 6), Err(CryptError::WrongIdentity)));
+        assert!(matches!(
+            decrypt(&other, &sealed, 6),
+            Err(CryptError::WrongIdentity)
+        ));
         let passphrase = DecryptionKey::passphrase("a long passphrase".into()).unwrap();
-        assert!(matches!(decrypt(&passphrase, &sealed, 6), Err(CryptError::NeedsIdentity)));
+        assert!(matches!(
+            decrypt(&passphrase, &sealed, 6),
+            Err(CryptError::NeedsIdentity)
+        ));
         for at in 0..sealed.len() {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
@@ -256,21 +301,49 @@ pub(crate) mod tests {
     fn passphrase_round_trips() {
         let encryption_key = EncryptionKey::new(&[], Some("correct horse battery".into())).unwrap();
         let sealed = encrypt(&encryption_key, b"x").unwrap();
-        let open = |text: &str| decrypt(&DecryptionKey::passphrase(text.into()).unwrap(), &sealed, 1);
+        let open =
+            |text: &str| decrypt(&DecryptionKey::passphrase(text.into()).unwrap(), &sealed, 1);
         assert_eq!(&*open("correct horse battery").unwrap(), b"x");
-        assert!(matches!(open("correct horse batterz"), Err(CryptError::WrongPassphrase)));
-        assert!(matches!(decrypt(&key_pair().1, &sealed, 1), Err(CryptError::NeedsPassphrase)));
+        assert!(matches!(
+            open("correct horse batterz"),
+            Err(CryptError::WrongPassphrase)
+        ));
+        assert!(matches!(
+            decrypt(&key_pair().1, &sealed, 1),
+            Err(CryptError::NeedsPassphrase)
+        ));
     }
 
     #[test]
     fn missing_conflicting_and_invalid_keys_are_refused() {
-        assert!(matches!(EncryptionKey::new(&[], None), Err(CryptError::NoLock)));
-        assert!(matches!(EncryptionKey::new(&[], Some("short".into())), Err(CryptError::Passphrase(5))));
-        assert!(matches!(EncryptionKey::new(&[], Some(String::new())), Err(CryptError::Passphrase(0))));
-        assert!(matches!(EncryptionKey::new(&["age1nonsense".into()], None), Err(CryptError::Recipient { .. })));
-        assert!(matches!(EncryptionKey::new(&["age1x".into()], Some("a long passphrase".into())), Err(CryptError::TwoLocks)));
+        assert!(matches!(
+            EncryptionKey::new(&[], None),
+            Err(CryptError::NoLock)
+        ));
+        assert!(matches!(
+            EncryptionKey::new(&[], Some("short".into())),
+            Err(CryptError::Passphrase(5))
+        ));
+        assert!(matches!(
+            EncryptionKey::new(&[], Some(String::new())),
+            Err(CryptError::Passphrase(0))
+        ));
+        assert!(matches!(
+            EncryptionKey::new(&["age1nonsense".into()], None),
+            Err(CryptError::Recipient { .. })
+        ));
+        assert!(matches!(
+            EncryptionKey::new(&["age1x".into()], Some("a long passphrase".into())),
+            Err(CryptError::TwoLocks)
+        ));
         let many = vec![String::new(); RECIPIENTS_MAX + 1];
-        assert!(matches!(EncryptionKey::new(&many, None), Err(CryptError::TooManyRecipients(_))));
-        assert!(DecryptionKey::identities("").is_err() && DecryptionKey::identities("nonsense").is_err());
+        assert!(matches!(
+            EncryptionKey::new(&many, None),
+            Err(CryptError::TooManyRecipients(_))
+        ));
+        assert!(
+            DecryptionKey::identities("").is_err()
+                && DecryptionKey::identities("nonsense").is_err()
+        );
     }
 }

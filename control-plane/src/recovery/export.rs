@@ -44,7 +44,14 @@ impl ExportHeader {
         let cluster = state.cluster.as_ref()?.id;
         let index = state.index;
         let covered_index = state.index.max(applied);
-        Some(Self { cluster, index, covered_index, term, taken_at, version: env!("CARGO_PKG_VERSION").to_owned() })
+        Some(Self {
+            cluster,
+            index,
+            covered_index,
+            term,
+            taken_at,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        })
     }
 
     /// Captures this server's current state with its header, or returns `None` if there is no cluster yet.
@@ -62,7 +69,12 @@ impl ExportHeader {
 ///
 /// # Errors
 /// Fails if writing to `out` fails.
-pub fn write<W: Write>(out: W, encryption_key: &EncryptionKey, head: &ExportHeader, state: &State) -> Result<W, CryptError> {
+pub fn write<W: Write>(
+    out: W,
+    encryption_key: &EncryptionKey,
+    head: &ExportHeader,
+    state: &State,
+) -> Result<W, CryptError> {
     file_format::write(out, encryption_key, EXPORT, head, &state.to_bytes())
 }
 
@@ -74,7 +86,8 @@ pub fn read(input: impl BufRead, key: &DecryptionKey) -> Result<Export, ReadErro
     let (head, content): (ExportHeader, _) = file_format::read(input, key, EXPORT)?;
     let state = State::from_bytes(&content).map_err(ReadError::State)?;
     let cluster = state.cluster.as_ref().map(|c| c.id);
-    if cluster != Some(head.cluster) || state.index != head.index || head.covered_index < head.index {
+    if cluster != Some(head.cluster) || state.index != head.index || head.covered_index < head.index
+    {
         let found = cluster.map_or("no cluster".to_owned(), |c| format!("cluster {c}"));
         return Err(ReadError::Contradiction(format!(
             "the header declares cluster {} at index {}, but the state has {found} at index {}",

@@ -36,8 +36,18 @@ pub(crate) struct FileKind {
 }
 
 /// Envelope numbers are never reused.
-pub(crate) const EXPORT: FileKind = FileKind { magic: b"optimus export \n", number: 501, version: 1, name: "an export" };
-pub(crate) const SEGMENT: FileKind = FileKind { magic: b"optimus segment\n", number: 502, version: 1, name: "an archive segment" };
+pub(crate) const EXPORT: FileKind = FileKind {
+    magic: b"optimus export \n",
+    number: 501,
+    version: 1,
+    name: "an export",
+};
+pub(crate) const SEGMENT: FileKind = FileKind {
+    magic: b"optimus segment\n",
+    number: 502,
+    version: 1,
+    name: "an archive segment",
+};
 
 /// Error from reading an export or segment.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +68,9 @@ pub enum ReadError {
     Head(#[source] DecodeError),
     #[error("the file was written by a newer version of optimus ({kind} version {version})")]
     Version { kind: &'static str, version: u16 },
-    #[error("the header declares {said} bytes of content, which exceeds the limit of {CONTENT_MAX}")]
+    #[error(
+        "the header declares {said} bytes of content, which exceeds the limit of {CONTENT_MAX}"
+    )]
     TooLong { said: u64 },
     #[error("the content does not match the BLAKE3 checksum in the header")]
     Hash,
@@ -89,7 +101,11 @@ pub(crate) fn write<W: Write, H: Serialize>(
     content: &[u8],
 ) -> Result<W, CryptError> {
     let failed = CryptError::write;
-    let head = FileHeader { length: content.len() as u64, hash: *blake3::hash(content).as_bytes(), metadata };
+    let head = FileHeader {
+        length: content.len() as u64,
+        hash: *blake3::hash(content).as_bytes(),
+        metadata,
+    };
     let head = codec::envelope(kind.number, kind.version, &head);
     let mut sealed = encryption_key.wrap(out)?;
     let mut put = |bytes: &[u8]| sealed.write_all(bytes).map_err(failed);
@@ -101,33 +117,64 @@ pub(crate) fn write<W: Write, H: Serialize>(
 }
 
 /// Reads and verifies a whole file of `kind`.
-pub(crate) fn read<R: BufRead, H: DeserializeOwned>(input: R, key: &DecryptionKey, kind: FileKind) -> Result<(H, Vec<u8>), ReadError> {
-    let mut plain = CountingReader { inner: key.open(input)?, offset: 0 };
+pub(crate) fn read<R: BufRead, H: DeserializeOwned>(
+    input: R,
+    key: &DecryptionKey,
+    kind: FileKind,
+) -> Result<(H, Vec<u8>), ReadError> {
+    let mut plain = CountingReader {
+        inner: key.open(input)?,
+        offset: 0,
+    };
     let mut start = [0; MAGIC_LEN + 4];
     plain.fill(&mut start)?;
     if &start[..MAGIC_LEN] != kind.magic {
         return Err(ReadError::Magic(kind.name));
     }
-    let length = u32::from_le_bytes([start[MAGIC_LEN], start[MAGIC_LEN + 1], start[MAGIC_LEN + 2], start[MAGIC_LEN + 3]]) as usize;
+    let length = u32::from_le_bytes([
+        start[MAGIC_LEN],
+        start[MAGIC_LEN + 1],
+        start[MAGIC_LEN + 2],
+        start[MAGIC_LEN + 3],
+    ]) as usize;
     if length > HEAD_MAX {
-        return Err(ReadError::TooLong { said: length as u64 });
+        return Err(ReadError::TooLong {
+            said: length as u64,
+        });
     }
     let mut head = vec![0; length];
     plain.fill(&mut head)?;
     let (number, version, payload) = codec::open_envelope(&head).map_err(ReadError::Head)?;
     if (number, version) != (kind.number, kind.version) {
-        return Err(if number == kind.number { ReadError::Version { kind: kind.name, version } } else { ReadError::Magic(kind.name) });
+        return Err(if number == kind.number {
+            ReadError::Version {
+                kind: kind.name,
+                version,
+            }
+        } else {
+            ReadError::Magic(kind.name)
+        });
     }
-    let FileHeader { length, hash, metadata } = codec::from_msgpack::<FileHeader<H>>(payload).map_err(ReadError::Head)?;
+    let FileHeader {
+        length,
+        hash,
+        metadata,
+    } = codec::from_msgpack::<FileHeader<H>>(payload).map_err(ReadError::Head)?;
     if length > CONTENT_MAX {
         return Err(ReadError::TooLong { said: length });
     }
     // The buffer grows with the actual data, so a false length in the header costs no memory.
     let mut content = Vec::new();
     let before = plain.offset;
-    (&mut plain).take(length).read_to_end(&mut content).map_err(|source| ReadError::Damaged { at: before, source })?;
+    (&mut plain)
+        .take(length)
+        .read_to_end(&mut content)
+        .map_err(|source| ReadError::Damaged { at: before, source })?;
     if (content.len() as u64) < length {
-        return Err(ReadError::Damaged { at: plain.offset, source: io::ErrorKind::UnexpectedEof.into() });
+        return Err(ReadError::Damaged {
+            at: plain.offset,
+            source: io::ErrorKind::UnexpectedEof.into(),
+        });
     }
     let at = plain.offset;
     // Only reading to the end proves that the file was not truncated.
@@ -149,16 +196,27 @@ pub(crate) fn write_atomic<T>(
     fill: impl FnOnce(DiskWriter) -> Result<T, CryptError>,
 ) -> Result<T, WriteFileError> {
     let temporary = format!("{name}{TEMPORARY}");
-    let io = |e| WriteFileError::Io { name: name.to_owned(), source: e };
+    let io = |e| WriteFileError::Io {
+        name: name.to_owned(),
+        source: e,
+    };
     let file: Arc<dyn DiskFile> = disk.open(&temporary).map_err(io)?.into();
     file.set_len(0).map_err(io)?;
-    let filled = fill(DiskWriter { file: file.clone(), offset: 0 });
-    let filled = filled.map_err(|source| WriteFileError::Encrypt { name: name.to_owned(), source }).and_then(|filled| {
-        file.sync_data().map_err(io)?;
-        disk.rename(&temporary, name).map_err(io)?;
-        disk.sync_dir().map_err(io)?;
-        Ok(filled)
+    let filled = fill(DiskWriter {
+        file: file.clone(),
+        offset: 0,
     });
+    let filled = filled
+        .map_err(|source| WriteFileError::Encrypt {
+            name: name.to_owned(),
+            source,
+        })
+        .and_then(|filled| {
+            file.sync_data().map_err(io)?;
+            disk.rename(&temporary, name).map_err(io)?;
+            disk.sync_dir().map_err(io)?;
+            Ok(filled)
+        });
     if filled.is_err() {
         let _ = disk.remove(&temporary); // report the first error; leftovers are removed at the next start
     }
@@ -167,7 +225,10 @@ pub(crate) fn write_atomic<T>(
 
 /// Removes the temporary files left by a crash.
 pub(crate) fn remove_temp_files(disk: &dyn Disk) -> io::Result<()> {
-    disk.list()?.iter().filter(|name| name.ends_with(TEMPORARY)).try_for_each(|name| disk.remove(name))
+    disk.list()?
+        .iter()
+        .filter(|name| name.ends_with(TEMPORARY))
+        .try_for_each(|name| disk.remove(name))
 }
 
 const TEMPORARY: &str = ".tmp";
@@ -215,7 +276,8 @@ struct CountingReader<R> {
 impl<R: Read> CountingReader<R> {
     fn fill(&mut self, into: &mut [u8]) -> Result<(), ReadError> {
         let at = self.offset;
-        self.read_exact(into).map_err(|source| ReadError::Damaged { at, source })
+        self.read_exact(into)
+            .map_err(|source| ReadError::Damaged { at, source })
     }
 }
 
@@ -236,19 +298,41 @@ mod tests {
     #[test]
     fn file_round_trips_and_any_change_is_refused() {
         let (encryption_key, key, _) = key_pair();
-        let file = write(Vec::new(), &encryption_key, EXPORT, "about".to_owned(), b"some content").unwrap();
+        let file = write(
+            Vec::new(),
+            &encryption_key,
+            EXPORT,
+            "about".to_owned(),
+            b"some content",
+        )
+        .unwrap();
         let (about, content) = read::<_, String>(&file[..], &key, EXPORT).unwrap();
-        assert_eq!((about.as_str(), &content[..]), ("about", &b"some content"[..]));
-        assert!(matches!(read::<_, String>(&file[..], &key, SEGMENT), Err(ReadError::Magic(_))));
+        assert_eq!(
+            (about.as_str(), &content[..]),
+            ("about", &b"some content"[..])
+        );
+        assert!(matches!(
+            read::<_, String>(&file[..], &key, SEGMENT),
+            Err(ReadError::Magic(_))
+        ));
         for at in 0..file.len() {
             let mut bad = file.clone();
             bad[at] ^= 0x20;
-            assert!(read::<_, String>(&bad[..], &key, EXPORT).is_err(), "byte {at}");
-            assert!(read::<_, String>(&file[..at], &key, EXPORT).is_err(), "cut at {at}");
+            assert!(
+                read::<_, String>(&bad[..], &key, EXPORT).is_err(),
+                "byte {at}"
+            );
+            assert!(
+                read::<_, String>(&file[..at], &key, EXPORT).is_err(),
+                "cut at {at}"
+            );
         }
         let mut longer = file.clone();
         longer.push(0);
-        assert!(read::<_, String>(&longer[..], &key, EXPORT).is_err(), "lengthened");
+        assert!(
+            read::<_, String>(&longer[..], &key, EXPORT).is_err(),
+            "lengthened"
+        );
     }
 
     #[test]
@@ -256,10 +340,15 @@ mod tests {
         let (encryption_key, key, _) = key_pair();
         let content: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
         let file = write(Vec::new(), &encryption_key, SEGMENT, 7u64, &content).unwrap();
-        assert_eq!(read::<_, u64>(&file[..], &key, SEGMENT).unwrap(), (7, content));
+        assert_eq!(
+            read::<_, u64>(&file[..], &key, SEGMENT).unwrap(),
+            (7, content)
+        );
         // Truncate at the boundary of an age chunk, which leaves every remaining chunk intact.
         for cut in [file.len() - 1, 65_536 + 300, 131_072 + 300] {
-            let error = read::<_, u64>(&file[..cut], &key, SEGMENT).unwrap_err().to_string();
+            let error = read::<_, u64>(&file[..cut], &key, SEGMENT)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("corrupt or truncated"), "{error}");
         }
     }
@@ -267,8 +356,14 @@ mod tests {
     #[test]
     fn newer_file_version_is_reported() {
         let (encryption_key, key, _) = key_pair();
-        let newer = FileKind { version: 2, ..EXPORT };
+        let newer = FileKind {
+            version: 2,
+            ..EXPORT
+        };
         let file = write(Vec::new(), &encryption_key, newer, 1u8, b"").unwrap();
-        assert!(matches!(read::<_, u8>(&file[..], &key, EXPORT), Err(ReadError::Version { version: 2, .. })));
+        assert!(matches!(
+            read::<_, u8>(&file[..], &key, EXPORT),
+            Err(ReadError::Version { version: 2, .. })
+        ));
     }
 }

@@ -36,8 +36,15 @@ pub fn new_timeline(index: u64, term: u64, env: &Env) -> Result<TimelineStart, I
     let mut random = [0; 8];
     env.entropy.fill(&mut random);
     let step = GAP + u64::from_le_bytes(random) % GAP;
-    let next = index.checked_add(step).filter(|next| *next < INDEX_MAX).ok_or(IndexExhausted(index))?;
-    Ok(TimelineStart { server: next, index: next, term: term.saturating_add(1) })
+    let next = index
+        .checked_add(step)
+        .filter(|next| *next < INDEX_MAX)
+        .ok_or(IndexExhausted(index))?;
+    Ok(TimelineStart {
+        server: next,
+        index: next,
+        term: term.saturating_add(1),
+    })
 }
 
 /// Moves `state` to the start of the new timeline.
@@ -60,8 +67,13 @@ mod tests {
         let env = HostEnv::new();
         let a = new_timeline(70, 3, &env).unwrap();
         let b = new_timeline(70, 3, &env).unwrap();
-        assert!(a.index >= 70 + GAP && a.index < 70 + 2 * GAP && a.server == a.index && a.term == 4);
+        assert!(
+            a.index >= 70 + GAP && a.index < 70 + 2 * GAP && a.server == a.index && a.term == 4
+        );
         assert_ne!(a.server, b.server);
-        assert_eq!(new_timeline(INDEX_MAX - GAP, 3, &env), Err(IndexExhausted(INDEX_MAX - GAP)));
+        assert_eq!(
+            new_timeline(INDEX_MAX - GAP, 3, &env),
+            Err(IndexExhausted(INDEX_MAX - GAP))
+        );
     }
 }

@@ -25,7 +25,10 @@ pub struct QuicProbe {
 
 impl Default for QuicProbe {
     fn default() -> Self {
-        Self { tries: 4, wait: Duration::from_millis(500) }
+        Self {
+            tries: 4,
+            wait: Duration::from_millis(500),
+        }
     }
 }
 
@@ -40,8 +43,13 @@ impl ServerProbe for QuicProbe {
         let probe = *self;
         let addr = peer.addr.clone();
         Box::pin(async move {
-            let resolved = tokio::task::spawn_blocking(move || addr.to_socket_addrs().map(Iterator::collect::<Vec<_>>)).await;
-            let Ok(Ok(addresses)) = resolved else { return false };
+            let resolved = tokio::task::spawn_blocking(move || {
+                addr.to_socket_addrs().map(Iterator::collect::<Vec<_>>)
+            })
+            .await;
+            let Ok(Ok(addresses)) = resolved else {
+                return false;
+            };
             for address in addresses {
                 for _ in 0..probe.tries {
                     if probe.probe_once(address).await.unwrap_or(false) {
@@ -56,7 +64,11 @@ impl ServerProbe for QuicProbe {
 
 impl QuicProbe {
     async fn probe_once(&self, to: SocketAddr) -> std::io::Result<bool> {
-        let any: SocketAddr = if to.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { (std::net::Ipv6Addr::UNSPECIFIED, 0).into() };
+        let any: SocketAddr = if to.is_ipv4() {
+            ([0, 0, 0, 0], 0).into()
+        } else {
+            (std::net::Ipv6Addr::UNSPECIFIED, 0).into()
+        };
         let socket = tokio::net::UdpSocket::bind(any).await?;
         socket.connect(to).await?;
         socket.send(&packet()).await?;
@@ -101,7 +113,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_quic_server_counts_as_reachable() {
         let certificate = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
-        let key = rustls_pki_types::PrivateKeyDer::Pkcs8(certificate.signing_key.serialize_der().into());
+        let key =
+            rustls_pki_types::PrivateKeyDer::Pkcs8(certificate.signing_key.serialize_der().into());
         let tls = rustls::ServerConfig::builder_with_provider(optimus_host::tls::provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
@@ -112,16 +125,30 @@ mod tests {
         let config = quinn::ServerConfig::with_crypto(std::sync::Arc::new(tls));
         let endpoint = quinn::Endpoint::server(config, "127.0.0.1:0".parse().unwrap()).unwrap();
         let addr = endpoint.local_addr().unwrap();
-        let probe = QuicProbe { tries: 3, wait: Duration::from_millis(500) };
+        let probe = QuicProbe {
+            tries: 3,
+            wait: Duration::from_millis(500),
+        };
         assert!(probe.is_reachable(&peer(addr.to_string())).await);
-        assert!(probe.is_reachable(&peer(format!("localhost:{}", addr.port()))).await);
+        assert!(
+            probe
+                .is_reachable(&peer(format!("localhost:{}", addr.port())))
+                .await
+        );
         endpoint.close(0u32.into(), b"");
         drop(endpoint);
 
         // Neither a silent socket nor an echo socket counts as a server.
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let quick_probe = QuicProbe { tries: 1, wait: Duration::from_millis(200) };
-        assert!(!quick_probe.is_reachable(&peer(silent.local_addr().unwrap().to_string())).await);
+        let quick_probe = QuicProbe {
+            tries: 1,
+            wait: Duration::from_millis(200),
+        };
+        assert!(
+            !quick_probe
+                .is_reachable(&peer(silent.local_addr().unwrap().to_string()))
+                .await
+        );
         let echo = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let to = echo.local_addr().unwrap().to_string();
         let echoing = tokio::spawn(async move {
@@ -131,6 +158,10 @@ mod tests {
         });
         assert!(!quick_probe.is_reachable(&peer(to)).await);
         echoing.await.unwrap();
-        assert!(!quick_probe.is_reachable(&peer("no.such.host.invalid:1".into())).await);
+        assert!(
+            !quick_probe
+                .is_reachable(&peer("no.such.host.invalid:1".into()))
+                .await
+        );
     }
 }

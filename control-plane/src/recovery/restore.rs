@@ -54,13 +54,23 @@ pub enum RestoreError {
     },
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    #[error("failed to decode command {n} of archived entry {index}: {reason}; use the version of optimus that the servers ran")]
-    Command { index: u64, n: usize, reason: String },
-    #[error("the export is at index {has}, which is later than index {asked}; use an earlier export")]
+    #[error(
+        "failed to decode command {n} of archived entry {index}: {reason}; use the version of optimus that the servers ran"
+    )]
+    Command {
+        index: u64,
+        n: usize,
+        reason: String,
+    },
+    #[error(
+        "the export is at index {has}, which is later than index {asked}; use an earlier export"
+    )]
     LaterIndex { has: u64, asked: u64 },
     #[error("the export was taken at {has}, which is later than {asked}; use an earlier export")]
     LaterTime { has: Timestamp, asked: Timestamp },
-    #[error("without an archive only the export itself can be restored: index {has}, taken at {at}")]
+    #[error(
+        "without an archive only the export itself can be restored: index {has}, taken at {at}"
+    )]
     NoArchive { has: u64, at: Timestamp },
     #[error("the archive ends at index {end}, before index {asked}")]
     TooShort { end: u64, asked: u64 },
@@ -80,7 +90,9 @@ pub enum RestoreError {
     },
     #[error(transparent)]
     Lock(#[from] LockError),
-    #[error("failed to write the new store, and a server cannot start from the incomplete one; remove the directory and restore again")]
+    #[error(
+        "failed to write the new store, and a server cannot start from the incomplete one; remove the directory and restore again"
+    )]
     Store(#[from] StoreError),
 }
 
@@ -127,27 +139,53 @@ pub fn check_root_key(state: &State, key: &RootKey) -> Result<(), RootKeyError> 
 /// # Errors
 /// Fails if anything is missing, damaged or inconsistent.
 pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
-    let failed = |e| RestoreError::Export { path: source.export.to_owned(), source: e };
-    let export::Export { head, state } = export::read_file(source.export, source.key).map_err(failed)?;
+    let failed = |e| RestoreError::Export {
+        path: source.export.to_owned(),
+        source: e,
+    };
+    let export::Export { head, state } =
+        export::read_file(source.export, source.key).map_err(failed)?;
     match source.until {
         RestoreUntil::Index(requested) if requested < head.index => {
-            return Err(RestoreError::LaterIndex { has: head.index, asked: requested });
+            return Err(RestoreError::LaterIndex {
+                has: head.index,
+                asked: requested,
+            });
         }
         RestoreUntil::Time(requested) if requested < head.taken_at => {
-            return Err(RestoreError::LaterTime { has: head.taken_at, asked: requested });
+            return Err(RestoreError::LaterTime {
+                has: head.taken_at,
+                asked: requested,
+            });
         }
-        RestoreUntil::Index(requested) if source.archives.is_empty() && requested > head.covered_index => {
-            return Err(RestoreError::NoArchive { has: head.covered_index, at: head.taken_at });
+        RestoreUntil::Index(requested)
+            if source.archives.is_empty() && requested > head.covered_index =>
+        {
+            return Err(RestoreError::NoArchive {
+                has: head.covered_index,
+                at: head.taken_at,
+            });
         }
         RestoreUntil::Time(_) if source.archives.is_empty() => {
-            return Err(RestoreError::NoArchive { has: head.covered_index, at: head.taken_at });
+            return Err(RestoreError::NoArchive {
+                has: head.covered_index,
+                at: head.taken_at,
+            });
         }
         _ => {}
     }
     let known = (head.covered_index, head.term);
     let reached = head.covered_index;
     let export = head;
-    let mut restored = RestoredState { export, state, reached, reached_at: None, replayed: 0, skipped: 0, known };
+    let mut restored = RestoredState {
+        export,
+        state,
+        reached,
+        reached_at: None,
+        replayed: 0,
+        skipped: 0,
+        known,
+    };
     if !source.archives.is_empty() {
         replay(source, &mut restored)?;
     }
@@ -157,40 +195,61 @@ pub fn read(source: &RestoreSource<'_>) -> Result<RestoredState, RestoreError> {
 
 fn replay(source: &RestoreSource<'_>, restored: &mut RestoredState) -> Result<(), RestoreError> {
     let archive = Archive::open(source.archives, restored.export.cluster)?;
-    let upto = if let RestoreUntil::Index(last) = source.until { last } else { u64::MAX };
-    let walk = archive.walk(restored.reached, upto, source.key, |entry: LogEntry| -> Result<bool, RestoreError> {
-        let commands = decode(&entry)?;
-        restored.known.1 = restored.known.1.max(entry.term);
-        let beyond = match source.until {
-            RestoreUntil::End | RestoreUntil::Index(_) => false,
-            // The commands of one entry were committed together, so they are restored together.
-            RestoreUntil::Time(last) => commands.iter().any(|c| c.at > last),
-        };
-        if beyond {
-            return Ok(false);
-        }
-        restored.reached_at = commands.iter().map(|c| c.at).max().max(restored.reached_at);
-        for command in commands {
-            restored.state.apply(entry.index, command);
-        }
-        restored.replayed += 1;
-        Ok(true)
-    })?;
+    let upto = if let RestoreUntil::Index(last) = source.until {
+        last
+    } else {
+        u64::MAX
+    };
+    let walk = archive.walk(
+        restored.reached,
+        upto,
+        source.key,
+        |entry: LogEntry| -> Result<bool, RestoreError> {
+            let commands = decode(&entry)?;
+            restored.known.1 = restored.known.1.max(entry.term);
+            let beyond = match source.until {
+                RestoreUntil::End | RestoreUntil::Index(_) => false,
+                // The commands of one entry were committed together, so they are restored together.
+                RestoreUntil::Time(last) => commands.iter().any(|c| c.at > last),
+            };
+            if beyond {
+                return Ok(false);
+            }
+            restored.reached_at = commands.iter().map(|c| c.at).max().max(restored.reached_at);
+            for command in commands {
+                restored.state.apply(entry.index, command);
+            }
+            restored.replayed += 1;
+            Ok(true)
+        },
+    )?;
     restored.reached = walk.reached;
     let end = archive.end().max(walk.reached);
     restored.skipped = end - walk.reached;
     restored.known.0 = restored.known.0.max(end);
     match source.until {
-        RestoreUntil::Index(requested) if walk.reached < requested => Err(RestoreError::TooShort { end: walk.reached, asked: requested }),
+        RestoreUntil::Index(requested) if walk.reached < requested => Err(RestoreError::TooShort {
+            end: walk.reached,
+            asked: requested,
+        }),
         _ => Ok(()),
     }
 }
 
 fn decode(entry: &LogEntry) -> Result<Vec<Proposal>, RestoreError> {
     let decode_command = |(n, bytes): (usize, &bytes::Bytes)| {
-        Proposal::from_bytes(bytes).map_err(|e| RestoreError::Command { index: entry.index, n, reason: e.to_string() })
+        Proposal::from_bytes(bytes).map_err(|e| RestoreError::Command {
+            index: entry.index,
+            n,
+            reason: e.to_string(),
+        })
     };
-    entry.commands.iter().enumerate().map(decode_command).collect()
+    entry
+        .commands
+        .iter()
+        .enumerate()
+        .map(decode_command)
+        .collect()
 }
 
 /// Writes a restored state as the data directory of a new single server. The Raft store is written first and the root
@@ -199,29 +258,61 @@ fn decode(entry: &LogEntry) -> Result<Vec<Proposal>, RestoreError> {
 ///
 /// # Errors
 /// Fails if the root key does not match, the directory is not empty or the disk fails.
-pub fn write(restored: RestoredState, root_key: &RootKey, data_dir: &Path, addr: &str, env: &Env) -> Result<TimelineStart, RestoreError> {
+pub fn write(
+    restored: RestoredState,
+    root_key: &RootKey,
+    data_dir: &Path,
+    addr: &str,
+    env: &Env,
+) -> Result<TimelineStart, RestoreError> {
     restored.check_root_key(root_key)?;
-    let RestoredState { mut state, known: (index, term), .. } = restored;
+    let RestoredState {
+        mut state,
+        known: (index, term),
+        ..
+    } = restored;
     let timeline_start = lineage::new_timeline(index, term, env)?;
     lineage::start_timeline(&mut state, timeline_start);
     if let Some(cluster) = &mut state.cluster {
-        cluster.recovery_hold = Some(RecoveryHold { since: env.clock.now(), ..RecoveryHold::default() });
+        cluster.recovery_hold = Some(RecoveryHold {
+            since: env.clock.now(),
+            ..RecoveryHold::default()
+        });
     }
 
-    let io = |source| RestoreError::DataDir { dir: data_dir.to_owned(), source };
+    let io = |source| RestoreError::DataDir {
+        dir: data_dir.to_owned(),
+        source,
+    };
     refuse_occupied(data_dir)?;
     files::create_private_dir(data_dir).map_err(io)?;
     let _lock = DataDirLock::acquire(data_dir)?;
     let disk = HostDisk::open(data_dir.join(RAFT_DIR)).map_err(io)?;
-    let TimelineStart { server: node_id, index, term } = timeline_start;
-    optimus_raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
+    let TimelineStart {
+        server: node_id,
+        index,
+        term,
+    } = timeline_start;
+    optimus_raft::seed(
+        Arc::new(disk),
+        &Seed {
+            node_id,
+            addr: addr.to_owned(),
+            term,
+            index,
+            content: state.to_bytes(),
+        },
+    )?;
     root_key.store(data_dir)?;
     Ok(timeline_start)
 }
 
 /// Refuses a directory that contains anything but the lock file of a failed attempt.
 fn refuse_occupied(dir: &Path) -> Result<(), RestoreError> {
-    let io = |source| RestoreError::DataDir { dir: dir.to_owned(), source };
+    let io = |source| RestoreError::DataDir {
+        dir: dir.to_owned(),
+        source,
+    };
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -230,7 +321,10 @@ fn refuse_occupied(dir: &Path) -> Result<(), RestoreError> {
     for entry in entries {
         let name = entry.map_err(io)?.file_name();
         if name != "lock" {
-            return Err(RestoreError::NotEmpty { dir: dir.to_owned(), found: name.to_string_lossy().into_owned() });
+            return Err(RestoreError::NotEmpty {
+                dir: dir.to_owned(),
+                found: name.to_string_lossy().into_owned(),
+            });
         }
     }
     Ok(())

@@ -36,13 +36,31 @@ struct Server {
 async fn server(tuning: Tuning, data_dir: &Path) -> Server {
     let (machine, consensus) = RaftConsensus::machine();
     let network = MemoryNetwork::new();
-    let config = RaftConfig { node_id: 1, disk: Arc::new(MemDisk::new()), machine, tuning, network: network.transport(1) };
+    let config = RaftConfig {
+        node_id: 1,
+        disk: Arc::new(MemDisk::new()),
+        machine,
+        tuning,
+        network: network.transport(1),
+    };
     let raft = RaftNode::start(config).await.unwrap();
     raft.initialize_single("a:1").await.unwrap();
     let mut leads = raft.is_leader();
-    tokio::time::timeout(Duration::from_secs(20), leads.wait_for(|l| *l)).await.unwrap().unwrap();
+    tokio::time::timeout(Duration::from_secs(20), leads.wait_for(|l| *l))
+        .await
+        .unwrap()
+        .unwrap();
     let store = Store::new(Arc::new(consensus(raft.clone())), HostEnv::new());
-    Identity::bootstrap(data_dir, &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+    Identity::bootstrap(
+        data_dir,
+        &store,
+        &ServerNames {
+            server: 1,
+            names: vec![],
+        },
+    )
+    .await
+    .unwrap();
     Server { raft, store }
 }
 
@@ -57,7 +75,10 @@ impl Server {
                 uses: 1,
                 role: Default::default(),
             };
-            assert!(matches!(self.store.propose(command).await.unwrap(), ApplyResult::Done { .. }));
+            assert!(matches!(
+                self.store.propose(command).await.unwrap(),
+                ApplyResult::Done { .. }
+            ));
         }
     }
 
@@ -65,12 +86,24 @@ impl Server {
         self.archiver_with_clock(self.store.env.clock.clone(), dir, encryption_key)
     }
 
-    fn archiver_with_clock(&self, clock: Arc<dyn Clock>, dir: &Path, encryption_key: &EncryptionKey) -> Archiver {
+    fn archiver_with_clock(
+        &self,
+        clock: Arc<dyn Clock>,
+        dir: &Path,
+        encryption_key: &EncryptionKey,
+    ) -> Archiver {
         let disk = Arc::new(HostDisk::open(server_dir(dir, 1)).unwrap());
         let metrics = RecoveryMetrics::register(&crate::metric_registry::Registry::new()).1;
         let mut store = self.store.clone();
         store.env.clock = clock;
-        Archiver::new(self.raft.clone(), store, disk, encryption_key.clone(), Span::secs(7 * 86_400), metrics)
+        Archiver::new(
+            self.raft.clone(),
+            store,
+            disk,
+            encryption_key.clone(),
+            Span::secs(7 * 86_400),
+            metrics,
+        )
     }
 
     /// Archives all entries, as a start followed by a stop would.
@@ -103,15 +136,21 @@ impl Clock for ManualClock {
 
 /// Lists server 1's archive files in write order.
 fn files(dir: &Path) -> Vec<ArchiveFile> {
-    let names = std::fs::read_dir(server_dir(dir, 1)).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap());
+    let names = std::fs::read_dir(server_dir(dir, 1))
+        .unwrap()
+        .map(|e| e.unwrap().file_name().into_string().unwrap());
     let mut files: Vec<ArchiveFile> = names.filter_map(|name| ArchiveFile::parse(&name)).collect();
     files.sort_by_key(archive::write_order);
     files
 }
 
 fn bases(dir: &Path) -> Vec<std::path::PathBuf> {
-    let bases = files(dir).into_iter().filter(|named| matches!(named, ArchiveFile::Base { .. }));
-    bases.map(|named| server_dir(dir, 1).join(named.name())).collect()
+    let bases = files(dir)
+        .into_iter()
+        .filter(|named| matches!(named, ArchiveFile::Base { .. }));
+    bases
+        .map(|named| server_dir(dir, 1).join(named.name()))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,19 +171,33 @@ async fn changes_are_archived_within_a_second_and_then_merged() {
             let due = archiver.step(false).await.unwrap();
             clock.advance(due.unwrap_or_default());
             let took = clock.monotonic() - began;
-            assert!(took < Duration::from_secs(1), "the change was still not archived {took:?} after its commit");
+            assert!(
+                took < Duration::from_secs(1),
+                "the change was still not archived {took:?} after its commit"
+            );
         }
         writes += usize::from(!round.is_multiple_of(3));
         clock.advance(Duration::from_millis(round * 370 % 4000));
         archiver.step(false).await.unwrap();
     }
     let file_count = files(&dir).len();
-    assert!(file_count * 3 < writes, "segments must be merged: {file_count} files for {writes} writes");
+    assert!(
+        file_count * 3 < writes,
+        "segments must be merged: {file_count} files for {writes} writes"
+    );
     // A restore also works if the archiver dies here, leaving already merged segments behind.
     let archives = [dir.clone()];
     let first = bases(&dir).remove(0);
     let digest = || {
-        restore::read(&RestoreSource { export: &first, archives: &archives, until: RestoreUntil::End, key: &key }).unwrap().state.digest()
+        restore::read(&RestoreSource {
+            export: &first,
+            archives: &archives,
+            until: RestoreUntil::End,
+            key: &key,
+        })
+        .unwrap()
+        .state
+        .digest()
     };
     assert_eq!(digest(), server.store.state().digest());
     assert!(!archive::merged_segments(&files(&dir)).is_empty());
@@ -189,7 +242,11 @@ async fn archiver_recovers_after_a_failure() {
         }
         clock.advance(Duration::from_secs(60));
         archiver.step(false).await.unwrap();
-        assert_eq!(archive::merged_segments(&files(&dir)).len(), 2, "minute {minute}");
+        assert_eq!(
+            archive::merged_segments(&files(&dir)).len(),
+            2,
+            "minute {minute}"
+        );
         if minute == 1 {
             archiver.reset();
         }
@@ -202,23 +259,43 @@ async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("archive");
     let (encryption_key, key, _) = key_pair();
-    let server = server(Tuning { keep_logs: 0, ..Tuning::fast() }, temp.path()).await;
+    let server = server(
+        Tuning {
+            keep_logs: 0,
+            ..Tuning::fast()
+        },
+        temp.path(),
+    )
+    .await;
     for n in [3, 0, 5, 1] {
         server.create_tokens(n).await;
         server.archive(&dir, &encryption_key).await;
     }
     let archives = [dir.clone()];
-    let source = |export, until| RestoreSource { export, archives: &archives, until, key: &key };
+    let source = |export, until| RestoreSource {
+        export,
+        archives: &archives,
+        until,
+        key: &key,
+    };
     let first = bases(&dir).remove(0);
     let restored = restore::read(&source(&first, RestoreUntil::End)).unwrap();
-    assert_eq!(restored.state.digest(), server.store.state().digest(), "the replay must produce the same state");
+    assert_eq!(
+        restored.state.digest(),
+        server.store.state().digest(),
+        "the replay must produce the same state"
+    );
     let export = restored.export.clone();
     let middle = restore::read(&source(&first, RestoreUntil::Index(export.index + 2))).unwrap();
     assert_eq!((middle.state.index, middle.replayed), (export.index + 2, 2));
     let early = restore::read(&source(&first, RestoreUntil::Index(export.index - 1)));
     assert!(matches!(early, Err(RestoreError::LaterIndex { .. })));
     let elsewhere = tempfile::tempdir().unwrap();
-    assert!(restored.check_root_key(&RootKey::create(elsewhere.path(), &HostEnv::new()).unwrap()).is_err());
+    assert!(
+        restored
+            .check_root_key(&RootKey::create(elsewhere.path(), &HostEnv::new()).unwrap())
+            .is_err()
+    );
 
     // The log is purged while the archiver is not running.
     let end = server.store.state().index;
@@ -234,9 +311,15 @@ async fn archive_replays_to_the_same_state_and_restarts_after_a_purge() {
     server.archive(&dir, &encryption_key).await;
     assert_eq!(bases(&dir).len(), 2, "a new chain begins");
     let gap = restore::read(&source(&first, RestoreUntil::End)).unwrap_err();
-    assert!(matches!(gap, RestoreError::Archive(ArchiveError::Gap { from, .. }) if from == end + 1), "{gap}");
+    assert!(
+        matches!(gap, RestoreError::Archive(ArchiveError::Gap { from, .. }) if from == end + 1),
+        "{gap}"
+    );
     let upto = restore::read(&source(&first, RestoreUntil::Index(end))).unwrap();
-    assert_eq!(upto.reached, end, "entries before the gap must still be restorable");
+    assert_eq!(
+        upto.reached, end,
+        "entries before the gap must still be restorable"
+    );
     let second = bases(&dir).remove(1);
     let restored = restore::read(&source(&second, RestoreUntil::End)).unwrap();
     assert_eq!(restored.state.digest(), server.store.state().digest());
@@ -254,7 +337,10 @@ async fn a_directory_of_another_cluster_is_refused() {
     let two = server(Tuning::fast(), &homes[1]).await;
     one.archive(&dir, &encryption_key).await;
     let refused = two.archiver(&dir, &encryption_key).step(true).await;
-    assert!(matches!(refused, Err(ArchiverError::Foreign { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(ArchiverError::Foreign { .. })),
+        "{refused:?}"
+    );
     one.raft.shutdown().await;
     two.raft.shutdown().await;
 }
@@ -265,13 +351,28 @@ fn archives_of_two_servers_cover_each_other_and_must_agree() {
     let (encryption_key, key, _) = key_pair();
     let cluster = optimus_common::ClusterId(HostEnv::new().new_id());
     let put = |server: u64, from: u64, to: u64, salt: u8| {
-        let entries: Vec<LogEntry> =
-            (from..=to).map(|index| LogEntry { term: 1, index, commands: vec![vec![index as u8, salt].into()] }).collect();
-        let head = archive::ArchiveSegmentHeader { cluster, server, from, to, times: None, previous: [0; 32] };
+        let entries: Vec<LogEntry> = (from..=to)
+            .map(|index| LogEntry {
+                term: 1,
+                index,
+                commands: vec![vec![index as u8, salt].into()],
+            })
+            .collect();
+        let head = archive::ArchiveSegmentHeader {
+            cluster,
+            server,
+            from,
+            to,
+            times: None,
+            previous: [0; 32],
+        };
         let dir = server_dir(temp.path(), server);
         std::fs::create_dir_all(&dir).unwrap();
-        std::fs::write(dir.join(ArchiveFile::Segment { from, to }.name()), archive::seal(&encryption_key, &head, &entries).unwrap())
-            .unwrap();
+        std::fs::write(
+            dir.join(ArchiveFile::Segment { from, to }.name()),
+            archive::seal(&encryption_key, &head, &entries).unwrap(),
+        )
+        .unwrap();
     };
     let walk = || {
         let mut indexes = Vec::new();
@@ -289,7 +390,10 @@ fn archives_of_two_servers_cover_each_other_and_must_agree() {
     put(1, 8, 9, 0);
     assert_eq!(walk().unwrap(), (3..=9).collect::<Vec<_>>());
     put(3, 4, 5, 1);
-    assert!(matches!(walk(), Err(ArchiveError::Differs { index: 4, .. })));
+    assert!(matches!(
+        walk(),
+        Err(ArchiveError::Differs { index: 4, .. })
+    ));
     std::fs::remove_dir_all(server_dir(temp.path(), 3)).unwrap();
     // A segment that directly follows another from the same server must link to it.
     put(2, 9, 10, 0);

@@ -71,7 +71,9 @@ impl Machine for CoreMachine {
             push_bounded(&mut self.batch_states, Arc::new(self.state.clone()));
         }
         self.unpublished = true;
-        let Some(observer) = &self.observer else { return self.state.apply(index, proposal) };
+        let Some(observer) = &self.observer else {
+            return self.state.apply(index, proposal);
+        };
         let result = self.state.apply(index, proposal.clone());
         observer.applied(index, &proposal, &result, &self.state);
         result
@@ -142,15 +144,25 @@ pub struct RaftConsensus {
 
 impl RaftConsensus {
     /// Returns a state machine for [`optimus_raft::RaftConfig`], and a function that turns the started node into the consensus.
-    pub fn machine() -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
+    pub fn machine() -> (
+        CoreMachine,
+        impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus,
+    ) {
         Self::machine_with_observer(None)
     }
 
     /// Like [`Self::machine`], with an observer of every state change.
     pub fn machine_with_observer(
         observer: Option<Arc<dyn Observer>>,
-    ) -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
-        let published = Arc::new(PublishedState { state: RwLock::default(), history: Mutex::default(), index: watch::Sender::new(0) });
+    ) -> (
+        CoreMachine,
+        impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus,
+    ) {
+        let published = Arc::new(PublishedState {
+            state: RwLock::default(),
+            history: Mutex::default(),
+            index: watch::Sender::new(0),
+        });
         let machine = CoreMachine {
             state: State::default(),
             unpublished: false,
@@ -167,16 +179,23 @@ impl RaftConsensus {
 }
 
 impl Consensus for RaftConsensus {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             let proposed = tokio::time::timeout(WRITE_DEADLINE, self.node.propose(proposal)).await;
             map_propose_result(proposed.unwrap_or(Err(optimus_raft::ProposeError::Timeout)))
         })
     }
 
-    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose_as_leader(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
-            let proposed = tokio::time::timeout(WRITE_DEADLINE, self.node.propose_local(proposal)).await;
+            let proposed =
+                tokio::time::timeout(WRITE_DEADLINE, self.node.propose_local(proposal)).await;
             map_propose_result(proposed.unwrap_or(Err(optimus_raft::ProposeError::Timeout)))
         })
     }
@@ -204,11 +223,15 @@ impl Consensus for RaftConsensus {
             let read = tokio::time::timeout(READ_DEADLINE, self.node.linearizable()).await;
             match read.unwrap_or(Err(optimus_raft::ReadError::Timeout)) {
                 Ok(_) => Ok(()),
-                Err(optimus_raft::ReadError::Overloaded) => Err(ProposeError::Overloaded { retry_after: RETRY_AFTER }),
+                Err(optimus_raft::ReadError::Overloaded) => Err(ProposeError::Overloaded {
+                    retry_after: RETRY_AFTER,
+                }),
                 Err(optimus_raft::ReadError::Stopped) => Err(ProposeError::Stopping),
                 Err(error) => {
                     tracing::debug!(%error, "linearizable read failed");
-                    Err(ProposeError::NoLeader { retry_after: RETRY_AFTER })
+                    Err(ProposeError::NoLeader {
+                        retry_after: RETRY_AFTER,
+                    })
                 }
             }
         })
@@ -237,18 +260,31 @@ impl Consensus for RaftConsensus {
 }
 
 /// Converts Raft's result into the result type of [`Consensus`].
-fn map_propose_result(proposed: Result<(u64, ApplyResult), optimus_raft::ProposeError>) -> Result<ApplyResult, ProposeError> {
+fn map_propose_result(
+    proposed: Result<(u64, ApplyResult), optimus_raft::ProposeError>,
+) -> Result<ApplyResult, ProposeError> {
     let error = match proposed {
         Ok((_, applied)) => return Ok(applied),
         Err(error) => error,
     };
     Err(match error {
-        optimus_raft::ProposeError::Overloaded => ProposeError::Overloaded { retry_after: RETRY_AFTER },
-        optimus_raft::ProposeError::NoLeader { .. } => ProposeError::NoLeader { retry_after: RETRY_AFTER },
-        optimus_raft::ProposeError::Timeout | optimus_raft::ProposeError::Unknown => ProposeError::Unknown { retry_after: RETRY_AFTER },
-        optimus_raft::ProposeError::TooLarge { bytes, max_bytes, .. } => {
-            ProposeError::TooLarge { size: Bytes(bytes as u64), most: Bytes(max_bytes as u64) }
+        optimus_raft::ProposeError::Overloaded => ProposeError::Overloaded {
+            retry_after: RETRY_AFTER,
+        },
+        optimus_raft::ProposeError::NoLeader { .. } => ProposeError::NoLeader {
+            retry_after: RETRY_AFTER,
+        },
+        optimus_raft::ProposeError::Timeout | optimus_raft::ProposeError::Unknown => {
+            ProposeError::Unknown {
+                retry_after: RETRY_AFTER,
+            }
         }
+        optimus_raft::ProposeError::TooLarge {
+            bytes, max_bytes, ..
+        } => ProposeError::TooLarge {
+            size: Bytes(bytes as u64),
+            most: Bytes(max_bytes as u64),
+        },
         optimus_raft::ProposeError::DiskFull { server } => ProposeError::DiskFull { server },
         optimus_raft::ProposeError::Stopped => ProposeError::Stopping,
         other => {
@@ -268,8 +304,19 @@ mod tests {
 
     #[test]
     fn oversized_proposal_is_reported_as_too_large() {
-        let refused = optimus_raft::ProposeError::TooLarge { commands: 1, bytes: 3 << 20, max_commands: 512, max_bytes: 1 << 20 };
-        assert_eq!(map_propose_result(Err(refused)), Err(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) }));
+        let refused = optimus_raft::ProposeError::TooLarge {
+            commands: 1,
+            bytes: 3 << 20,
+            max_commands: 512,
+            max_bytes: 1 << 20,
+        };
+        assert_eq!(
+            map_propose_result(Err(refused)),
+            Err(ProposeError::TooLarge {
+                size: Bytes(3 << 20),
+                most: Bytes(1 << 20)
+            })
+        );
     }
 
     /// Simulates a downgrade after all servers have run the next version.
@@ -277,19 +324,46 @@ mod tests {
     fn state_newer_than_this_build_is_refused() {
         let (mut machine, _) = RaftConsensus::machine();
         let text = || "s:1".to_owned();
-        let next = ServerFacts { name: text(), address: text(), api: text(), version: text(), level: LEVEL + 1 };
+        let next = ServerFacts {
+            name: text(),
+            address: text(),
+            api: text(),
+            version: text(),
+            level: LEVEL + 1,
+        };
         let id = ClusterId(uuid::Uuid::from_u128(1));
         let commands = [
-            Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] },
-            Command::AdmitServer { token: None, server: next, key_fingerprint: vec![1] },
+            Command::CreateCluster {
+                id,
+                ca_certificate: vec![],
+                ca_key_sealed: vec![],
+            },
+            Command::AdmitServer {
+                token: None,
+                server: next,
+                key_fingerprint: vec![1],
+            },
             Command::RaiseVersion { to: LEVEL + 1 },
         ];
         for (index, command) in (1..).zip(commands) {
             assert_eq!(machine.version_error(), None, "before entry {index}");
-            machine.apply(index, Proposal { at: Timestamp(0), request: None, command });
+            machine.apply(
+                index,
+                Proposal {
+                    at: Timestamp(0),
+                    request: None,
+                    command,
+                },
+            );
         }
         let reason = machine.version_error().unwrap_or_default();
-        assert!(reason.contains(&format!("version {}, but this build supports only up to version {LEVEL}", LEVEL + 1)), "{reason}");
+        assert!(
+            reason.contains(&format!(
+                "version {}, but this build supports only up to version {LEVEL}",
+                LEVEL + 1
+            )),
+            "{reason}"
+        );
         let (mut older, _) = RaftConsensus::machine();
         assert_eq!(older.restore(&machine.snapshot()()), Err(reason));
     }
@@ -297,15 +371,32 @@ mod tests {
     #[test]
     fn only_idempotent_proposals_are_retried() {
         let node = NodeId(uuid::Uuid::from_u128(1));
-        let safe = |command: &Command, request| CoreMachine::retry_safe(&Proposal { at: Timestamp(0), request, command: command.clone() });
-        let report = Command::Report { node, statuses: vec![], gone: vec![] };
+        let safe = |command: &Command, request| {
+            CoreMachine::retry_safe(&Proposal {
+                at: Timestamp(0),
+                request,
+                command: command.clone(),
+            })
+        };
+        let report = Command::Report {
+            node,
+            statuses: vec![],
+            gone: vec![],
+        };
         assert!(safe(&report, None));
         // A delayed retry of these commands would undo later changes.
         let down = Command::NodeDown { node };
-        let certificate = Command::NodeCertificate { node, key_fingerprint: vec![], expires_at: Timestamp(0) };
+        let certificate = Command::NodeCertificate {
+            node,
+            key_fingerprint: vec![],
+            expires_at: Timestamp(0),
+        };
         for command in [down, certificate, Command::Plan(Default::default())] {
             assert!(!safe(&command, None), "{command:?}");
-            assert!(safe(&command, Some((RequestId(uuid::Uuid::from_u128(2)), vec![]))));
+            assert!(safe(
+                &command,
+                Some((RequestId(uuid::Uuid::from_u128(2)), vec![]))
+            ));
         }
     }
 }

@@ -33,31 +33,48 @@ impl DiskGuard {
     }
 
     /// Refills the reserve when space returns, logs changes, and hands leadership to another server while space is low.
-    pub async fn run(self, raft: RaftNode<CoreMachine>, clock: Arc<dyn Clock>, end: CancellationToken) {
+    pub async fn run(
+        self,
+        raft: RaftNode<CoreMachine>,
+        clock: Arc<dyn Clock>,
+        end: CancellationToken,
+    ) {
         let mut logged = SpaceLevel::Normal;
         let mut tried_transfer = false;
         loop {
             let level = self.0.level();
             if std::mem::replace(&mut logged, level) != level {
                 match level {
-                    SpaceLevel::Normal => tracing::info!("disk space is available again; accepting writes"),
-                    SpaceLevel::Low => tracing::error!("the disk is nearly full; refusing changes until space is freed"),
-                    SpaceLevel::Critical => tracing::error!("the disk is full; scheduling and replication wait until space is freed"),
+                    SpaceLevel::Normal => {
+                        tracing::info!("disk space is available again; accepting writes")
+                    }
+                    SpaceLevel::Low => tracing::error!(
+                        "the disk is nearly full; refusing changes until space is freed"
+                    ),
+                    SpaceLevel::Critical => tracing::error!(
+                        "the disk is full; scheduling and replication wait until space is freed"
+                    ),
                 }
             }
             let is_leader = *raft.is_leader().borrow();
             if level == SpaceLevel::Normal {
                 tried_transfer = false;
                 let reserve = self.0.clone();
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || reserve.refill()).await {
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || reserve.refill()).await
+                {
                     tracing::warn!(%error, "failed to refill the disk reserve");
                 }
             } else if is_leader && !tried_transfer && !raft.is_sole_voter().await {
                 // One attempt is made per shortage, so that servers that are all full do not keep passing leadership on.
                 tried_transfer = true;
                 match raft.transfer_leader(None).await {
-                    Ok(leader) => tracing::info!(leader, "transferred leadership because the disk is nearly full"),
-                    Err(error) => tracing::warn!(%error, "failed to transfer leadership away from a nearly full disk"),
+                    Ok(leader) => tracing::info!(
+                        leader,
+                        "transferred leadership because the disk is nearly full"
+                    ),
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to transfer leadership away from a nearly full disk")
+                    }
                 }
             }
             tokio::select! {
@@ -79,12 +96,15 @@ impl Admission<Proposal> for DiskGuard {
 }
 
 fn is_allowed(proposal: &Proposal, level: SpaceLevel, is_leader: bool) -> bool {
-    let is_from_user = proposal.request.is_some() || matches!(proposal.command, Command::Audited { .. });
+    let is_from_user =
+        proposal.request.is_some() || matches!(proposal.command, Command::Audited { .. });
     match level {
         SpaceLevel::Normal => true,
         SpaceLevel::Critical if is_leader => keeps_members_connected(&proposal.command),
         // The cluster's own writes continue, so that failed replicas are still replaced.
-        SpaceLevel::Low | SpaceLevel::Critical => !is_from_user || is_needed_for_repair(&proposal.command),
+        SpaceLevel::Low | SpaceLevel::Critical => {
+            !is_from_user || is_needed_for_repair(&proposal.command)
+        }
     }
 }
 
@@ -109,7 +129,12 @@ fn is_needed_for_repair(command: &Command) -> bool {
     match command {
         Audited { command: inner, .. } | If { then: inner, .. } => is_needed_for_repair(inner),
         Access(_) | Audit(_) | CreateToken { .. } | RevokeToken { .. } => true,
-        StopWorkload { .. } | RemoveWorkload { .. } | RemoveVolume { .. } | CancelRun { .. } | RecordAttach { .. } | Artifact(_) => true,
+        StopWorkload { .. }
+        | RemoveWorkload { .. }
+        | RemoveVolume { .. }
+        | CancelRun { .. }
+        | RecordAttach { .. }
+        | Artifact(_) => true,
         ChangeNode { .. } | RemoveServer { .. } | ForgetServer { .. } => true,
         other => keeps_members_connected(other),
     }
@@ -125,17 +150,58 @@ mod tests {
     /// Returns whether the command is allowed on a leader at each level, and on a follower at the critical level.
     fn allowed(command: Command, is_from_user: bool) -> [bool; 4] {
         let request = is_from_user.then(|| (RequestId(uuid::Uuid::nil()), vec![]));
-        let proposal = Proposal { at: Timestamp(0), request, command };
-        [(SpaceLevel::Normal, true), (SpaceLevel::Low, true), (SpaceLevel::Critical, true), (SpaceLevel::Critical, false)]
-            .map(|(level, is_leader)| is_allowed(&proposal, level, is_leader))
+        let proposal = Proposal {
+            at: Timestamp(0),
+            request,
+            command,
+        };
+        [
+            (SpaceLevel::Normal, true),
+            (SpaceLevel::Low, true),
+            (SpaceLevel::Critical, true),
+            (SpaceLevel::Critical, false),
+        ]
+        .map(|(level, is_leader)| is_allowed(&proposal, level, is_leader))
     }
 
     #[test]
     fn user_changes_are_refused_first_and_agent_connections_never() {
         let node = NodeId(uuid::Uuid::nil());
-        assert_eq!(allowed(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }, true), [true, false, false, false]);
-        assert_eq!(allowed(Command::Audit(vec![]), true), [true, true, false, true]);
-        assert_eq!(allowed(Command::Report { node, statuses: vec![], gone: vec![] }, false), [true, true, false, true]);
-        assert_eq!(allowed(Command::NodeUp { node, facts: Default::default() }, false), [true; 4]);
+        assert_eq!(
+            allowed(
+                Command::SetRebalance {
+                    automatic: true,
+                    moves: 1,
+                    every: Span::secs(1)
+                },
+                true
+            ),
+            [true, false, false, false]
+        );
+        assert_eq!(
+            allowed(Command::Audit(vec![]), true),
+            [true, true, false, true]
+        );
+        assert_eq!(
+            allowed(
+                Command::Report {
+                    node,
+                    statuses: vec![],
+                    gone: vec![]
+                },
+                false
+            ),
+            [true, true, false, true]
+        );
+        assert_eq!(
+            allowed(
+                Command::NodeUp {
+                    node,
+                    facts: Default::default()
+                },
+                false
+            ),
+            [true; 4]
+        );
     }
 }

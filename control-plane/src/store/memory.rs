@@ -19,11 +19,20 @@ pub struct MemoryConsensus {
 
 /// Creates an empty store for a single server that is the leader.
 pub fn memory_store(env: Env) -> Store {
-    Store::new(Arc::new(MemoryConsensus { state: Mutex::default(), applied: watch::Sender::new(0) }), env)
+    Store::new(
+        Arc::new(MemoryConsensus {
+            state: Mutex::default(),
+            applied: watch::Sender::new(0),
+        }),
+        env,
+    )
 }
 
 impl Consensus for MemoryConsensus {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         let (result, index) = {
             let mut state = self.state.lock();
             let index = state.index + 1;

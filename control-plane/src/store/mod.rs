@@ -34,7 +34,10 @@ pub struct AuditContext {
 
 impl AuditContext {
     pub fn new(actor: Actor) -> Self {
-        AuditContext { actor, proposed: AtomicBool::new(false) }
+        AuditContext {
+            actor,
+            proposed: AtomicBool::new(false),
+        }
     }
 
     pub fn actor(&self) -> &Actor {
@@ -62,7 +65,9 @@ pub enum ProposeError {
     #[error("the command was not committed within {0}; it may still take effect")]
     TimedOut(Span),
     /// The leader or its quorum was lost while the command was in flight.
-    #[error("the control plane lost its leader while the command was in flight; it may still take effect")]
+    #[error(
+        "the control plane lost its leader while the command was in flight; it may still take effect"
+    )]
     Unknown { retry_after: Span },
     #[error("the change needs {size} in the Raft log, which exceeds the limit of {most}")]
     TooLarge { size: Bytes, most: Bytes },
@@ -75,9 +80,15 @@ pub enum ProposeError {
 /// The consensus operations that a [`Store`] needs. Raft implements them, and tests may use an in-memory version.
 pub trait Consensus: Send + Sync + 'static {
     /// Commits a command through the leader and returns its result, which is then visible in [`Consensus::state`].
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>>;
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>>;
     /// Commits a command only if this server is the leader.
-    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose_as_leader(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         self.propose(proposal)
     }
     /// The newest state applied on this server. Costs one pointer copy.
@@ -86,7 +97,11 @@ pub trait Consensus: Send + Sync + 'static {
     /// Old states are not retained, so the first one may span many entries.
     fn states_after(&self, after: u64) -> Vec<Arc<State>> {
         let state = self.state();
-        if state.index > after { vec![state] } else { vec![] }
+        if state.index > after {
+            vec![state]
+        } else {
+            vec![]
+        }
     }
     /// Watches the last applied index. Its changes wake the loops.
     fn applied(&self) -> watch::Receiver<u64>;
@@ -138,30 +153,61 @@ impl Store {
 
     /// Returns the same store with its consensus wrapped by `wrap`.
     pub fn wrapped(&self, wrap: impl FnOnce(Arc<dyn Consensus>) -> Arc<dyn Consensus>) -> Store {
-        Store { consensus: wrap(self.consensus.clone()), env: self.env.clone() }
+        Store {
+            consensus: wrap(self.consensus.clone()),
+            env: self.env.clone(),
+        }
     }
 
     /// Commits a command that has no idempotency key.
     pub async fn propose(&self, command: Command) -> Result<ApplyResult, ProposeError> {
         let command = self.with_actor(command);
-        self.consensus.propose(Proposal { at: self.env.clock.now(), request: None, command }).await
+        self.consensus
+            .propose(Proposal {
+                at: self.env.clock.now(),
+                request: None,
+                command,
+            })
+            .await
     }
 
     /// Commits a leader's decision, unless this server is no longer the leader.
     pub async fn propose_as_leader(&self, command: Command) -> Result<ApplyResult, ProposeError> {
-        self.consensus.propose_as_leader(Proposal { at: self.env.clock.now(), request: None, command }).await
+        self.consensus
+            .propose_as_leader(Proposal {
+                at: self.env.clock.now(),
+                request: None,
+                command,
+            })
+            .await
     }
 
     /// Commits a user's command. A retry with the same id takes effect only once and gets the same response.
-    pub async fn propose_idempotent(&self, request: RequestId, digest: Vec<u8>, command: Command) -> Result<ApplyResult, ProposeError> {
+    pub async fn propose_idempotent(
+        &self,
+        request: RequestId,
+        digest: Vec<u8>,
+        command: Command,
+    ) -> Result<ApplyResult, ProposeError> {
         let command = self.with_actor(command);
-        self.consensus.propose(Proposal { at: self.env.clock.now(), request: Some((request, digest)), command }).await
+        self.consensus
+            .propose(Proposal {
+                at: self.env.clock.now(),
+                request: Some((request, digest)),
+                command,
+            })
+            .await
     }
 
     /// Wraps the command with its actor for the audit log, once every server supports that.
     fn with_actor(&self, command: Command) -> Command {
-        let Ok(context) = AUDIT_CONTEXT.try_with(Arc::clone) else { return command };
-        let acted = |by| Command::Audited { actor: Box::new(by), command: Box::new(command.clone()) };
+        let Ok(context) = AUDIT_CONTEXT.try_with(Arc::clone) else {
+            return command;
+        };
+        let acted = |by| Command::Audited {
+            actor: Box::new(by),
+            command: Box::new(command.clone()),
+        };
         if !command.is_auditable() || !self.state().supports(Feature::Audit) {
             return command;
         }

@@ -43,8 +43,15 @@ impl Telemetry {
         match HostDisk::open(dir) {
             Ok(disk) => {
                 let dir = dir.to_owned();
-                let free_space = move || rustix::fs::statvfs(&dir).map_or(u64::MAX, |fs| fs.f_bavail.saturating_mul(fs.f_frsize));
-                Telemetry::new(History::open(Box::new(disk), DISK_BUDGET, Box::new(move || free_space() >= FREE_SPACE_MIN)))
+                let free_space = move || {
+                    rustix::fs::statvfs(&dir)
+                        .map_or(u64::MAX, |fs| fs.f_bavail.saturating_mul(fs.f_frsize))
+                };
+                Telemetry::new(History::open(
+                    Box::new(disk),
+                    DISK_BUDGET,
+                    Box::new(move || free_space() >= FREE_SPACE_MIN),
+                ))
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to open the metric history; new metrics are kept only in memory");
@@ -54,17 +61,26 @@ impl Telemetry {
     }
 
     fn in_memory(budget: u64) -> Self {
-        Telemetry::new(History::open(Box::new(MemDisk::new()), budget, Box::new(|| true)))
+        Telemetry::new(History::open(
+            Box::new(MemDisk::new()),
+            budget,
+            Box::new(|| true),
+        ))
     }
 
     fn new(history: History) -> Self {
-        Telemetry(Arc::new(Inner { latest: Mutex::default(), history }))
+        Telemetry(Arc::new(Inner {
+            latest: Mutex::default(),
+            history,
+        }))
     }
 
     /// Returns the last recorded observation, unless its time differs from `now` by more than [`MAX_SAMPLE_AGE`].
     pub fn latest(&self, now: Timestamp) -> Option<Arc<Observation>> {
         let latest = self.0.latest.lock().clone();
-        latest.filter(|observation| Span(now.0.abs_diff(observation.at.0)).as_duration() <= MAX_SAMPLE_AGE)
+        latest.filter(|observation| {
+            Span(now.0.abs_diff(observation.at.0)).as_duration() <= MAX_SAMPLE_AGE
+        })
     }
 
     /// Makes `observation` the latest and adds it to the history. Blocks on the disk once a minute.
@@ -85,7 +101,14 @@ impl Telemetry {
     /// `step` is rounded up to whole minutes, and steps start at its multiples. The series run from the step that contains
     /// `from` to the one that contains `to`, which may be in progress. Minutes are kept for 6 hours, five minutes for
     /// 2 days and hours for 30 days. Where only coarser data is left, it is repeated in each step.
-    pub fn history(&self, subject: &Measured, gauges: &[Gauge], from: Timestamp, to: Timestamp, step: Span) -> Vec<Vec<Sample>> {
+    pub fn history(
+        &self,
+        subject: &Measured,
+        gauges: &[Gauge],
+        from: Timestamp,
+        to: Timestamp,
+        step: Span,
+    ) -> Vec<Vec<Sample>> {
         self.0.history.query(subject, gauges, from, to, step)
     }
 }

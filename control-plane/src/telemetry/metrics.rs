@@ -7,7 +7,10 @@ use optimus_common::protocol::Phase;
 use optimus_core::state::{BackupPhase, BackupRun, BackupTask, State};
 use optimus_core::{backups, view};
 use optimus_host::spawn;
-use prometheus::{Encoder, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, TextEncoder};
+use prometheus::{
+    Encoder, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, TextEncoder,
+};
 
 use crate::metric_registry::Registry;
 use crate::store::{Store, Traffic};
@@ -42,14 +45,24 @@ impl DurationGauge {
     fn new(registry: &Registry, name: &str, help: &str, label: &str) -> Self {
         let deprecated = format!("Deprecated: use `{name}_seconds`.");
         DurationGauge {
-            seconds: register(registry, GaugeVec::new(Opts::new(format!("{name}_seconds"), help), &[label])),
-            milliseconds: register(registry, gauges(&format!("{name}_milliseconds"), &deprecated, label)),
+            seconds: register(
+                registry,
+                GaugeVec::new(Opts::new(format!("{name}_seconds"), help), &[label]),
+            ),
+            milliseconds: register(
+                registry,
+                gauges(&format!("{name}_milliseconds"), &deprecated, label),
+            ),
         }
     }
 
     fn set(&self, label: &str, milliseconds: i64) {
-        self.seconds.with_label_values(&[label]).set(milliseconds as f64 / 1e3);
-        self.milliseconds.with_label_values(&[label]).set(milliseconds);
+        self.seconds
+            .with_label_values(&[label])
+            .set(milliseconds as f64 / 1e3);
+        self.milliseconds
+            .with_label_values(&[label])
+            .set(milliseconds);
     }
 
     fn reset(&self) {
@@ -82,13 +95,22 @@ impl BackupMetrics {
                 "optimus_backup_newest_timestamp_seconds",
                 "Recovery point of the latest backup (Unix time); 0 if there is none.",
             ),
-            bytes: gauge("optimus_backup_newest_bytes", "Restored size of the latest backup."),
+            bytes: gauge(
+                "optimus_backup_newest_bytes",
+                "Restored size of the latest backup.",
+            ),
             count: gauge("optimus_backups", "Backups that can be restored."),
-            failed: gauge("optimus_backup_failed", "1 if the last backup, verification or restore test failed."),
+            failed: gauge(
+                "optimus_backup_failed",
+                "1 if the last backup, verification or restore test failed.",
+            ),
             uncopied: register(
                 registry,
                 IntGaugeVec::new(
-                    Opts::new("optimus_backup_copies_missing", "Backups not yet copied to a secondary destination in their policy."),
+                    Opts::new(
+                        "optimus_backup_copies_missing",
+                        "Backups not yet copied to a secondary destination in their policy.",
+                    ),
                     &["workload", "to"],
                 ),
             ),
@@ -110,9 +132,18 @@ impl BackupMetrics {
                 "optimus_backup_proved_timestamp_seconds",
                 "Recovery point of the latest backup that passed a restore test (Unix time).",
             ),
-            restore_duration: duration("optimus_backup_restore", "Restore duration of the last restore test."),
-            frozen: duration("optimus_backup_frozen", "How long the workload was paused for the latest backup."),
-            missed: gauge("optimus_backup_missed_files", "Files missing from the latest backup, as tolerated by its policy."),
+            restore_duration: duration(
+                "optimus_backup_restore",
+                "Restore duration of the last restore test.",
+            ),
+            frozen: duration(
+                "optimus_backup_frozen",
+                "How long the workload was paused for the latest backup.",
+            ),
+            missed: gauge(
+                "optimus_backup_missed_files",
+                "Files missing from the latest backup, as tolerated by its policy.",
+            ),
         }
     }
 
@@ -130,34 +161,80 @@ impl BackupMetrics {
             frozen,
             missed,
         } = self;
-        [newest, bytes, count, failed, uncopied, repositories, late, proved, missed].iter().for_each(|gauge| gauge.reset());
+        [
+            newest,
+            bytes,
+            count,
+            failed,
+            uncopied,
+            repositories,
+            late,
+            proved,
+            missed,
+        ]
+        .iter()
+        .for_each(|gauge| gauge.reset());
         [restore, frozen].iter().for_each(|gauge| gauge.reset());
         for (id, row) in &view::repositories(state) {
             let (environment, destination) = id.split_once(' ').unwrap_or((id, ""));
-            for (what, value) in [("stored", row.stored_bytes), ("unique", row.unique_bytes), ("restored", row.restored_bytes)] {
-                repositories.with_label_values(&[environment, destination, what]).set(signed(value));
+            for (what, value) in [
+                ("stored", row.stored_bytes),
+                ("unique", row.unique_bytes),
+                ("restored", row.restored_bytes),
+            ] {
+                repositories
+                    .with_label_values(&[environment, destination, what])
+                    .set(signed(value));
             }
         }
         for (key, row) in &state.backups {
             let policy = backups::policy(state, key).map(|(_, policy)| policy);
             let key = key.to_string();
             let point = row.points.last();
-            let ended = |run: &BackupRun| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed);
+            let ended =
+                |run: &BackupRun| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed);
             let has_failed = |is_kind: fn(&BackupTask) -> bool| {
-                let last = row.runs.iter().rev().find(|run| is_kind(&run.task) && ended(run));
+                let last = row
+                    .runs
+                    .iter()
+                    .rev()
+                    .find(|run| is_kind(&run.task) && ended(run));
                 last.is_some_and(|run| run.phase == BackupPhase::Failed)
             };
-            newest.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.at.0 / 1000)));
-            bytes.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.bytes)));
-            count.with_label_values(&[&key]).set(signed(row.originals().count() as u64));
-            frozen.set(&key, signed(point.and_then(|point| point.frozen).map_or(0, |frozen| frozen.0)));
-            missed.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.skipped_files)));
-            for to in policy.iter().flat_map(|policy| &policy.secondary_destinations) {
-                uncopied.with_label_values(&[&key, to]).set(signed(backups::replication_status(row, to).missing as u64));
+            newest
+                .with_label_values(&[&key])
+                .set(signed(point.map_or(0, |point| point.at.0 / 1000)));
+            bytes
+                .with_label_values(&[&key])
+                .set(signed(point.map_or(0, |point| point.bytes)));
+            count
+                .with_label_values(&[&key])
+                .set(signed(row.originals().count() as u64));
+            frozen.set(
+                &key,
+                signed(
+                    point
+                        .and_then(|point| point.frozen)
+                        .map_or(0, |frozen| frozen.0),
+                ),
+            );
+            missed
+                .with_label_values(&[&key])
+                .set(signed(point.map_or(0, |point| point.skipped_files)));
+            for to in policy
+                .iter()
+                .flat_map(|policy| &policy.secondary_destinations)
+            {
+                uncopied
+                    .with_label_values(&[&key, to])
+                    .set(signed(backups::replication_status(row, to).missing as u64));
             }
-            late.with_label_values(&[&key]).set(i64::from(row.overdue || row.unarchived.is_some()));
+            late.with_label_values(&[&key])
+                .set(i64::from(row.overdue || row.unarchived.is_some()));
             if let Some(drill) = &row.last_successful_drill {
-                proved.with_label_values(&[&key]).set(signed(drill.backup_at.0 / 1000));
+                proved
+                    .with_label_values(&[&key])
+                    .set(signed(drill.backup_at.0 / 1000));
                 restore.set(&key, signed(drill.took.0));
             }
             let any_failed = has_failed(|task| *task == BackupTask::Backup)
@@ -169,61 +246,107 @@ impl BackupMetrics {
 }
 
 /// Bucket bounds in seconds, ranging from a cached read to a long poll.
-const LATENCY_BUCKETS: &[f64] = &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 90.0];
+const LATENCY_BUCKETS: &[f64] = &[
+    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 90.0,
+];
 
 impl Metrics {
     pub fn new() -> Self {
         let registry = Registry::new();
         let requests = IntCounterVec::new(
-            Opts::new("optimus_api_requests_total", "API requests, by route and status."),
+            Opts::new(
+                "optimus_api_requests_total",
+                "API requests, by route and status.",
+            ),
             &["method", "route", "status"],
         );
         let latency = HistogramVec::new(
-            HistogramOpts::new("optimus_api_request_seconds", "Time from receiving the request headers to sending the response headers.")
-                .buckets(LATENCY_BUCKETS.to_vec()),
+            HistogramOpts::new(
+                "optimus_api_request_seconds",
+                "Time from receiving the request headers to sending the response headers.",
+            )
+            .buckets(LATENCY_BUCKETS.to_vec()),
             &["method", "route"],
         );
         let metrics = Metrics {
             requests: register(&registry, requests),
             latency: register(&registry, latency),
-            raft: register(&registry, gauges("optimus_raft", "Raft state of this server.", "what")),
+            raft: register(
+                &registry,
+                gauges("optimus_raft", "Raft state of this server.", "what"),
+            ),
             traffic: register(
                 &registry,
                 IntCounterVec::new(
-                    Opts::new("optimus_raft_traffic_total", "Traffic between this server and the leader, by kind."),
+                    Opts::new(
+                        "optimus_raft_traffic_total",
+                        "Traffic between this server and the leader, by kind.",
+                    ),
                     &["what"],
                 ),
             ),
-            nodes: register(&registry, gauges("optimus_nodes", "Nodes, by phase.", "phase")),
+            nodes: register(
+                &registry,
+                gauges("optimus_nodes", "Nodes, by phase.", "phase"),
+            ),
             server_clocks: DurationGauge::new(
                 &registry,
                 "optimus_server_clock_skew",
                 "How far a server's clock is ahead of the leader's; 0 if the skew is less than 1 s.",
                 "server",
             ),
-            clocks_off: register(&registry, IntGauge::new("optimus_clocks_off", "Servers and nodes whose clock is off by more than 1 s.")),
+            clocks_off: register(
+                &registry,
+                IntGauge::new(
+                    "optimus_clocks_off",
+                    "Servers and nodes whose clock is off by more than 1 s.",
+                ),
+            ),
             workloads: register(&registry, IntGauge::new("optimus_workloads", "Workloads.")),
-            replicas: register(&registry, gauges("optimus_copies", "Replicas, by phase.", "phase")),
-            deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments in progress.")),
+            replicas: register(
+                &registry,
+                gauges("optimus_copies", "Replicas, by phase.", "phase"),
+            ),
+            deployments_running: register(
+                &registry,
+                IntGauge::new("optimus_deployments_running", "Deployments in progress."),
+            ),
             alerts_firing: register(
                 &registry,
-                gauges("optimus_alerts_firing", "Firing alerts, including silenced ones, by severity.", "severity"),
+                gauges(
+                    "optimus_alerts_firing",
+                    "Firing alerts, including silenced ones, by severity.",
+                    "severity",
+                ),
             ),
             backups: BackupMetrics::new(&registry),
             process: register(
                 &registry,
                 GaugeVec::new(
-                    Opts::new("optimus_process", "Server process usage: memory in bytes, and CPU time in seconds since start."),
+                    Opts::new(
+                        "optimus_process",
+                        "Server process usage: memory in bytes, and CPU time in seconds since start.",
+                    ),
                     &["what"],
                 ),
             ),
             panics: register(
                 &registry,
-                IntCounter::new("optimus_panics_total", "Panics in background tasks. Each is a bug; loops are restarted."),
+                IntCounter::new(
+                    "optimus_panics_total",
+                    "Panics in background tasks. Each is a bug; loops are restarted.",
+                ),
             ),
             registry: registry.clone(),
         };
-        let build = register(&registry, gauges("optimus_build_info", "Always 1; the version is in the label.", "version"));
+        let build = register(
+            &registry,
+            gauges(
+                "optimus_build_info",
+                "Always 1; the version is in the label.",
+                "version",
+            ),
+        );
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         metrics
     }
@@ -234,10 +357,20 @@ impl Metrics {
     }
 
     /// Records a request. `route` must be the route template, because paths have unbounded cardinality.
-    pub fn observe_request(&self, method: &Method, route: &'static str, status: StatusCode, took: Duration) {
+    pub fn observe_request(
+        &self,
+        method: &Method,
+        route: &'static str,
+        status: StatusCode,
+        took: Duration,
+    ) {
         let method = method_label(method);
-        self.requests.with_label_values(&[method, route, status.as_str()]).inc();
-        self.latency.with_label_values(&[method, route]).observe(took.as_secs_f64());
+        self.requests
+            .with_label_values(&[method, route, status.as_str()])
+            .inc();
+        self.latency
+            .with_label_values(&[method, route])
+            .observe(took.as_secs_f64());
     }
 
     /// Renders all metrics, updating those derived from this server's current state.
@@ -261,9 +394,18 @@ impl Metrics {
             self.raft.with_label_values(&[what]).set(signed(value));
         }
         if let Some(age) = status.leader_age {
-            self.raft.with_label_values(&["leader_age_ms"]).set(signed(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+            self.raft
+                .with_label_values(&["leader_age_ms"])
+                .set(signed(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
         }
-        let Traffic { forwarded, forwards, received, read_rounds, reads, retries } = status.traffic;
+        let Traffic {
+            forwarded,
+            forwards,
+            received,
+            read_rounds,
+            reads,
+            retries,
+        } = status.traffic;
         for (what, total) in [
             ("forwarded", forwarded),
             ("forward_requests", forwards),
@@ -278,20 +420,46 @@ impl Metrics {
         let state = store.state();
         let up = state.nodes.values().filter(|node| node.up).count();
         self.nodes.with_label_values(&["up"]).set(signed(up as u64));
-        self.nodes.with_label_values(&["down"]).set(signed((state.nodes.len() - up) as u64));
+        self.nodes
+            .with_label_values(&["down"])
+            .set(signed((state.nodes.len() - up) as u64));
         self.server_clocks.reset(); // drop the series of servers that have left
         for (id, server) in &state.servers {
-            self.server_clocks.set(&id.to_string(), server.clock_skew_ms.unwrap_or(0));
+            self.server_clocks
+                .set(&id.to_string(), server.clock_skew_ms.unwrap_or(0));
         }
-        let servers_off = state.servers.values().filter(|server| server.clock_skew_ms.is_some()).count();
-        let nodes_off = state.nodes.values().filter(|node| node.up && node.clock_skew_ms.is_some()).count();
-        self.clocks_off.set(signed((servers_off + nodes_off) as u64));
+        let servers_off = state
+            .servers
+            .values()
+            .filter(|server| server.clock_skew_ms.is_some())
+            .count();
+        let nodes_off = state
+            .nodes
+            .values()
+            .filter(|node| node.up && node.clock_skew_ms.is_some())
+            .count();
+        self.clocks_off
+            .set(signed((servers_off + nodes_off) as u64));
         self.workloads.set(signed(state.workloads.len() as u64));
-        self.deployments_running.set(signed(state.deployments.values().filter(|deployment| !deployment.phase.is_final()).count() as u64));
+        self.deployments_running.set(signed(
+            state
+                .deployments
+                .values()
+                .filter(|deployment| !deployment.phase.is_final())
+                .count() as u64,
+        ));
         for severity in optimus_common::alert::Severity::ALL {
-            let alerts = state.alerts.active.values().filter(|row| row.alert.severity == severity);
-            let firing = alerts.filter(|row| row.alert.state == optimus_common::model::alerts::AlertState::Firing).count();
-            self.alerts_firing.with_label_values(&[severity.as_str()]).set(signed(firing as u64));
+            let alerts = state
+                .alerts
+                .active
+                .values()
+                .filter(|row| row.alert.severity == severity);
+            let firing = alerts
+                .filter(|row| row.alert.state == optimus_common::model::alerts::AlertState::Firing)
+                .count();
+            self.alerts_firing
+                .with_label_values(&[severity.as_str()])
+                .set(signed(firing as u64));
         }
         self.backups.update(&state);
         let mut counts = [0u64; Phase::ALL.len()];
@@ -301,13 +469,20 @@ impl Metrics {
             ready += u64::from(alloc.status.as_ref().is_some_and(|status| status.ready));
         }
         for (phase, count) in Phase::ALL.into_iter().zip(counts) {
-            self.replicas.with_label_values(&[phase_name(phase)]).set(signed(count));
+            self.replicas
+                .with_label_values(&[phase_name(phase)])
+                .set(signed(count));
         }
-        self.replicas.with_label_values(&["ready"]).set(signed(ready));
-        self.panics.inc_by(spawn::panic_count().saturating_sub(self.panics.get()));
+        self.replicas
+            .with_label_values(&["ready"])
+            .set(signed(ready));
+        self.panics
+            .inc_by(spawn::panic_count().saturating_sub(self.panics.get()));
         if let Some((cpu, memory)) = process_usage() {
             self.process.with_label_values(&["cpu_seconds"]).set(cpu);
-            self.process.with_label_values(&["resident_bytes"]).set(memory);
+            self.process
+                .with_label_values(&["resident_bytes"])
+                .set(memory);
         }
     }
 }
@@ -321,7 +496,10 @@ impl Default for Metrics {
 /// Returns the metric label for an HTTP method. Methods that no route uses share one label, to bound cardinality.
 pub fn method_label(method: &Method) -> &'static str {
     const KNOWN: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS"];
-    KNOWN.into_iter().find(|known| method == *known).unwrap_or("other")
+    KNOWN
+        .into_iter()
+        .find(|known| method == *known)
+        .unwrap_or("other")
 }
 
 fn phase_name(phase: Phase) -> &'static str {
@@ -340,9 +518,14 @@ fn gauges(name: &str, help: &str, label: &str) -> prometheus::Result<IntGaugeVec
     IntGaugeVec::new(Opts::new(name, help), &[label])
 }
 
-fn register<C: prometheus::core::Collector + Clone + 'static>(registry: &Registry, collector: prometheus::Result<C>) -> C {
+fn register<C: prometheus::core::Collector + Clone + 'static>(
+    registry: &Registry,
+    collector: prometheus::Result<C>,
+) -> C {
     let collector = collector.expect("metric names and labels are valid constants");
-    registry.register(Box::new(collector.clone())).expect("each metric name is registered only once");
+    registry
+        .register(Box::new(collector.clone()))
+        .expect("each metric name is registered only once");
     collector
 }
 
@@ -358,7 +541,10 @@ fn process_usage() -> Option<(f64, f64)> {
     let ticks: f64 = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;
     let pages: f64 = fields.get(21)?.parse().ok()?;
     let per_second = rustix::param::clock_ticks_per_second() as f64;
-    Some((ticks / per_second, pages * rustix::param::page_size() as f64))
+    Some((
+        ticks / per_second,
+        pages * rustix::param::page_size() as f64,
+    ))
 }
 
 #[cfg(test)]
@@ -376,10 +562,16 @@ mod tests {
         let metrics = BackupMetrics::new(&Registry::new());
         let mut state = State::default();
         let name = |text: &str| text.parse::<Name>().unwrap();
-        let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("db") };
+        let key = WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name("db"),
+        };
         let run = |number, task, phase| {
             Arc::new(BackupRun {
-                id: format!("00000000-0000-7000-8000-00000000000{number}").parse().unwrap(),
+                id: format!("00000000-0000-7000-8000-00000000000{number}")
+                    .parse()
+                    .unwrap(),
                 number,
                 task,
                 trigger: Trigger::Schedule,
@@ -396,11 +588,26 @@ mod tests {
             })
         };
         for (phase, value) in [(BackupPhase::Failed, 1), (BackupPhase::Succeeded, 0)] {
-            let check = BackupTask::Check { part: None, secondary_destination: None };
-            let runs = vec![run(1, check, phase), run(2, BackupTask::Backup, BackupPhase::Succeeded)];
-            state.backups.insert(key.clone(), Arc::new(BackupRow { runs, ..BackupRow::default() }));
+            let check = BackupTask::Check {
+                part: None,
+                secondary_destination: None,
+            };
+            let runs = vec![
+                run(1, check, phase),
+                run(2, BackupTask::Backup, BackupPhase::Succeeded),
+            ];
+            state.backups.insert(
+                key.clone(),
+                Arc::new(BackupRow {
+                    runs,
+                    ..BackupRow::default()
+                }),
+            );
             metrics.update(&state);
-            assert_eq!(metrics.failed.with_label_values(&["shop/prod/db"]).get(), value);
+            assert_eq!(
+                metrics.failed.with_label_values(&["shop/prod/db"]).get(),
+                value
+            );
         }
     }
 
@@ -408,19 +615,42 @@ mod tests {
     fn durations_are_exported_in_seconds_and_milliseconds() {
         let registry = Registry::new();
         DurationGauge::new(&registry, "skew", "Skew.", "server").set("1", -1500);
-        let text = TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
-        assert!(text.contains("skew_seconds{server=\"1\"} -1.5\n") && text.contains("skew_milliseconds{server=\"1\"} -1500\n"), "{text}");
+        let text = TextEncoder::new()
+            .encode_to_string(&registry.gather())
+            .unwrap();
+        assert!(
+            text.contains("skew_seconds{server=\"1\"} -1.5\n")
+                && text.contains("skew_milliseconds{server=\"1\"} -1500\n"),
+            "{text}"
+        );
     }
 
     #[test]
     fn requests_are_counted_by_route() {
         let metrics = Metrics::new();
-        metrics.observe_request(&Method::GET, "/v1/status", StatusCode::OK, Duration::from_millis(3));
-        metrics.observe_request(&Method::from_bytes(b"BREW").unwrap(), "unmatched", StatusCode::NOT_FOUND, Duration::ZERO);
+        metrics.observe_request(
+            &Method::GET,
+            "/v1/status",
+            StatusCode::OK,
+            Duration::from_millis(3),
+        );
+        metrics.observe_request(
+            &Method::from_bytes(b"BREW").unwrap(),
+            "unmatched",
+            StatusCode::NOT_FOUND,
+            Duration::ZERO,
+        );
         let mut text = Vec::new();
-        TextEncoder::new().encode(&metrics.registry().gather(), &mut text).unwrap();
+        TextEncoder::new()
+            .encode(&metrics.registry().gather(), &mut text)
+            .unwrap();
         let text = String::from_utf8(text).unwrap();
-        assert!(text.contains(r#"optimus_api_requests_total{method="GET",route="/v1/status",status="200"} 1"#), "{text}");
+        assert!(
+            text.contains(
+                r#"optimus_api_requests_total{method="GET",route="/v1/status",status="200"} 1"#
+            ),
+            "{text}"
+        );
         assert!(text.contains(r#"method="other""#), "{text}");
         assert!(text.contains("optimus_build_info"), "{text}");
     }

@@ -38,11 +38,23 @@ impl RequestCounters {
     }
 
     /// Returns the requests to each workload since `baseline`, which are earlier counters of the same server.
-    pub(super) fn growth_since<'a>(&'a self, baseline: &'a RequestCounters) -> impl Iterator<Item = (&'a WorkloadKey, RequestCounts)> {
+    pub(super) fn growth_since<'a>(
+        &'a self,
+        baseline: &'a RequestCounters,
+    ) -> impl Iterator<Item = (&'a WorkloadKey, RequestCounts)> {
         self.workloads.iter().map(move |(key, counts)| {
             // Counters start again at zero when their server restarts or their workload is recreated.
-            let is_continued = |before: &&RequestCounts| baseline.started_at == self.started_at && before.requests() <= counts.requests();
-            (key, baseline.workloads.get(key).filter(is_continued).map_or_else(|| counts.clone(), |before| subtract(counts, before)))
+            let is_continued = |before: &&RequestCounts| {
+                baseline.started_at == self.started_at && before.requests() <= counts.requests()
+            };
+            (
+                key,
+                baseline
+                    .workloads
+                    .get(key)
+                    .filter(is_continued)
+                    .map_or_else(|| counts.clone(), |before| subtract(counts, before)),
+            )
         })
     }
 }
@@ -65,16 +77,28 @@ impl RequestHistory {
         let step = step_start(at);
         self.first_step = Some(self.first_step.map_or(step, |first| first.min(step)));
         let counters = Arc::new(counters);
-        let Some(baseline) = self.baselines.insert(counters.server, counters.clone()) else { return };
+        let Some(baseline) = self.baselines.insert(counters.server, counters.clone()) else {
+            return;
+        };
         for (key, growth) in counters.growth_since(&baseline) {
-            if growth.requests() > 0 && (self.workloads.len() < WORKLOADS_MAX || self.workloads.contains_key(key)) {
-                Arc::make_mut(self.workloads.entry(key.clone()).or_default()).entry(step).or_default().add(&growth);
+            if growth.requests() > 0
+                && (self.workloads.len() < WORKLOADS_MAX || self.workloads.contains_key(key))
+            {
+                Arc::make_mut(self.workloads.entry(key.clone()).or_default())
+                    .entry(step)
+                    .or_default()
+                    .add(&growth);
             }
         }
     }
 
     /// Drops removed workloads and servers, steps older than an hour, and steps from before the clock was set back.
-    pub(crate) fn prune(&mut self, now: Timestamp, has_workload: impl Fn(&WorkloadKey) -> bool, has_server: impl Fn(u64) -> bool) {
+    pub(crate) fn prune(
+        &mut self,
+        now: Timestamp,
+        has_workload: impl Fn(&WorkloadKey) -> bool,
+        has_server: impl Fn(u64) -> bool,
+    ) {
         let kept = range_start(now)..=step_start(now);
         self.baselines.retain(|server, _| has_server(*server));
         self.workloads.retain(|key, steps| {
@@ -84,11 +108,17 @@ impl RequestHistory {
     }
 
     /// Returns the summed history of the selected workloads. The step in progress counts only toward `total`.
-    pub fn history(&self, now: Timestamp, is_selected: &dyn Fn(&WorkloadKey) -> bool) -> TrafficHistory {
+    pub fn history(
+        &self,
+        now: Timestamp,
+        is_selected: &dyn Fn(&WorkloadKey) -> bool,
+    ) -> TrafficHistory {
         let from = range_start(now);
         let to = step_start(now);
         let first_step = self.first_step.unwrap_or(to);
-        let current_from = (to - Span(CURRENT_POINTS as u64 * STEP.0)).max(first_step).min(to);
+        let current_from = (to - Span(CURRENT_POINTS as u64 * STEP.0))
+            .max(first_step)
+            .min(to);
         let mut points = vec![RequestCounts::default(); POINTS];
         let mut current = RequestCounts::default();
         let mut total = RequestCounts::default();
@@ -101,18 +131,30 @@ impl RequestHistory {
                 }
             }
             let mut recent = RequestCounts::default();
-            steps.range(current_from..to).for_each(|(_, counts)| recent.add(counts));
+            steps
+                .range(current_from..to)
+                .for_each(|(_, counts)| recent.add(counts));
             current.add(&recent);
             if recent.requests() > 0 {
-                workloads.push(WorkloadTraffic { key: key.clone(), current: summarize(&recent, to.since(current_from)) });
+                workloads.push(WorkloadTraffic {
+                    key: key.clone(),
+                    current: summarize(&recent, to.since(current_from)),
+                });
             }
         }
         workloads.sort_by_key(|workload| std::cmp::Reverse(workload.current.requests));
         workloads.truncate(BUSIEST_MAX);
         let is_measured = |n: usize| from + Span(n as u64 * STEP.0) >= first_step;
-        let summaries: Vec<_> = points.iter().enumerate().map(|(n, counts)| is_measured(n).then(|| summarize(counts, STEP))).collect();
+        let summaries: Vec<_> = points
+            .iter()
+            .enumerate()
+            .map(|(n, counts)| is_measured(n).then(|| summarize(counts, STEP)))
+            .collect();
         let series = |value: fn(&TrafficSummary) -> Option<f64>| -> Vec<Option<f64>> {
-            summaries.iter().map(|summary| summary.as_ref().and_then(value)).collect()
+            summaries
+                .iter()
+                .map(|summary| summary.as_ref().and_then(value))
+                .collect()
         };
         TrafficHistory {
             from,
@@ -143,7 +185,13 @@ fn subtract(counts: &RequestCounts, before: &RequestCounts) -> RequestCounts {
 }
 
 fn summarize(counts: &RequestCounts, period: Span) -> TrafficSummary {
-    let rate = |count: u64| if period.0 == 0 { 0.0 } else { round(count as f64 * 1000.0 / period.0 as f64) };
+    let rate = |count: u64| {
+        if period.0 == 0 {
+            0.0
+        } else {
+            round(count as f64 * 1000.0 / period.0 as f64)
+        }
+    };
     TrafficSummary {
         requests: counts.requests(),
         client_errors: counts.statuses[3],
@@ -167,12 +215,27 @@ pub(crate) fn bucket_bound_ms(bucket: usize) -> Option<f64> {
 
 /// Estimates a quantile by linear interpolation within its bucket, like Prometheus's `histogram_quantile`.
 pub(super) fn quantile_ms(counts: &RequestCounts, quantile: f64) -> Option<f64> {
-    let mut rank = quantile * counts.latency.iter().map(|count| *count as f64).sum::<f64>();
-    for (bucket, count) in counts.latency.iter().enumerate().filter(|(_, count)| **count > 0) {
+    let mut rank = quantile
+        * counts
+            .latency
+            .iter()
+            .map(|count| *count as f64)
+            .sum::<f64>();
+    for (bucket, count) in counts
+        .latency
+        .iter()
+        .enumerate()
+        .filter(|(_, count)| **count > 0)
+    {
         let count = *count as f64;
         if rank <= count {
-            let lower = bucket.checked_sub(1).and_then(bucket_bound_ms).unwrap_or(0.0);
-            return Some(round(lower + (bucket_bound_ms(bucket).unwrap_or(lower) - lower) * rank / count));
+            let lower = bucket
+                .checked_sub(1)
+                .and_then(bucket_bound_ms)
+                .unwrap_or(0.0);
+            return Some(round(
+                lower + (bucket_bound_ms(bucket).unwrap_or(lower) - lower) * rank / count,
+            ));
         }
         rank -= count;
     }
@@ -190,7 +253,11 @@ mod tests {
 
     fn key(workload: &str) -> WorkloadKey {
         let name = |text: &str| Name::new(text).unwrap();
-        WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(workload) }
+        WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name(workload),
+        }
     }
 
     fn at(step: u64) -> Timestamp {
@@ -204,8 +271,15 @@ mod tests {
     }
 
     fn counters(server: u64, started_at: u64, workloads: &[(&str, u64)]) -> RequestCounters {
-        let workloads = workloads.iter().map(|(name, requests)| (key(name), counts(*requests, 200, 3))).collect();
-        RequestCounters { server, started_at: Timestamp(started_at), workloads }
+        let workloads = workloads
+            .iter()
+            .map(|(name, requests)| (key(name), counts(*requests, 200, 3)))
+            .collect();
+        RequestCounters {
+            server,
+            started_at: Timestamp(started_at),
+            workloads,
+        }
     }
 
     #[test]
@@ -218,11 +292,22 @@ mod tests {
         history.record(at(2), counters(2, 6, &[("web", 1000)]));
         history.record(at(3), counters(1, 5, &[("web", 15), ("api", 70)]));
         let web = history.history(at(3), &|selected| *selected == key("web"));
-        assert_eq!(web.request_rate[POINTS - 4..], [None, Some(0.0), Some(3.0), Some(100.0)]);
+        assert_eq!(
+            web.request_rate[POINTS - 4..],
+            [None, Some(0.0), Some(3.0), Some(100.0)]
+        );
         assert_eq!(web.p50_ms[POINTS - 3..], [None, Some(3.0), Some(3.0)]);
-        assert_eq!((web.current.requests, web.total.requests), (1030, 1035), "only the total includes the step in progress");
+        assert_eq!(
+            (web.current.requests, web.total.requests),
+            (1030, 1035),
+            "only the total includes the step in progress"
+        );
         let all = history.history(at(3), &|_| true);
-        let busiest: Vec<_> = all.workloads.iter().map(|row| (row.key.workload.as_str(), row.current.requests)).collect();
+        let busiest: Vec<_> = all
+            .workloads
+            .iter()
+            .map(|row| (row.key.workload.as_str(), row.current.requests))
+            .collect();
         assert_eq!(busiest, [("web", 1030), ("api", 70)]);
     }
 
@@ -242,7 +327,10 @@ mod tests {
         let mut all = counters(1, 5, &[]);
         (0..=WORKLOADS_MAX).for_each(|n| all.add(&key(&format!("w{n}")), &counts(1, 200, 1)));
         all.add(&key("w0"), &counts(1, 200, 1));
-        assert_eq!((all.workloads.len(), all.workloads[&key("w0")].requests()), (WORKLOADS_MAX, 2));
+        assert_eq!(
+            (all.workloads.len(), all.workloads[&key("w0")].requests()),
+            (WORKLOADS_MAX, 2)
+        );
     }
 
     #[test]
@@ -251,7 +339,13 @@ mod tests {
         mixed.add(&counts(10, 503, 100));
         let summary = summarize(&mixed, Span::secs(10));
         assert_eq!((summary.request_rate, summary.error_rate), (10.0, 1.0));
-        assert_eq!((summary.p50_ms, summary.p95_ms, summary.p99_ms), (Some(0.556), Some(96.0), Some(121.6)));
-        assert_eq!(quantile_ms(&counts(1, 200, 3_600_000), 0.5), bucket_bound_ms(LATENCY_BUCKETS - 2));
+        assert_eq!(
+            (summary.p50_ms, summary.p95_ms, summary.p99_ms),
+            (Some(0.556), Some(96.0), Some(121.6))
+        );
+        assert_eq!(
+            quantile_ms(&counts(1, 200, 3_600_000), 0.5),
+            bucket_bound_ms(LATENCY_BUCKETS - 2)
+        );
     }
 }

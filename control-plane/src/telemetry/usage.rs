@@ -47,7 +47,12 @@ impl UsageSample {
 impl NodeUsage {
     /// Applies a usage report. Returns false if it exceeds the limit on replicas per node.
     pub(crate) fn apply(&mut self, usage: UsageReport, received_at: Duration) -> bool {
-        let UsageReport { at, host, allocs, gone } = usage;
+        let UsageReport {
+            at,
+            host,
+            allocs,
+            gone,
+        } = usage;
         let interval = at.since(self.at);
         self.at = at;
         self.received_at = received_at;
@@ -56,17 +61,29 @@ impl NodeUsage {
             self.allocs.remove(&alloc);
         }
         for AllocUsage { alloc, changes } in allocs {
-            self.allocs.entry(alloc).or_default().apply(&changes, interval);
+            self.allocs
+                .entry(alloc)
+                .or_default()
+                .apply(&changes, interval);
         }
         self.allocs.len() <= 2 * ALLOCS_PER_NODE_MAX
     }
 }
 
 /// Returns the newest usage of each node that has reported recently. A node that has just moved is known to two servers.
-pub(crate) fn freshest(usages: impl IntoIterator<Item = (NodeId, NodeUsage)>, now: Duration) -> BTreeMap<NodeId, NodeUsage> {
+pub(crate) fn freshest(
+    usages: impl IntoIterator<Item = (NodeId, NodeUsage)>,
+    now: Duration,
+) -> BTreeMap<NodeId, NodeUsage> {
     let mut newest: BTreeMap<NodeId, NodeUsage> = BTreeMap::new();
-    for (node, usage) in usages.into_iter().filter(|(_, usage)| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE) {
-        if newest.get(&node).is_none_or(|other| other.received_at < usage.received_at) {
+    for (node, usage) in usages
+        .into_iter()
+        .filter(|(_, usage)| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE)
+    {
+        if newest
+            .get(&node)
+            .is_none_or(|other| other.received_at < usage.received_at)
+        {
             newest.insert(node, usage);
         }
     }
@@ -84,6 +101,9 @@ pub struct UsageTotal {
 
 impl Sum for UsageTotal {
     fn sum<I: Iterator<Item = UsageTotal>>(all: I) -> UsageTotal {
-        all.fold(UsageTotal::default(), |a, b| UsageTotal { cpu: a.cpu.saturating_add(b.cpu), memory: a.memory.saturating_add(b.memory) })
+        all.fold(UsageTotal::default(), |a, b| UsageTotal {
+            cpu: a.cpu.saturating_add(b.cpu),
+            memory: a.memory.saturating_add(b.memory),
+        })
     }
 }

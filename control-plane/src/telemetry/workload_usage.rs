@@ -30,7 +30,11 @@ impl WorkloadUsageHistory {
             series.memory.iter().any(Option::is_some)
         });
         for (key, total) in used {
-            let mut series = WorkloadUsage { step: STEP, cpu: vec![None; POINTS], memory: vec![None; POINTS] };
+            let mut series = WorkloadUsage {
+                step: STEP,
+                cpu: vec![None; POINTS],
+                memory: vec![None; POINTS],
+            };
             push(&mut series, Some(total));
             self.0.insert(key, Arc::new(series));
         }
@@ -38,22 +42,37 @@ impl WorkloadUsageHistory {
 }
 
 fn push(series: &mut WorkloadUsage, total: Option<UsageTotal>) {
-    for (values, value) in [(&mut series.cpu, total.map(|total| total.cpu)), (&mut series.memory, total.map(|total| total.memory))] {
+    for (values, value) in [
+        (&mut series.cpu, total.map(|total| total.cpu)),
+        (&mut series.memory, total.map(|total| total.memory)),
+    ] {
         values.remove(0);
         values.push(value);
     }
 }
 
 /// Sums the usage of the nodes' replicas by workload.
-pub(crate) fn sum_replicas<'a>(state: &State, usages: impl Iterator<Item = &'a NodeUsage>) -> BTreeMap<WorkloadKey, UsageTotal> {
-    sum_by_workload(usages.flat_map(|usage| &usage.allocs).filter_map(|(id, sample)| {
-        // A replica that has just started has no previous sample from which to compute CPU usage.
-        let total = UsageTotal { cpu: sample.cpu?.0.into(), memory: sample.stats.memory_working().unwrap_or(0) };
-        Some((state.allocs.get(id)?.key.clone(), total))
-    }))
+pub(crate) fn sum_replicas<'a>(
+    state: &State,
+    usages: impl Iterator<Item = &'a NodeUsage>,
+) -> BTreeMap<WorkloadKey, UsageTotal> {
+    sum_by_workload(
+        usages
+            .flat_map(|usage| &usage.allocs)
+            .filter_map(|(id, sample)| {
+                // A replica that has just started has no previous sample from which to compute CPU usage.
+                let total = UsageTotal {
+                    cpu: sample.cpu?.0.into(),
+                    memory: sample.stats.memory_working().unwrap_or(0),
+                };
+                Some((state.allocs.get(id)?.key.clone(), total))
+            }),
+    )
 }
 
-fn sum_by_workload(usages: impl Iterator<Item = (WorkloadKey, UsageTotal)>) -> BTreeMap<WorkloadKey, UsageTotal> {
+fn sum_by_workload(
+    usages: impl Iterator<Item = (WorkloadKey, UsageTotal)>,
+) -> BTreeMap<WorkloadKey, UsageTotal> {
     let mut all: BTreeMap<WorkloadKey, UsageTotal> = BTreeMap::new();
     for (key, usage) in usages {
         let sum = all.entry(key).or_default();
@@ -72,13 +91,30 @@ mod tests {
     #[test]
     fn series_is_kept_until_its_last_sample_ages_out() {
         let name = |text: &str| Name::new(text).unwrap();
-        let key = |workload: &str| WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(workload) };
-        let total = |cpu| UsageTotal { cpu, memory: cpu * 2 };
+        let key = |workload: &str| WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name(workload),
+        };
+        let total = |cpu| UsageTotal {
+            cpu,
+            memory: cpu * 2,
+        };
         let mut history = WorkloadUsageHistory::default();
         // Two replicas of `web`, on nodes of different servers.
-        history.record(sum_by_workload([(key("web"), total(100)), (key("db"), total(5)), (key("web"), total(50))].into_iter()));
+        history.record(sum_by_workload(
+            [
+                (key("web"), total(100)),
+                (key("db"), total(5)),
+                (key("web"), total(50)),
+            ]
+            .into_iter(),
+        ));
         history.record(BTreeMap::from([(key("db"), total(6))]));
-        history.record(BTreeMap::from([(key("db"), total(7)), (key("web"), total(30))]));
+        history.record(BTreeMap::from([
+            (key("db"), total(7)),
+            (key("web"), total(30)),
+        ]));
         let web = history.get(&key("web")).unwrap();
         assert_eq!((web.cpu.len(), web.memory.len()), (POINTS, POINTS));
         assert_eq!(web.cpu[POINTS - 4..], [None, Some(150), None, Some(30)]);

@@ -8,7 +8,9 @@ use optimus_common::ids::RequestId;
 use optimus_common::spec::*;
 use optimus_common::{Bytes, DeploymentId, Millicores, Name, Span, TokenId, WorkloadKey};
 use optimus_control_plane::store::AuditContext;
-use optimus_core::state::{Actor, ApplyResult, Command, DeployItem, Feature, SecretKey, State, WrappedDataKey};
+use optimus_core::state::{
+    Actor, ApplyResult, Command, DeployItem, Feature, SecretKey, State, WrappedDataKey,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::entropy::Rng;
@@ -36,7 +38,11 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Returns the key of a simulated workload.
 pub fn key(workload: &str) -> WorkloadKey {
     let name = |text: &str| Name::new(text).expect("the simulator's names are DNS labels");
-    WorkloadKey { project: name("sim"), environment: name("dev"), workload: name(workload) }
+    WorkloadKey {
+        project: name("sim"),
+        environment: name("dev"),
+        workload: name(workload),
+    }
 }
 
 /// Returns the name of a workload's secret.
@@ -55,9 +61,15 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
     let register = REGISTERS.contains(&workload);
     let name = || Name::new("http").expect("a DNS label");
     let ports = match workload {
-        "db" => vec![Port { name: name(), fixed: Some(5432) }],
+        "db" => vec![Port {
+            name: name(),
+            fixed: Some(5432),
+        }],
         _ if register => vec![],
-        _ => vec![Port { name: name(), fixed: None }],
+        _ => vec![Port {
+            name: name(),
+            fixed: None,
+        }],
     };
     WorkloadSpec {
         kind: Kind::Service,
@@ -76,16 +88,33 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
             pids: 100,
             io: Default::default(),
         },
-        health: Health { readiness: None, liveness: None },
-        restart: Restart { delay: Span::millis(200), delay_max: Span::secs(2), reset_after: Span::secs(5) },
-        stop: Stop { signal: "TERM".into(), grace: Span::secs(2) },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
+        restart: Restart {
+            delay: Span::millis(200),
+            delay_max: Span::secs(2),
+            reset_after: Span::secs(5),
+        },
+        stop: Stop {
+            signal: "TERM".into(),
+            grace: Span::secs(2),
+        },
         update: UpdatePolicy {
             deadline: Span::secs(10),
             max_unavailable: (workload == "web").then_some(CountOrPercent::Count(0)),
             ..UpdatePolicy::default()
         },
-        logs: Logs { size: Bytes::mib(1), age: None },
-        secrets: if WORKLOADS.contains(&workload) { vec![secret_name(workload)] } else { vec![] },
+        logs: Logs {
+            size: Bytes::mib(1),
+            age: None,
+        },
+        secrets: if WORKLOADS.contains(&workload) {
+            vec![secret_name(workload)]
+        } else {
+            vec![]
+        },
         secret_values: Default::default(),
         runtime: Default::default(),
         labels: BTreeMap::new(),
@@ -104,7 +133,9 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
 
 /// Returns the value of a register, or 0 before its first write.
 fn register_value(state: &State, key: &WorkloadKey) -> u64 {
-    let release = state.workload(key).and_then(|w| state.release(key, w.newest));
+    let release = state
+        .workload(key)
+        .and_then(|w| state.release(key, w.newest));
     let value = release.and_then(|r| r.spec.env.get(VALUE).map(|v| v.to_string()));
     value.and_then(|v| v.parse().ok()).unwrap_or(0)
 }
@@ -120,7 +151,12 @@ pub struct Client {
 
 impl Client {
     pub fn new(world: &Arc<World>, number: u64) -> Self {
-        Self { world: world.clone(), rng: Rng::new(world.seed, part::CLIENTS + number), number, written: 0 }
+        Self {
+            world: world.clone(),
+            rng: Rng::new(world.seed, part::CLIENTS + number),
+            number,
+            written: 0,
+        }
     }
 
     pub fn uuid(&mut self) -> uuid::Uuid {
@@ -133,20 +169,40 @@ impl Client {
     }
 
     pub fn deploy_spec(workload: &str, spec: WorkloadSpec, deployment: DeploymentId) -> Command {
-        Command::Deploy { items: vec![DeployItem { key: key(workload), spec: Arc::new(spec), source: None, file: None, deployment }] }
+        Command::Deploy {
+            items: vec![DeployItem {
+                key: key(workload),
+                spec: Arc::new(spec),
+                source: None,
+                file: None,
+                deployment,
+            }],
+        }
     }
 
     /// Builds a command that sets a new version of the secret of `workload`.
     fn set_secret(&mut self, workload: &str) -> Command {
         let name = secret_name(workload);
         let value = format!("{workload} {:x}", self.rng.u64());
-        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![], root_key: vec![] };
-        Command::SetSecret { key: SecretKey::for_workload(&key(workload), &name), sealed: value.into_bytes(), data_key }
+        let data_key = WrappedDataKey {
+            id: vec![1],
+            key_sealed: vec![],
+            root_key: vec![],
+        };
+        Command::SetSecret {
+            key: SecretKey::for_workload(&key(workload), &name),
+            sealed: value.into_bytes(),
+            data_key,
+        }
     }
 
     /// Builds the command that admits a new server.
     pub fn join(&mut self) -> Command {
-        Command::AdmitServer { token: Some(SERVER_TOKEN), server: facts(), key_fingerprint: self.uuid().as_bytes().to_vec() }
+        Command::AdmitServer {
+            token: Some(SERVER_TOKEN),
+            server: facts(),
+            key_fingerprint: self.uuid().as_bytes().to_vec(),
+        }
     }
 
     /// Retries a command until it gets a response or runs out of time. `None` means that the outcome is unknown.
@@ -157,26 +213,40 @@ impl Client {
         let mut response = None;
         let mut server_index = self.rng.u64() as usize;
         while response.is_none() && Instant::now() < deadline {
-            response = self.try_once(server_index, request, digest.clone(), command.clone()).await;
+            response = self
+                .try_once(server_index, request, digest.clone(), command.clone())
+                .await;
             server_index += 1;
             if response.is_none() {
                 sleep(Duration::from_millis(self.rng.range(5..120))).await;
             }
         }
         let response = response?;
-        self.world.observe(&Event::Acked { request, answer: &response });
+        self.world.observe(&Event::Acked {
+            request,
+            answer: &response,
+        });
         // A client that missed the response retries, possibly much later.
         if self.rng.chance(15.0) {
             let server_index = self.rng.u64() as usize;
             if let Some(repeated) = self.try_once(server_index, request, digest, command).await {
                 self.world.mark_reached("request repeated");
-                self.world.observe(&Event::Acked { request, answer: &repeated });
+                self.world.observe(&Event::Acked {
+                    request,
+                    answer: &repeated,
+                });
             }
         }
         Some(response)
     }
 
-    async fn try_once(&mut self, server_index: usize, request: RequestId, digest: Vec<u8>, command: Command) -> Option<ApplyResult> {
+    async fn try_once(
+        &mut self,
+        server_index: usize,
+        request: RequestId,
+        digest: Vec<u8>,
+        command: Command,
+    ) -> Option<ApplyResult> {
         let servers = self.world.servers();
         let server = servers.get(server_index % servers.len().max(1))?.clone();
         let text = str::to_owned;
@@ -192,12 +262,20 @@ impl Client {
         // The real API proposes nothing until a quorum has confirmed its state. Here it is enough to reject servers
         // whose state predates the cluster's setup.
         let initialized = self.world.newest(has_audit_log) == Some(true);
-        let call = call_server(&self.world, &server, ATTEMPT_TIMEOUT, move |process| async move {
-            if initialized && !has_audit_log(&process.store.state()) {
-                return None;
-            }
-            audit_context.scope(process.store.propose_idempotent(request, digest, command)).await.ok()
-        });
+        let call = call_server(
+            &self.world,
+            &server,
+            ATTEMPT_TIMEOUT,
+            move |process| async move {
+                if initialized && !has_audit_log(&process.store.state()) {
+                    return None;
+                }
+                audit_context
+                    .scope(process.store.propose_idempotent(request, digest, command))
+                    .await
+                    .ok()
+            },
+        );
         call.await.flatten()
     }
 
@@ -209,27 +287,56 @@ impl Client {
             return; // no effect
         }
         let returned = response.map(|_| self.world.now());
-        self.world.record(Op { key: register, write: true, value, called, returned });
+        self.world.record(Op {
+            key: register,
+            write: true,
+            value,
+            called,
+            returned,
+        });
     }
 
     /// Reads all registers and replica counts through one server, linearizably.
     async fn read(&mut self) {
         let servers = self.world.servers();
-        let Some(server) = self.rng.pick(&servers).cloned() else { return };
+        let Some(server) = self.rng.pick(&servers).cloned() else {
+            return;
+        };
         let called = self.world.now();
-        let call = call_server(&self.world, &server, ATTEMPT_TIMEOUT, |process| async move {
-            let read_state = process.store.read().await.ok();
-            read_state.map(|state| {
-                let mut found: Vec<(String, u64)> = REGISTERS.iter().map(|r| ((*r).to_owned(), register_value(&state, &key(r)))).collect();
-                let replicas = |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.replicas));
-                found.extend(WORKLOADS.iter().map(|w| (format!("{w} copies"), replicas(w))));
-                found
-            })
-        });
-        let Some(Some(found)) = call.await else { return };
+        let call = call_server(
+            &self.world,
+            &server,
+            ATTEMPT_TIMEOUT,
+            |process| async move {
+                let read_state = process.store.read().await.ok();
+                read_state.map(|state| {
+                    let mut found: Vec<(String, u64)> = REGISTERS
+                        .iter()
+                        .map(|r| ((*r).to_owned(), register_value(&state, &key(r))))
+                        .collect();
+                    let replicas =
+                        |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.replicas));
+                    found.extend(
+                        WORKLOADS
+                            .iter()
+                            .map(|w| (format!("{w} copies"), replicas(w))),
+                    );
+                    found
+                })
+            },
+        );
+        let Some(Some(found)) = call.await else {
+            return;
+        };
         let returned = self.world.now();
         for (key, value) in found {
-            self.world.record(Op { key, write: false, value, called, returned: Some(returned) });
+            self.world.record(Op {
+                key,
+                write: false,
+                value,
+                called,
+                returned: Some(returned),
+            });
         }
     }
 
@@ -255,15 +362,24 @@ impl Client {
                     // A fixed port needs one host per replica, and there are at least two hosts.
                     let replicas = self.rng.range(1..if workload == "db" { 3 } else { 4 });
                     let deployment = DeploymentId(self.uuid());
-                    let command = Command::Scale { key: key(workload), replicas: replicas as u32, deployment };
-                    self.write(format!("{workload} copies"), replicas, command).await;
+                    let command = Command::Scale {
+                        key: key(workload),
+                        replicas: replicas as u32,
+                        deployment,
+                    };
+                    self.write(format!("{workload} copies"), replicas, command)
+                        .await;
                 }
                 46..49 => {
-                    let command = Command::Restart { key: key(workload), deployment: DeploymentId(self.uuid()) };
+                    let command = Command::Restart {
+                        key: key(workload),
+                        deployment: DeploymentId(self.uuid()),
+                    };
                     self.send(command, RETRY_BUDGET).await;
                 }
                 49..51 => {
-                    self.send(Command::StopWorkload { key: key(workload) }, RETRY_BUDGET).await;
+                    self.send(Command::StopWorkload { key: key(workload) }, RETRY_BUDGET)
+                        .await;
                 }
                 51..53 => {
                     let command = self.set_secret(workload);
@@ -280,14 +396,24 @@ impl Client {
         // Also set a secret that no node may receive.
         for owner in WORKLOADS.into_iter().chain(["nobody"]) {
             let command = self.set_secret(owner);
-            self.send(command, time_limit).await.ok_or_else(|| format!("the secret of {owner} could not be set"))?;
+            self.send(command, time_limit)
+                .await
+                .ok_or_else(|| format!("the secret of {owner} could not be set"))?;
         }
         for workload in WORKLOADS {
             let called = self.world.now();
             let command = self.deploy(workload, 1, Some(INITIAL_REPLICAS));
-            self.send(command, time_limit).await.ok_or_else(|| format!("{workload} could not be deployed"))?;
+            self.send(command, time_limit)
+                .await
+                .ok_or_else(|| format!("{workload} could not be deployed"))?;
             let returned = Some(self.world.now());
-            self.world.record(Op { key: format!("{workload} copies"), write: true, value: u64::from(INITIAL_REPLICAS), called, returned });
+            self.world.record(Op {
+                key: format!("{workload} copies"),
+                write: true,
+                value: u64::from(INITIAL_REPLICAS),
+                called,
+                returned,
+            });
         }
         Ok(())
     }
@@ -299,16 +425,32 @@ pub async fn follow_events(world: Arc<World>, reader: u64, mut rng: Rng) {
     while !world.is_done() {
         sleep(Duration::from_millis(rng.range(50..600))).await;
         let servers = world.servers();
-        let Some(server) = rng.pick(&servers).cloned() else { continue };
+        let Some(server) = rng.pick(&servers).cloned() else {
+            continue;
+        };
         let from = after;
-        let call = call_server(&world, &server, ATTEMPT_TIMEOUT, move |process| async move {
-            let state = process.store.state();
-            let window = (std::ops::Bound::Excluded(from), std::ops::Bound::Unbounded);
-            let positions: Vec<(u64, u32)> = state.events.range(window).map(|(position, _)| *position).collect();
-            (positions, state.index)
-        });
+        let call = call_server(
+            &world,
+            &server,
+            ATTEMPT_TIMEOUT,
+            move |process| async move {
+                let state = process.store.state();
+                let window = (std::ops::Bound::Excluded(from), std::ops::Bound::Unbounded);
+                let positions: Vec<(u64, u32)> = state
+                    .events
+                    .range(window)
+                    .map(|(position, _)| *position)
+                    .collect();
+                (positions, state.index)
+            },
+        );
         if let Ok(Some((positions, upto))) = timeout(ATTEMPT_TIMEOUT, call).await {
-            world.observe(&Event::Streamed { reader, after, places: &positions, upto });
+            world.observe(&Event::Streamed {
+                reader,
+                after,
+                places: &positions,
+                upto,
+            });
             after = positions.last().copied().unwrap_or(after);
         }
     }

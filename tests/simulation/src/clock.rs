@@ -32,7 +32,13 @@ struct Skew {
 impl SimClock {
     /// A clock of a run that began at `start`.
     pub fn new(start: Instant, offset_ms: i64, drift_ppm: i64) -> Self {
-        Self { start, skew: Arc::new(Mutex::new(Skew { offset_ms, drift_ppm })) }
+        Self {
+            start,
+            skew: Arc::new(Mutex::new(Skew {
+                offset_ms,
+                drift_ppm,
+            })),
+        }
     }
 
     /// Steps the wall clock by `by_ms`.
@@ -48,7 +54,8 @@ impl SimClock {
     fn apply_drift(&self, d: Duration, inverse: bool) -> Duration {
         let ppm = self.skew.lock().drift_ppm * if inverse { -1 } else { 1 };
         // Saturate, because an endless wait passes the maximum duration.
-        Duration::try_from_secs_f64(d.as_secs_f64() * (1.0 + ppm as f64 / 1e6)).unwrap_or(Duration::MAX)
+        Duration::try_from_secs_f64(d.as_secs_f64() * (1.0 + ppm as f64 / 1e6))
+            .unwrap_or(Duration::MAX)
     }
 }
 

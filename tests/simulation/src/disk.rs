@@ -22,13 +22,21 @@ pub struct SimDisk {
 
 impl SimDisk {
     pub fn new(disk: MemDisk, dead: Arc<AtomicBool>, on_power_loss: OnPowerLoss) -> Self {
-        Self { disk, dead, on_power_loss }
+        Self {
+            disk,
+            dead,
+            on_power_loss,
+        }
     }
 
     /// Fails once the process has ended. A dying task may still be mid-call, and must not touch the disk of the
     /// restarted process.
     fn check_alive(&self) -> io::Result<()> {
-        if self.dead.load(Ordering::Relaxed) { Err(io::Error::other("the server is down")) } else { Ok(()) }
+        if self.dead.load(Ordering::Relaxed) {
+            Err(io::Error::other("the server is down"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Reports a power failure to the world, which then kills the server's tasks, so the result of this call reaches
@@ -53,7 +61,10 @@ impl Disk for SimDisk {
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         self.check_alive()?;
         let file = self.detect_power_loss(self.disk.open(name))?;
-        Ok(Box::new(SimFile { file, disk: self.clone() }))
+        Ok(Box::new(SimFile {
+            file,
+            disk: self.clone(),
+        }))
     }
     fn exists(&self, name: &str) -> io::Result<bool> {
         self.check_alive()?;
@@ -91,7 +102,8 @@ impl DiskFile for SimFile {
         self.file.read_at(offset, into)
     }
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.disk.detect_power_loss(self.file.write_at(offset, data))
+        self.disk
+            .detect_power_loss(self.file.write_at(offset, data))
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.disk.detect_power_loss(self.file.set_len(len))

@@ -20,7 +20,11 @@ pub fn seed_process(seed: u64) {
 /// # Safety
 /// As for the original, `buf` must be valid for `len` bytes.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn getrandom(buf: *mut libc::c_void, len: libc::size_t, flags: libc::c_uint) -> libc::ssize_t {
+pub unsafe extern "C" fn getrandom(
+    buf: *mut libc::c_void,
+    len: libc::size_t,
+    flags: libc::c_uint,
+) -> libc::ssize_t {
     let mut state = PROCESS.load(Ordering::SeqCst);
     if state == 0 {
         // SAFETY: the caller guarantees that `buf` is valid for `len` bytes.
@@ -52,7 +56,9 @@ pub struct Rng(u64);
 impl Rng {
     /// Creates the generator for one component of the run of `seed`.
     pub fn new(seed: u64, stream: u64) -> Self {
-        Self(mix(mix(seed.wrapping_add(GOLDEN)) ^ stream.wrapping_mul(GOLDEN)))
+        Self(mix(
+            mix(seed.wrapping_add(GOLDEN)) ^ stream.wrapping_mul(GOLDEN)
+        ))
     }
 
     pub fn u64(&mut self) -> u64 {
@@ -72,6 +78,10 @@ impl Rng {
 
     /// Returns a random element of `items`.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
-        if items.is_empty() { None } else { items.get(self.range(0..items.len() as u64) as usize) }
+        if items.is_empty() {
+            None
+        } else {
+            items.get(self.range(0..items.len() as u64) as usize)
+        }
     }
 }

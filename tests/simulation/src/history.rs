@@ -21,7 +21,9 @@ pub struct Op {
 
 /// A key whose history is not linearizable.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no order explains the {ops} operations on {key}; the first {explained} of them can be, the next is {next:?}")]
+#[error(
+    "no order explains the {ops} operations on {key}; the first {explained} of them can be, the next is {next:?}"
+)]
 pub struct Violation {
     pub key: String,
     pub ops: usize,
@@ -42,7 +44,13 @@ pub fn check(history: &[Op]) -> Result<(), Violation> {
     for (key, mut ops) in keys {
         // A write with an unknown outcome whose value was never read cannot affect the result.
         let read: BTreeSet<u64> = ops.iter().filter(|o| !o.write).map(|o| o.value).collect();
-        ops.retain(|o| if o.write { o.returned.is_some() || read.contains(&o.value) } else { o.returned.is_some() });
+        ops.retain(|o| {
+            if o.write {
+                o.returned.is_some() || read.contains(&o.value)
+            } else {
+                o.returned.is_some()
+            }
+        });
         ops.sort_by_key(|o| o.called);
         Search::new(&ops).run().map_err(|explained| Violation {
             key: key.to_owned(),
@@ -66,7 +74,14 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(ops: &'a [&'a Op]) -> Self {
-        Self { ops, done: vec![0; ops.len() / 64 + 1], value: 0, visited: BTreeSet::new(), order: Vec::new(), furthest: 0 }
+        Self {
+            ops,
+            done: vec![0; ops.len() / 64 + 1],
+            value: 0,
+            visited: BTreeSet::new(),
+            order: Vec::new(),
+            furthest: 0,
+        }
     }
 
     fn is_done(&self, at: usize) -> bool {
@@ -90,7 +105,12 @@ impl<'a> Search<'a> {
 
     /// Returns the remaining operations in invocation order.
     fn remaining(&self) -> impl Iterator<Item = usize> {
-        let all_done = self.done.iter().take_while(|word| **word == u64::MAX).count() * 64;
+        let all_done = self
+            .done
+            .iter()
+            .take_while(|word| **word == u64::MAX)
+            .count()
+            * 64;
         (all_done..self.ops.len()).filter(move |at| !self.is_done(*at))
     }
 
@@ -122,18 +142,25 @@ impl<'a> Search<'a> {
             if self.complete() {
                 return Ok(());
             }
-            let Some((untried, base)) = levels.last_mut() else { return Err(self.furthest) };
+            let Some((untried, base)) = levels.last_mut() else {
+                return Err(self.furthest);
+            };
             let base = *base;
             // A read of the current value changes nothing, so linearizing it first is always safe and needs no
             // alternatives.
-            let matching_read = untried.iter().position(|at| !self.ops[*at].write && self.ops[*at].value == self.value);
+            let matching_read = untried
+                .iter()
+                .position(|at| !self.ops[*at].write && self.ops[*at].value == self.value);
             let next = match matching_read {
                 Some(found) => {
                     let at = untried[found];
                     untried.clear();
                     Some(at)
                 }
-                None => untried.iter().position(|at| self.ops[*at].write).map(|found| untried.remove(found)),
+                None => untried
+                    .iter()
+                    .position(|at| self.ops[*at].write)
+                    .map(|found| untried.remove(found)),
             };
             match next {
                 Some(at) => {
@@ -147,7 +174,9 @@ impl<'a> Search<'a> {
                 }
                 None => {
                     levels.pop();
-                    while self.order.len() >= base && self.order.len() > levels.last().map_or(0, |l| l.1) {
+                    while self.order.len() >= base
+                        && self.order.len() > levels.last().map_or(0, |l| l.1)
+                    {
                         self.backtrack();
                     }
                 }
@@ -161,17 +190,38 @@ mod tests {
     use super::*;
 
     fn op(write: bool, value: u64, called: u64, returned: u64) -> Op {
-        Op { key: "k".into(), write, value, called, returned: (returned > 0).then_some(returned) }
+        Op {
+            key: "k".into(),
+            write,
+            value,
+            called,
+            returned: (returned > 0).then_some(returned),
+        }
     }
 
     #[test]
     fn good_histories_pass() {
         for history in [
             vec![op(true, 1, 1, 2), op(false, 1, 3, 4)],
-            vec![op(false, 0, 1, 2), op(true, 1, 3, 9), op(false, 0, 4, 5), op(false, 1, 6, 7)],
+            vec![
+                op(false, 0, 1, 2),
+                op(true, 1, 3, 9),
+                op(false, 0, 4, 5),
+                op(false, 1, 6, 7),
+            ],
             // An unknown write may take effect late.
-            vec![op(true, 1, 1, 2), op(true, 2, 3, 0), op(false, 1, 4, 5), op(false, 2, 6, 7)],
-            vec![op(true, 1, 1, 10), op(true, 2, 1, 10), op(false, 2, 2, 3), op(false, 1, 4, 5)],
+            vec![
+                op(true, 1, 1, 2),
+                op(true, 2, 3, 0),
+                op(false, 1, 4, 5),
+                op(false, 2, 6, 7),
+            ],
+            vec![
+                op(true, 1, 1, 10),
+                op(true, 2, 1, 10),
+                op(false, 2, 2, 3),
+                op(false, 1, 4, 5),
+            ],
             vec![op(true, 1, 1, 0), op(false, 0, 4, 5)],
         ] {
             assert_eq!(check(&history), Ok(()), "{history:?}");
@@ -186,13 +236,24 @@ mod tests {
             // A lost write.
             vec![op(true, 1, 1, 2), op(false, 0, 3, 4)],
             // Two readers see two writes in different orders.
-            vec![op(true, 1, 1, 20), op(true, 2, 1, 20), op(false, 1, 2, 3), op(false, 2, 4, 5), op(false, 1, 6, 7)],
+            vec![
+                op(true, 1, 1, 20),
+                op(true, 2, 1, 20),
+                op(false, 1, 2, 3),
+                op(false, 2, 4, 5),
+                op(false, 1, 6, 7),
+            ],
             // A value out of thin air.
             vec![op(false, 7, 1, 2)],
             // A value read before it was written.
             vec![op(false, 1, 1, 2), op(true, 1, 3, 4)],
             // An unknown write that took effect cannot be undone.
-            vec![op(true, 1, 1, 2), op(true, 2, 3, 0), op(false, 2, 4, 5), op(false, 1, 6, 7)],
+            vec![
+                op(true, 1, 1, 2),
+                op(true, 2, 3, 0),
+                op(false, 2, 4, 5),
+                op(false, 1, 6, 7),
+            ],
         ] {
             assert!(check(&history).is_err(), "{history:?}");
         }
@@ -217,7 +278,16 @@ mod tests {
                     let called = rng.range(1..12);
                     let returned = called + rng.range(1..6);
                     let write = rng.chance(50.0);
-                    op(write, rng.range(if write { 1 } else { 0 }..3), called, if write && rng.chance(20.0) { 0 } else { returned })
+                    op(
+                        write,
+                        rng.range(if write { 1 } else { 0 }..3),
+                        called,
+                        if write && rng.chance(20.0) {
+                            0
+                        } else {
+                            returned
+                        },
+                    )
                 })
                 .collect();
             let brute = brute_force_check(&ops, &mut vec![false; ops.len()], 0);
@@ -228,12 +298,19 @@ mod tests {
     }
 
     fn brute_force_check(ops: &[Op], done: &mut Vec<bool>, value: u64) -> bool {
-        if ops.iter().zip(done.iter()).all(|(o, d)| *d || o.returned.is_none()) {
+        if ops
+            .iter()
+            .zip(done.iter())
+            .all(|(o, d)| *d || o.returned.is_none())
+        {
             return true;
         }
         for at in 0..ops.len() {
             let o = &ops[at];
-            let too_late = ops.iter().zip(done.iter()).any(|(p, d)| !d && p.returned.is_some_and(|r| r < o.called));
+            let too_late = ops
+                .iter()
+                .zip(done.iter())
+                .any(|(p, d)| !d && p.returned.is_some_and(|r| r < o.called));
             if done[at] || too_late || (!o.write && o.value != value) {
                 continue;
             }

@@ -73,17 +73,35 @@ enum Command {
 fn main() -> anyhow::Result<ExitCode> {
     let binary = std::env::current_exe().context("failed to find this program")?;
     let passed = match Cli::parse().command {
-        Command::Run { seeds, jobs, time_limit, planted, until_found } => {
+        Command::Run {
+            seeds,
+            jobs,
+            time_limit,
+            planted,
+            until_found,
+        } => {
             let (first, last) = seeds
                 .split_once("..")
                 .and_then(|(a, b)| Some((a.parse().ok()?, b.parse::<u64>().ok()?)))
                 .context("--seeds is not of the form A..B")?;
-            let runner = Runner { time_limit: time_limit.map(Duration::from_secs), planted, until_found, ..Runner::new(binary, jobs) };
-            let summary = runner.run_many(first..last + 1, |o| print_violations(o, runner.planted.as_deref()))?;
+            let runner = Runner {
+                time_limit: time_limit.map(Duration::from_secs),
+                planted,
+                until_found,
+                ..Runner::new(binary, jobs)
+            };
+            let summary = runner.run_many(first..last + 1, |o| {
+                print_violations(o, runner.planted.as_deref())
+            })?;
             print_summary(&summary);
             summary.failed.is_empty()
         }
-        Command::Seed { seed, trace, json, planted } => {
+        Command::Seed {
+            seed,
+            trace,
+            json,
+            planted,
+        } => {
             inject_bug(planted.as_deref())?;
             let outcome = run::run(seed, trace)?;
             if json {
@@ -92,30 +110,64 @@ fn main() -> anyhow::Result<ExitCode> {
                 print_violations(&outcome, planted.as_deref());
                 println!(
                     "seed {seed}: trace {} of {} events, {} virtual ms, {} operations, faults {:?}, reached {:?}",
-                    outcome.hash, outcome.events, outcome.virtual_ms, outcome.operations, outcome.faults, outcome.reached
+                    outcome.hash,
+                    outcome.events,
+                    outcome.virtual_ms,
+                    outcome.operations,
+                    outcome.faults,
+                    outcome.reached
                 );
             }
             outcome.violations.is_empty()
         }
-        Command::Planted { name, jobs, recorded: true } => replay_injected_bugs(binary, name, jobs)?,
-        Command::Planted { name, jobs, recorded: false } => search_injected_bugs(binary, name, jobs)?,
+        Command::Planted {
+            name,
+            jobs,
+            recorded: true,
+        } => replay_injected_bugs(binary, name, jobs)?,
+        Command::Planted {
+            name,
+            jobs,
+            recorded: false,
+        } => search_injected_bugs(binary, name, jobs)?,
         Command::ReplayRegressions { jobs } => {
             let known = regressions();
-            let summary = Runner::new(binary, jobs).run_many(known.iter().map(|(seed, _)| *seed), |outcome| {
-                let why = known.iter().find(|(seed, _)| *seed == outcome.seed).map_or("", |(_, why)| *why);
-                println!("seed {} ({why}): {}", outcome.seed, if outcome.violations.is_empty() { "holds" } else { "FAILS" });
-                print_violations(outcome, None);
-            })?;
+            let summary = Runner::new(binary, jobs).run_many(
+                known.iter().map(|(seed, _)| *seed),
+                |outcome| {
+                    let why = known
+                        .iter()
+                        .find(|(seed, _)| *seed == outcome.seed)
+                        .map_or("", |(_, why)| *why);
+                    println!(
+                        "seed {} ({why}): {}",
+                        outcome.seed,
+                        if outcome.violations.is_empty() {
+                            "holds"
+                        } else {
+                            "FAILS"
+                        }
+                    );
+                    print_violations(outcome, None);
+                },
+            )?;
             summary.failed.is_empty()
         }
     };
-    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn inject_bug(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
     if !BUGS.iter().any(|(known, _)| *known == name) {
-        bail!("no planted bug is called `{name}`; there are: {}", BUGS.iter().map(|(n, _)| *n).collect::<Vec<_>>().join(", "));
+        bail!(
+            "no planted bug is called `{name}`; there are: {}",
+            BUGS.iter().map(|(n, _)| *n).collect::<Vec<_>>().join(", ")
+        );
     }
     if !optimus_common::injected_bugs::inject_bug(name) {
         bail!("this build has no planted bugs: they need debug assertions");
@@ -125,25 +177,48 @@ fn inject_bug(name: Option<&str>) -> anyhow::Result<()> {
 
 /// Returns the first violation by which `seed` exposes the injected bug, provided that the seed passes without the bug.
 fn violation_caused_by_bug(runner: &Runner, seed: u64) -> anyhow::Result<Option<String>> {
-    let Some(violation) = runner.run_one(seed)?.violations.into_iter().next() else { return Ok(None) };
-    let clean = Runner { planted: None, ..runner.clone() }.run_one(seed)?;
+    let Some(violation) = runner.run_one(seed)?.violations.into_iter().next() else {
+        return Ok(None);
+    };
+    let clean = Runner {
+        planted: None,
+        ..runner.clone()
+    }
+    .run_one(seed)?;
     Ok(clean.violations.is_empty().then_some(violation))
 }
 
-fn search_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
+fn search_injected_bugs(
+    binary: PathBuf,
+    name: Option<String>,
+    jobs: usize,
+) -> anyhow::Result<bool> {
     let mut passed = true;
-    for (bug, description) in BUGS.iter().filter(|(bug, _)| name.as_deref().is_none_or(|n| n == *bug)) {
-        let runner = Runner { planted: Some((*bug).to_owned()), until_found: true, ..Runner::new(binary.clone(), jobs) };
+    for (bug, description) in BUGS
+        .iter()
+        .filter(|(bug, _)| name.as_deref().is_none_or(|n| n == *bug))
+    {
+        let runner = Runner {
+            planted: Some((*bug).to_owned()),
+            until_found: true,
+            ..Runner::new(binary.clone(), jobs)
+        };
         let mut next = 1;
         let mut found = None;
         while found.is_none() && next <= BUG_SEARCH_SEEDS {
             let summary = runner.run_many(next..BUG_SEARCH_SEEDS + 1, |_| ())?;
-            let Some(bad) = summary.failed.first() else { break };
+            let Some(bad) = summary.failed.first() else {
+                break;
+            };
             next = bad.seed + 1;
-            found = violation_caused_by_bug(&runner, bad.seed)?.map(|violation| (bad.seed, violation));
+            found =
+                violation_caused_by_bug(&runner, bad.seed)?.map(|violation| (bad.seed, violation));
         }
         match found {
-            Some((seed, violation)) => println!("{bug} {seed}\n#   {description}: {}", violation.chars().take(160).collect::<String>()),
+            Some((seed, violation)) => println!(
+                "{bug} {seed}\n#   {description}: {}",
+                violation.chars().take(160).collect::<String>()
+            ),
             None => {
                 println!("# {bug}: NOT FOUND in {BUG_SEARCH_SEEDS} seeds ({description})");
                 passed = false;
@@ -153,13 +228,31 @@ fn search_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> a
     Ok(passed)
 }
 
-fn replay_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
+fn replay_injected_bugs(
+    binary: PathBuf,
+    name: Option<String>,
+    jobs: usize,
+) -> anyhow::Result<bool> {
     let recorded = recorded();
-    let bugs = BUGS.iter().map(|(bug, _)| *bug).filter(|bug| name.as_deref().is_none_or(|n| n == *bug));
-    let bugs: Vec<_> = bugs.map(|bug| (bug, recorded.iter().find(|(known, _)| *known == bug).map(|(_, seed)| *seed))).collect();
+    let bugs = BUGS
+        .iter()
+        .map(|(bug, _)| *bug)
+        .filter(|bug| name.as_deref().is_none_or(|n| n == *bug));
+    let bugs: Vec<_> = bugs
+        .map(|bug| {
+            (
+                bug,
+                recorded
+                    .iter()
+                    .find(|(known, _)| *known == bug)
+                    .map(|(_, seed)| *seed),
+            )
+        })
+        .collect();
     // A seed exposes a bug only if it passes without it. Many bugs share a seed, so run each seed once.
     let seeds: BTreeSet<u64> = bugs.iter().filter_map(|(_, seed)| *seed).collect();
-    let baseline = Runner::new(binary.clone(), jobs).run_many(seeds, |outcome| print_violations(outcome, None))?;
+    let baseline = Runner::new(binary.clone(), jobs)
+        .run_many(seeds, |outcome| print_violations(outcome, None))?;
     let is_clean = |seed: u64| baseline.failed.iter().all(|outcome| outcome.seed != seed);
 
     let remaining = Mutex::new(bugs.into_iter());
@@ -172,9 +265,20 @@ fn replay_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> a
                 passed = false;
                 continue;
             };
-            let runner = Runner { planted: Some(bug.to_owned()), ..Runner::new(&binary, 1) };
-            let found = runner.run_one(seed)?.violations.into_iter().next().filter(|_| is_clean(seed));
-            println!("{bug} by seed {seed}: {}", found.as_deref().unwrap_or("NOT FOUND"));
+            let runner = Runner {
+                planted: Some(bug.to_owned()),
+                ..Runner::new(&binary, 1)
+            };
+            let found = runner
+                .run_one(seed)?
+                .violations
+                .into_iter()
+                .next()
+                .filter(|_| is_clean(seed));
+            println!(
+                "{bug} by seed {seed}: {}",
+                found.as_deref().unwrap_or("NOT FOUND")
+            );
             passed &= found.is_some();
         }
         Ok(passed)
@@ -193,14 +297,21 @@ fn print_violations(outcome: &Outcome, planted: Option<&str>) {
     if outcome.violations.is_empty() {
         return;
     }
-    println!("seed {}: {} violations", outcome.seed, outcome.violations.len());
+    println!(
+        "seed {}: {} violations",
+        outcome.seed,
+        outcome.violations.len()
+    );
     for violation in &outcome.violations {
         println!("  {}", violation.chars().take(600).collect::<String>());
     }
     for line in outcome.tail.iter().rev().take(12).rev() {
         println!("    {line}");
     }
-    println!("  replay: {}", outcome.replay_command(&std::env::args().next().unwrap_or_default(), planted));
+    println!(
+        "  replay: {}",
+        outcome.replay_command(&std::env::args().next().unwrap_or_default(), planted)
+    );
 }
 
 fn print_summary(summary: &Summary) {
@@ -214,5 +325,8 @@ fn print_summary(summary: &Summary) {
         summary.virtual_ms / 1000,
         secs / summary.seeds.max(1) as f64,
     );
-    println!("faults: {:?}\nreached: {:?}", summary.faults, summary.reached);
+    println!(
+        "faults: {:?}\nreached: {:?}",
+        summary.faults, summary.reached
+    );
 }

@@ -36,12 +36,15 @@ impl ServerModel {
     /// Returns the index of the last entry in the log or snapshot.
     pub fn last(&self) -> u64 {
         let log = self.log.keys().next_back().copied().unwrap_or(0);
-        log.max(self.snapshot.unwrap_or(0)).max(self.purged.map_or(0, |p| p.0))
+        log.max(self.snapshot.unwrap_or(0))
+            .max(self.purged.map_or(0, |p| p.0))
     }
 
     /// Returns whether the server durably holds the entry, or a snapshot that covers it.
     pub fn holds(&self, index: u64, leader: Leader) -> bool {
-        self.log.get(&index) == Some(&leader) || self.snapshot.is_some_and(|s| s >= index) || self.purged.is_some_and(|p| p.0 >= index)
+        self.log.get(&index) == Some(&leader)
+            || self.snapshot.is_some_and(|s| s >= index)
+            || self.purged.is_some_and(|p| p.0 >= index)
     }
 
     fn append(&mut self, entry: &EntrySummary) {
@@ -54,7 +57,13 @@ impl ServerModel {
     /// Applies an operation that the store reported.
     pub fn apply(&mut self, event: &StoreEvent) {
         match event {
-            StoreEvent::Opened { vote, purged, entries, committed, snapshot } => {
+            StoreEvent::Opened {
+                vote,
+                purged,
+                entries,
+                committed,
+                snapshot,
+            } => {
                 self.vote = *vote;
                 self.purged = purged.as_ref().map(|p| (p.index, p.leader));
                 self.log.clear();
@@ -62,13 +71,20 @@ impl ServerModel {
                 self.snapshot = snapshot.as_ref().map(|s| s.index);
                 let last = self.last();
                 self.memberships.retain(|index, _| *index <= last);
-                if let Some(EntrySummary { index, voters: Some(voters), .. }) = snapshot {
+                if let Some(EntrySummary {
+                    index,
+                    voters: Some(voters),
+                    ..
+                }) = snapshot
+                {
                     self.memberships.insert(*index, voters.clone());
                 }
                 self.committed = committed.as_ref().map_or(0, |c| c.index);
                 self.applied = 0;
             }
-            StoreEvent::Vote(term, server, committed) => self.vote = Some((*term, *server, *committed)),
+            StoreEvent::Vote(term, server, committed) => {
+                self.vote = Some((*term, *server, *committed))
+            }
             StoreEvent::Appended(entries) => entries.iter().for_each(|e| self.append(e)),
             StoreEvent::Truncating(from) => {
                 self.log.split_off(from);
@@ -120,7 +136,10 @@ impl Model {
     /// Returns the voters as `server` knows them, or `None` during a membership change.
     pub fn voters(&self, server: u64) -> Option<&BTreeSet<u64>> {
         let (index, sets) = self.servers.get(&server)?.memberships.last_key_value()?;
-        let is_committed = self.committed.last_key_value().is_some_and(|(last, _)| last >= index);
+        let is_committed = self
+            .committed
+            .last_key_value()
+            .is_some_and(|(last, _)| last >= index);
         sets.first().filter(|_| sets.len() == 1 && is_committed)
     }
 
@@ -129,9 +148,14 @@ impl Model {
     pub fn pending_membership_change(&self, server: u64, state: &State) -> Option<String> {
         let servers: BTreeSet<u64> = state.servers.keys().copied().collect();
         let voters = self.voters(server);
-        let is_done = voters.is_some_and(|voters| voters.is_subset(&servers) && voters.len() == servers.len().min(VOTERS_MAX));
+        let is_done = voters.is_some_and(|voters| {
+            voters.is_subset(&servers) && voters.len() == servers.len().min(VOTERS_MAX)
+        });
         (!is_done).then(|| {
-            let sets = self.servers.get(&server).and_then(|server_model| server_model.memberships.values().next_back());
+            let sets = self
+                .servers
+                .get(&server)
+                .and_then(|server_model| server_model.memberships.values().next_back());
             format!("the servers are {servers:?}, and server {server} knows the voters {sets:?}")
         })
     }

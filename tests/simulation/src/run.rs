@@ -54,7 +54,9 @@ pub struct Outcome {
 impl Outcome {
     /// Returns the command that replays this run. `program` is the path of `simulate`.
     pub fn replay_command(&self, program: &str, planted: Option<&str>) -> String {
-        let planted = planted.map(|name| format!(" --planted {name}")).unwrap_or_default();
+        let planted = planted
+            .map(|name| format!(" --planted {name}"))
+            .unwrap_or_default();
         format!("{program} seed {}{planted} --trace", self.seed)
     }
 }
@@ -65,7 +67,10 @@ static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// an error.
 fn watch_panics() {
     std::panic::set_hook(Box::new(|info| {
-        let location = info.location().map(|l| format!("{}:{}", l.file(), l.line())).unwrap_or_default();
+        let location = info
+            .location()
+            .map(|l| format!("{}:{}", l.file(), l.line()))
+            .unwrap_or_default();
         if !location.contains("/redb-") {
             let text = info.to_string().replace('\n', " ");
             PANICS.lock().push(format!("panic: {text}"));
@@ -80,7 +85,10 @@ fn watch_panics() {
 pub fn run(seed: u64, print: bool) -> std::io::Result<Outcome> {
     seed_process(seed);
     watch_panics();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()?;
     let outcome = runtime.block_on(simulate(seed, print));
     // The process is about to exit, so skip dropping every server, disk and state.
     std::mem::forget(runtime);
@@ -98,8 +106,12 @@ async fn simulate(seed: u64, print: bool) -> Outcome {
     for panic in PANICS.lock().drain(..) {
         world.checks(|c| c.add(panic));
     }
-    let named =
-        |counts: BTreeMap<&str, u64>| -> BTreeMap<String, u64> { counts.into_iter().map(|(kind, n)| (kind.to_owned(), n)).collect() };
+    let named = |counts: BTreeMap<&str, u64>| -> BTreeMap<String, u64> {
+        counts
+            .into_iter()
+            .map(|(kind, n)| (kind.to_owned(), n))
+            .collect()
+    };
     let faults = named(world.faults());
     let reached = named(world.reached());
     let mut violations = world.checks(|c| c.violations().to_vec());
@@ -109,7 +121,17 @@ async fn simulate(seed: u64, print: bool) -> Outcome {
     let (hash, events) = world.trace.summary();
     let virtual_ms = world.now() / 1000;
     let operations = world.history().len();
-    Outcome { seed, hash: format!("{hash:016x}"), events, virtual_ms, operations, faults, reached, violations, tail: world.trace.tail() }
+    Outcome {
+        seed,
+        hash: format!("{hash:016x}"),
+        events,
+        virtual_ms,
+        operations,
+        faults,
+        reached,
+        violations,
+        tail: world.trace.tail(),
+    }
 }
 
 async fn run_scenario(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
@@ -119,12 +141,25 @@ async fn run_scenario(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
         tasks.push(tokio::spawn(Client::new(world, number).run()));
     }
     for number in 1..=READERS {
-        tokio::spawn(follow_events(world.clone(), number, Rng::new(world.seed, part::READERS + number)));
+        tokio::spawn(follow_events(
+            world.clone(),
+            number,
+            Rng::new(world.seed, part::READERS + number),
+        ));
     }
-    tokio::spawn(run_router(world.clone(), Rng::new(world.seed, part::ROUTER)));
+    tokio::spawn(run_router(
+        world.clone(),
+        Rng::new(world.seed, part::ROUTER),
+    ));
     let rng = Rng::new(world.seed, part::FAULTS);
     let admin = Client::new(world, CLIENTS + 2);
-    let nemesis = Nemesis { world: world.clone(), rng, admin, damaged: false, leaving: None };
+    let nemesis = Nemesis {
+        world: world.clone(),
+        rng,
+        admin,
+        damaged: false,
+        leaving: None,
+    };
     nemesis.run(Instant::now() + FAULT_DURATION).await;
     heal(world);
     tokio::spawn(Client::new(world, CLIENTS + 1).run_cleanup());
@@ -140,20 +175,45 @@ async fn run_scenario(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
 async fn bootstrap(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     let id = |n: u128| uuid::Uuid::from_u128(n);
     world.start_server(BOOTSTRAP_SERVER);
-    poll_until(BOOTSTRAP_TIMEOUT, async || leader(world)).await.ok_or("no cluster was founded")?;
+    poll_until(BOOTSTRAP_TIMEOUT, async || leader(world))
+        .await
+        .ok_or("no cluster was founded")?;
     let mut client = Client::new(world, 0);
-    set_up(&mut client, vec![Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: vec![], ca_key_sealed: vec![] }]).await?;
-    let upgraded = poll_until(BOOTSTRAP_TIMEOUT, async || world.newest(has_audit_log).filter(|enabled| *enabled));
-    upgraded.await.ok_or("the founder did not announce itself, or the version was not raised")?;
+    set_up(
+        &mut client,
+        vec![Command::CreateCluster {
+            id: ClusterId(id(1)),
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        }],
+    )
+    .await?;
+    let upgraded = poll_until(BOOTSTRAP_TIMEOUT, async || {
+        world.newest(has_audit_log).filter(|enabled| *enabled)
+    });
+    upgraded
+        .await
+        .ok_or("the founder did not announce itself, or the version was not raised")?;
 
     let forever = Timestamp(u64::MAX / 2);
-    let token = |id, role| Command::CreateToken { id, secret_hash: vec![], expires_at: forever, uses: 100, role };
+    let token = |id, role| Command::CreateToken {
+        id,
+        secret_hash: vec![],
+        expires_at: forever,
+        uses: 100,
+        role,
+    };
     let count = *rng.pick(&[1, 3, 3, 3, 5]).unwrap_or(&3);
-    let mut commands = vec![token(SERVER_TOKEN, Role::Server), token(TokenId(id(2)), Role::Agent)];
+    let mut commands = vec![
+        token(SERVER_TOKEN, Role::Server),
+        token(TokenId(id(2)), Role::Agent),
+    ];
     commands.extend((1..count).map(|_| client.join()));
     set_up(&mut client, commands).await?;
     world.start_admitted();
-    let joined = poll_until(BOOTSTRAP_TIMEOUT, async || voters(world).filter(|voters| voters.len() == count));
+    let joined = poll_until(BOOTSTRAP_TIMEOUT, async || {
+        voters(world).filter(|voters| voters.len() == count)
+    });
     joined.await.ok_or("not every server was given a vote")?;
 
     let mut commands = Vec::new();
@@ -178,7 +238,10 @@ async fn bootstrap(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
 
 async fn set_up(client: &mut Client, commands: Vec<Command>) -> Result<(), String> {
     for command in commands {
-        let response = client.send(command, BOOTSTRAP_TIMEOUT).await.ok_or("the cluster could not be set up")?;
+        let response = client
+            .send(command, BOOTSTRAP_TIMEOUT)
+            .await
+            .ok_or("the cluster could not be set up")?;
         if let ApplyResult::Refused(refusal) = response {
             return Err(format!("the set-up was refused: {refusal}"));
         }
@@ -214,8 +277,9 @@ async fn settle(world: &Arc<World>) -> FinalState {
         // Commit an empty plan to test that the log accepts writes.
         let empty_plan = Command::Plan(Plan::default());
         let leader = leader(world)?;
-        let proposal =
-            call_server(world, &leader, Duration::from_secs(3), |p| async move { p.store.propose_as_leader(empty_plan).await.is_ok() });
+        let proposal = call_server(world, &leader, Duration::from_secs(3), |p| async move {
+            p.store.propose_as_leader(empty_plan).await.is_ok()
+        });
         proposal.await.filter(|ok| *ok)
     });
     end.writable = written.await.is_some();
@@ -230,14 +294,35 @@ async fn settle(world: &Arc<World>) -> FinalState {
     end.unsettled = why.map(|why| why());
     for server in world.servers() {
         if let Some(process) = server.process() {
-            end.states.insert(server.id, State::clone(&process.store.state()));
+            end.states
+                .insert(server.id, State::clone(&process.store.state()));
         }
-        let files = optimus_common::disk::Disk::list(&server.disk).map_or(0, |names| names.len() as u64);
-        world.observe(&Event::Size { what: "files", server: server.id, size: files, bound: 6 });
+        let files =
+            optimus_common::disk::Disk::list(&server.disk).map_or(0, |names| names.len() as u64);
+        world.observe(&Event::Size {
+            what: "files",
+            server: server.id,
+            size: files,
+            bound: 6,
+        });
         let log_entries = world.checks(|c| c.model.server(server.id).log.len() as u64);
-        world.observe(&Event::Size { what: "log entries", server: server.id, size: log_entries, bound: 200 });
+        world.observe(&Event::Size {
+            what: "log entries",
+            server: server.id,
+            size: log_entries,
+            bound: 200,
+        });
     }
-    end.processes = world.hosts().iter().flat_map(|h| h.running().into_iter().map(|id| (h.node, id)).collect::<Vec<_>>()).collect();
+    end.processes = world
+        .hosts()
+        .iter()
+        .flat_map(|h| {
+            h.running()
+                .into_iter()
+                .map(|id| (h.node, id))
+                .collect::<Vec<_>>()
+        })
+        .collect();
     end.history = world.history();
     end
 }
@@ -259,8 +344,12 @@ type LazyReason = Box<dyn FnOnce() -> String>;
 
 /// Returns the first thing that has not converged. `comparers` keeps each server's comparison with the first server
 /// between calls.
-fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>) -> Option<LazyReason> {
-    let reason = |description: String| -> Option<LazyReason> { Some(Box::new(move || description)) };
+fn unsettled(
+    world: &Arc<World>,
+    comparers: &mut BTreeMap<u64, StateComparator>,
+) -> Option<LazyReason> {
+    let reason =
+        |description: String| -> Option<LazyReason> { Some(Box::new(move || description)) };
     let mut states: Vec<(u64, Arc<State>)> = Vec::new();
     for server in world.servers() {
         match server.process() {
@@ -269,64 +358,146 @@ fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>)
         }
     }
     let (first, state) = states.first()?.clone();
-    let differs = |(id, other_state): &&(u64, Arc<State>)| !comparers.entry(*id).or_default().are_equal(other_state, &state);
+    let differs = |(id, other_state): &&(u64, Arc<State>)| {
+        !comparers
+            .entry(*id)
+            .or_default()
+            .are_equal(other_state, &state)
+    };
     if let Some((other, other_state)) = states[1..].iter().find(differs) {
-        return reason(format!("server {first} is at {}, server {other} at {}", state.index, other_state.index));
+        return reason(format!(
+            "server {first} is at {}, server {other} at {}",
+            state.index, other_state.index
+        ));
     }
-    if let Some(description) = states.iter().find_map(|(id, state)| world.checks(|c| c.model.pending_membership_change(*id, state))) {
+    if let Some(description) = states
+        .iter()
+        .find_map(|(id, state)| world.checks(|c| c.model.pending_membership_change(*id, state)))
+    {
         return reason(description);
     }
     let now = world.wall_time();
-    let deployment = state.deployments.values().find(|d| !d.phase.is_final()).cloned();
+    let deployment = state
+        .deployments
+        .values()
+        .find(|d| !d.phase.is_final())
+        .cloned();
     if let Some(deployment) = deployment {
         return Some(Box::new(move || {
-            let why = state.workload(&deployment.key).map(|w| optimus_core::view::explain_workload(&state, w, now));
-            let why = why.map(|w| format!("{}; {:?}; failures {:?}", w.summary, w.evidence, state.failures)).unwrap_or_default();
-            format!("deployment of {} release {} is {:?}: {why}", deployment.key, deployment.release, deployment.phase)
+            let why = state
+                .workload(&deployment.key)
+                .map(|w| optimus_core::view::explain_workload(&state, w, now));
+            let why = why
+                .map(|w| {
+                    format!(
+                        "{}; {:?}; failures {:?}",
+                        w.summary, w.evidence, state.failures
+                    )
+                })
+                .unwrap_or_default();
+            format!(
+                "deployment of {} release {} is {:?}: {why}",
+                deployment.key, deployment.release, deployment.phase
+            )
         }));
     }
     if let Some(run) = state.runs.values().find(|run| !run.phase.is_final()) {
-        return reason(format!("run {} of {} is {:?}: {:?}", run.number, run.job, run.phase, describe_allocs(&state, &run.job)));
+        return reason(format!(
+            "run {} of {} is {:?}: {:?}",
+            run.number,
+            run.job,
+            run.phase,
+            describe_allocs(&state, &run.job)
+        ));
     }
-    for workload in state.workloads.values().filter(|w| !is_blocked_by_release_command(&state, w)) {
+    for workload in state
+        .workloads
+        .values()
+        .filter(|w| !is_blocked_by_release_command(&state, w))
+    {
         let workload_view = optimus_core::view::workload(&state, workload, now);
         // There must be no replicas beyond the desired number either.
         let wanted = workload_view.copies_wanted;
-        let ready = state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32;
+        let ready = state
+            .allocs_of(&workload.key)
+            .filter(|a| a.run && a.is_ready())
+            .count() as u32;
         if (workload_view.copies_ready, ready) != (wanted, wanted) {
             let state = state.clone();
             let workload = workload.clone();
             return Some(Box::new(move || {
                 let replicas = describe_allocs(&state, &workload.key);
-                let explained = optimus_core::view::explain_workload(&state, &workload, now).summary;
-                format!("{} has {ready} of {wanted} copies ready: {explained}; {replicas:?}", workload.key)
+                let explained =
+                    optimus_core::view::explain_workload(&state, &workload, now).summary;
+                format!(
+                    "{} has {ready} of {wanted} copies ready: {explained}; {replicas:?}",
+                    workload.key
+                )
             }));
         }
     }
-    let wanted: BTreeSet<(NodeId, _)> = state.allocs.values().filter(|a| a.run).map(|a| (a.node, a.id)).collect();
-    let running: BTreeSet<(NodeId, _)> =
-        world.hosts().iter().flat_map(|h| h.running().into_iter().map(|id| (h.node, id)).collect::<Vec<_>>()).collect();
+    let wanted: BTreeSet<(NodeId, _)> = state
+        .allocs
+        .values()
+        .filter(|a| a.run)
+        .map(|a| (a.node, a.id))
+        .collect();
+    let running: BTreeSet<(NodeId, _)> = world
+        .hosts()
+        .iter()
+        .flat_map(|h| {
+            h.running()
+                .into_iter()
+                .map(|id| (h.node, id))
+                .collect::<Vec<_>>()
+        })
+        .collect();
     let (node, id) = wanted.symmetric_difference(&running).next()?;
     let row = state.allocs.get(id);
-    let description = row.map_or_else(|| "no copy of the state".to_owned(), |a| format!("{} of release {}", a.name(), a.release));
-    let status = row.and_then(|a| a.status.as_ref()).map(|s| (s.phase, &s.reason));
+    let description = row.map_or_else(
+        || "no copy of the state".to_owned(),
+        |a| format!("{} of release {}", a.name(), a.release),
+    );
+    let status = row
+        .and_then(|a| a.status.as_ref())
+        .map(|s| (s.phase, &s.reason));
     let runs = running.contains(&(*node, *id));
-    reason(format!("{description} ({id}) on {node}: {status:?}, {}", if runs { "runs and should not" } else { "does not run and should" }))
+    reason(format!(
+        "{description} ({id}) on {node}: {status:?}, {}",
+        if runs {
+            "runs and should not"
+        } else {
+            "does not run and should"
+        }
+    ))
 }
 
 /// Returns whether the workload has nothing to run: its release command failed or was cancelled, and no release has
 /// ever run.
 fn is_blocked_by_release_command(state: &State, workload: &Workload) -> bool {
-    let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let has_step = state.release(&workload.key, workload.release).is_some_and(|r| r.spec.update.release.is_some());
-    workload.stable.is_none() && has_step && newest.is_some_and(|d| d.phase.is_final() && !d.prepared)
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
+    let has_step = state
+        .release(&workload.key, workload.release)
+        .is_some_and(|r| r.spec.update.release.is_some());
+    workload.stable.is_none()
+        && has_step
+        && newest.is_some_and(|d| d.phase.is_final() && !d.prepared)
 }
 
 fn describe_allocs(state: &State, key: &WorkloadKey) -> Vec<String> {
     let describe = |a: &Alloc| {
         let up = state.nodes.get(&a.node).is_some_and(|n| n.up);
-        let Alloc { release, node, run, .. } = a;
-        format!("{} of release {release} on {node} (up {up}) run {run} {:?} ready {}", a.name(), a.phase(), a.is_ready())
+        let Alloc {
+            release, node, run, ..
+        } = a;
+        format!(
+            "{} of release {release} on {node} (up {up}) run {run} {:?} ready {}",
+            a.name(),
+            a.phase(),
+            a.is_ready()
+        )
     };
     state.allocs_of(key).map(|a| describe(a)).collect()
 }

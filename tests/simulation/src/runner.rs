@@ -45,7 +45,10 @@ impl Summary {
         self.events += outcome.events;
         self.operations += outcome.operations as u64;
         self.virtual_ms += outcome.virtual_ms;
-        for (sum, counts) in [(&mut self.faults, &outcome.faults), (&mut self.reached, &outcome.reached)] {
+        for (sum, counts) in [
+            (&mut self.faults, &outcome.faults),
+            (&mut self.reached, &outcome.reached),
+        ] {
             for (kind, n) in counts {
                 *sum.entry(kind.clone()).or_default() += n;
             }
@@ -66,7 +69,13 @@ struct SeedProcess {
 impl Runner {
     /// Creates a runner for the given `simulate` binary.
     pub fn new(binary: impl AsRef<Path>, jobs: usize) -> Self {
-        Self { binary: binary.as_ref().to_owned(), jobs: jobs.max(1), time_limit: None, planted: None, until_found: false }
+        Self {
+            binary: binary.as_ref().to_owned(),
+            jobs: jobs.max(1),
+            time_limit: None,
+            planted: None,
+            until_found: false,
+        }
     }
 
     /// Runs one seed in its own process.
@@ -80,27 +89,44 @@ impl Runner {
 
     fn spawn(&self, seed: u64) -> io::Result<SeedProcess> {
         let mut command = Command::new(&self.binary);
-        command.args(["seed", &seed.to_string(), "--json"]).stdin(Stdio::null()).stdout(Stdio::piped());
+        command
+            .args(["seed", &seed.to_string(), "--json"])
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
         if let Some(planted) = &self.planted {
             command.args(["--planted", planted]);
         }
         let mut child = command.spawn()?;
-        let mut stdout = child.stdout.take().ok_or_else(|| io::Error::other("no output of the seed's process"))?;
+        let mut stdout = child
+            .stdout
+            .take()
+            .ok_or_else(|| io::Error::other("no output of the seed's process"))?;
         let output = std::thread::spawn(move || io::read_to_string(&mut stdout));
-        Ok(SeedProcess { seed, child, output, since: Instant::now() })
+        Ok(SeedProcess {
+            seed,
+            child,
+            output,
+            since: Instant::now(),
+        })
     }
 
     /// Runs `seeds` and calls `each` with every outcome as it arrives.
     ///
     /// # Errors
     /// Fails if a process cannot be started.
-    pub fn run_many(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&Outcome)) -> io::Result<Summary> {
+    pub fn run_many(
+        &self,
+        seeds: impl IntoIterator<Item = u64>,
+        mut each: impl FnMut(&Outcome),
+    ) -> io::Result<Summary> {
         let started_at = Instant::now();
         let mut summary = Summary::default();
         let mut seeds = seeds.into_iter();
         let mut running: Vec<SeedProcess> = Vec::new();
         loop {
-            let late = self.time_limit.is_some_and(|limit| started_at.elapsed() >= limit);
+            let late = self
+                .time_limit
+                .is_some_and(|limit| started_at.elapsed() >= limit);
             let found = self.until_found && !summary.failed.is_empty();
             while running.len() < self.jobs
                 && !late
@@ -134,7 +160,11 @@ impl Runner {
 /// Waits for a process and parses its outcome. A timeout or unparsable output counts as a violation.
 fn wait(mut running: SeedProcess) -> Outcome {
     let seed = running.seed;
-    let failed = |violation: String| Outcome { seed, violations: vec![violation], ..Outcome::default() };
+    let failed = |violation: String| Outcome {
+        seed,
+        violations: vec![violation],
+        ..Outcome::default()
+    };
     while matches!(running.child.try_wait(), Ok(None)) {
         if running.since.elapsed() > SEED_LIMIT {
             let _ = running.child.kill();
@@ -149,5 +179,6 @@ fn wait(mut running: SeedProcess) -> Outcome {
         _ => return failed("the run's output could not be read".to_owned()),
     };
     let line = text.lines().last().unwrap_or_default();
-    serde_json::from_str(line).unwrap_or_else(|e| failed(format!("the run ended with {status:?} and no outcome: {e}")))
+    serde_json::from_str(line)
+        .unwrap_or_else(|e| failed(format!("the run ended with {status:?} and no outcome: {e}")))
 }

@@ -24,7 +24,14 @@ struct Inner {
 impl Trace {
     /// Creates an empty trace. If `print` is set, every line also goes to standard output.
     pub fn new(print: bool) -> Self {
-        Self { inner: Mutex::new(Inner { hash: 0xcbf2_9ce4_8422_2325, events: 0, tail: VecDeque::new() }), print }
+        Self {
+            inner: Mutex::new(Inner {
+                hash: 0xcbf2_9ce4_8422_2325,
+                events: 0,
+                tail: VecDeque::new(),
+            }),
+            print,
+        }
     }
 
     /// Adds a line.

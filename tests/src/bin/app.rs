@@ -31,7 +31,10 @@ fn main() -> io::Result<()> {
         requests: AtomicU64::new(0),
     };
     optimus_host::open_files::raise_limit();
-    let listener = TcpListener::bind(("0.0.0.0", var("PORT").parse::<u16>().expect("PORT is a port")))?;
+    let listener = TcpListener::bind((
+        "0.0.0.0",
+        var("PORT").parse::<u16>().expect("PORT is a port"),
+    ))?;
     rustix::net::listen(&listener, BACKLOG)?;
     println!("{} listens on {}", app.version, listener.local_addr()?);
     std::thread::scope(|scope| {
@@ -48,17 +51,36 @@ impl App {
         let mut reader = BufReader::new(&stream);
         let mut writer = &stream;
         loop {
-            let head: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-            let Some(request_line) = head.first() else { return Ok(()) };
+            let head: Vec<String> = (&mut reader)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            let Some(request_line) = head.first() else {
+                return Ok(());
+            };
             if let Some(key) = header(&head, "sec-websocket-key") {
                 return echo_messages(&stream, key);
             }
-            let length = header(&head, "content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
+            let length = header(&head, "content-length")
+                .and_then(|length| length.parse().ok())
+                .unwrap_or(0);
             let mut body = format!("{} ", self.version);
             (&mut reader).take(length).read_to_string(&mut body)?;
-            let status = if request_line.contains("/healthz") { "200 OK" } else { self.handle() };
-            writer.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
-            if header(&head, "connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
+            let status = if request_line.contains("/healthz") {
+                "200 OK"
+            } else {
+                self.handle()
+            };
+            writer.write_all(
+                format!(
+                    "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}",
+                    body.len()
+                )
+                .as_bytes(),
+            )?;
+            if header(&head, "connection").is_some_and(|value| value.eq_ignore_ascii_case("close"))
+            {
                 return Ok(());
             }
         }
@@ -68,18 +90,29 @@ impl App {
     fn handle(&self) -> &'static str {
         std::thread::sleep(self.delay);
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.error_every.is_some_and(|every| number.is_multiple_of(every)) { "500 Internal Server Error" } else { "200 OK" }
+        if self
+            .error_every
+            .is_some_and(|every| number.is_multiple_of(every))
+        {
+            "500 Internal Server Error"
+        } else {
+            "200 OK"
+        }
     }
 }
 
 fn header<'a>(head: &'a [String], name: &str) -> Option<&'a str> {
-    head.iter().filter_map(|line| line.split_once(':')).find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+    head.iter()
+        .filter_map(|line| line.split_once(':'))
+        .find(|(found, _)| found.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.trim())
 }
 
 fn echo_messages(mut stream: &TcpStream, key: &str) -> io::Result<()> {
     let accept = derive_accept_key(key.as_bytes());
-    let head =
-        format!("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {accept}\r\n\r\n");
+    let head = format!(
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {accept}\r\n\r\n"
+    );
     stream.write_all(head.as_bytes())?;
     let mut socket = WebSocket::from_raw_socket(stream, Role::Server, None);
     loop {

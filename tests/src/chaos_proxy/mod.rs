@@ -65,7 +65,10 @@ pub struct Faults {
 impl Faults {
     /// Drops everything.
     pub fn blackhole() -> Self {
-        Self { blackhole: true, ..Self::default() }
+        Self {
+            blackhole: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -97,7 +100,15 @@ impl DeliveryPlan {
             return Self::default();
         }
         let reordered = hold < faults.reorder;
-        let mut after = vec![faults.delay + faults.jitter.mul_f64(first) + if reordered { faults.hold } else { Duration::ZERO }];
+        let mut after = vec![
+            faults.delay
+                + faults.jitter.mul_f64(first)
+                + if reordered {
+                    faults.hold
+                } else {
+                    Duration::ZERO
+                },
+        ];
         if twice < faults.duplicate {
             after.push(faults.delay + faults.jitter.mul_f64(second));
         }
@@ -124,7 +135,12 @@ impl ChaosProxy {
     /// # Errors
     /// Fails if the socket cannot be bound.
     pub async fn start(seed: u64, upstream: SocketAddr) -> io::Result<Self> {
-        Self::start_on(seed, SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0), upstream).await
+        Self::start_on(
+            seed,
+            SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+            upstream,
+        )
+        .await
     }
 
     /// Like [`start`](Self::start), but listens on the given address.
@@ -134,7 +150,11 @@ impl ChaosProxy {
     pub async fn start_on(seed: u64, listen: SocketAddr, upstream: SocketAddr) -> io::Result<Self> {
         let socket = Arc::new(UdpSocket::bind(listen).await?);
         let addr = socket.local_addr()?;
-        let control = Arc::new(Mutex::new(Control { faults: BTreeMap::new(), counts: BTreeMap::new(), upstream }));
+        let control = Arc::new(Mutex::new(Control {
+            faults: BTreeMap::new(),
+            counts: BTreeMap::new(),
+            upstream,
+        }));
         let (answers, incoming) = mpsc::channel(QUEUE);
         let proxy = Proxy {
             socket,
@@ -146,7 +166,11 @@ impl ChaosProxy {
             sequence: 0,
             replies: answers,
         };
-        Ok(Self { addr, control, task: tokio::spawn(proxy.run(incoming)) })
+        Ok(Self {
+            addr,
+            control,
+            task: tokio::spawn(proxy.run(incoming)),
+        })
     }
 
     /// The address that clients send to.
@@ -182,7 +206,12 @@ impl ChaosProxy {
 
     /// Returns the counters for one direction.
     pub fn counts(&self, direction: Direction) -> Counts {
-        self.control.lock().counts.get(&direction).copied().unwrap_or_default()
+        self.control
+            .lock()
+            .counts
+            .get(&direction)
+            .copied()
+            .unwrap_or_default()
     }
 }
 
@@ -269,8 +298,13 @@ impl Proxy {
                 continue;
             }
             self.sequence += 1;
-            let datagram =
-                DelayedDatagram { at: Instant::now() + after, sequence: self.sequence, direction, client, bytes: bytes.to_vec() };
+            let datagram = DelayedDatagram {
+                at: Instant::now() + after,
+                sequence: self.sequence,
+                direction,
+                client,
+                bytes: bytes.to_vec(),
+            };
             self.delayed.push(Reverse(datagram));
         }
     }
@@ -278,14 +312,22 @@ impl Proxy {
     /// Sends all datagrams that are due.
     async fn deliver(&mut self) {
         let now = Instant::now();
-        while self.delayed.peek().is_some_and(|Reverse(datagram)| datagram.at <= now) {
-            let Some(Reverse(datagram)) = self.delayed.pop() else { break };
+        while self
+            .delayed
+            .peek()
+            .is_some_and(|Reverse(datagram)| datagram.at <= now)
+        {
+            let Some(Reverse(datagram)) = self.delayed.pop() else {
+                break;
+            };
             let sent = match datagram.direction {
                 Direction::ToServer => match self.upstream_of(datagram.client).await {
                     Ok(upstream) => upstream.send(&datagram.bytes).await,
                     Err(e) => Err(e),
                 },
-                Direction::FromServer => self.socket.send_to(&datagram.bytes, datagram.client).await,
+                Direction::FromServer => {
+                    self.socket.send_to(&datagram.bytes, datagram.client).await
+                }
             };
             // A failed send (full buffer, server down) counts as loss, as on any network.
             let mut control = self.control.lock();
@@ -304,26 +346,53 @@ impl Proxy {
             return Ok(flow.upstream.clone());
         }
         if self.flows.len() >= MAX_FLOWS
-            && let Some(oldest) = self.flows.iter().min_by_key(|(_, flow)| flow.last_used).map(|(client, _)| *client)
+            && let Some(oldest) = self
+                .flows
+                .iter()
+                .min_by_key(|(_, flow)| flow.last_used)
+                .map(|(client, _)| *client)
         {
             self.flows.remove(&oldest);
         }
         let target = self.control.lock().upstream;
-        let any = SocketAddr::new(if target.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { [0u16; 8].into() }, 0);
+        let any = SocketAddr::new(
+            if target.is_ipv4() {
+                IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+            } else {
+                [0u16; 8].into()
+            },
+            0,
+        );
         let upstream = Arc::new(UdpSocket::bind(any).await?);
         upstream.connect(target).await?;
-        let reader = tokio::spawn(read_replies(client, upstream.clone(), self.replies.clone())).abort_handle();
-        self.flows.insert(client, Flow { upstream: upstream.clone(), reader, last_used: Instant::now() });
+        let reader = tokio::spawn(read_replies(client, upstream.clone(), self.replies.clone()))
+            .abort_handle();
+        self.flows.insert(
+            client,
+            Flow {
+                upstream: upstream.clone(),
+                reader,
+                last_used: Instant::now(),
+            },
+        );
         Ok(upstream)
     }
 }
 
-async fn read_replies(client: SocketAddr, upstream: Arc<UdpSocket>, reply_tx: mpsc::Sender<(SocketAddr, Vec<u8>)>) {
+async fn read_replies(
+    client: SocketAddr,
+    upstream: Arc<UdpSocket>,
+    reply_tx: mpsc::Sender<(SocketAddr, Vec<u8>)>,
+) {
     let mut buffer = vec![0; MTU];
     loop {
         match upstream.recv(&mut buffer).await {
             Ok(len) => {
-                if reply_tx.send((client, buffer[..len].to_vec())).await.is_err() {
+                if reply_tx
+                    .send((client, buffer[..len].to_vec()))
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }

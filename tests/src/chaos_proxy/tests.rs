@@ -8,7 +8,9 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn draw_plans(seed: u64, faults: &Faults, n: usize) -> Vec<DeliveryPlan> {
     let mut rng = TestRng(seed);
-    (0..n).map(|_| DeliveryPlan::draw(&mut rng, faults)).collect()
+    (0..n)
+        .map(|_| DeliveryPlan::draw(&mut rng, faults))
+        .collect()
 }
 
 #[test]
@@ -25,21 +27,38 @@ fn same_seed_gives_the_same_faults() {
     assert_eq!(draw_plans(7, &faults, 1000), draw_plans(7, &faults, 1000));
     assert_ne!(draw_plans(7, &faults, 1000), draw_plans(8, &faults, 1000));
     let plans = draw_plans(7, &faults, 10_000);
-    let share = |predicate: fn(&DeliveryPlan) -> bool| plans.iter().filter(|f| predicate(f)).count();
-    for (what, n) in
-        [("lost", share(|f| f.after.is_empty())), ("twice", share(|f| f.after.len() == 2)), ("reordered", share(|f| f.reordered))]
-    {
+    let share =
+        |predicate: fn(&DeliveryPlan) -> bool| plans.iter().filter(|f| predicate(f)).count();
+    for (what, n) in [
+        ("lost", share(|f| f.after.is_empty())),
+        ("twice", share(|f| f.after.len() == 2)),
+        ("reordered", share(|f| f.reordered)),
+    ] {
         assert!((700..1300).contains(&n), "{n} of 10000 {what}");
     }
     let all = plans.iter().flat_map(|f| &f.after);
-    assert!(all.clone().all(|d| (5..=75).contains(&d.as_millis())), "delays within their bounds");
+    assert!(
+        all.clone().all(|d| (5..=75).contains(&d.as_millis())),
+        "delays within their bounds"
+    );
 }
 
 #[test]
 fn changing_one_fault_does_not_shift_the_others() {
-    let lossy = Faults { loss: 0.2, ..Faults::default() };
-    let both = Faults { duplicate: 0.5, ..lossy };
-    let lost = |faults| draw_plans(3, &faults, 500).iter().map(|f| f.after.is_empty()).collect::<Vec<_>>();
+    let lossy = Faults {
+        loss: 0.2,
+        ..Faults::default()
+    };
+    let both = Faults {
+        duplicate: 0.5,
+        ..lossy
+    };
+    let lost = |faults| {
+        draw_plans(3, &faults, 500)
+            .iter()
+            .map(|f| f.after.is_empty())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(lost(lossy), lost(both));
 }
 
@@ -58,7 +77,10 @@ async fn echo() -> (SocketAddr, UdpSocket) {
 
 async fn receive(client: &UdpSocket) -> u32 {
     let mut buffer = [0; 2048];
-    let len = tokio::time::timeout(RECEIVE_TIMEOUT, client.recv(&mut buffer)).await.expect("an answer").unwrap();
+    let len = tokio::time::timeout(RECEIVE_TIMEOUT, client.recv(&mut buffer))
+        .await
+        .expect("an answer")
+        .unwrap();
     u32::from_le_bytes(buffer[..len].try_into().unwrap())
 }
 
@@ -87,7 +109,10 @@ async fn datagrams_pass_in_order_without_faults() {
         }
     }
     let counts = proxy.counts(Direction::FromServer);
-    assert_eq!((counts.received, counts.delivered, counts.lost), (100, 100, 0));
+    assert_eq!(
+        (counts.received, counts.delivered, counts.lost),
+        (100, 100, 0)
+    );
 }
 
 #[tokio::test]
@@ -97,14 +122,24 @@ async fn blackhole_affects_one_direction_and_heals() {
     client.connect(proxy.addr()).await.unwrap();
     proxy.set(Direction::FromServer, Faults::blackhole());
     send(&client, 1).await;
-    until("the response to be dropped", || proxy.counts(Direction::FromServer).lost == 1).await;
+    until("the response to be dropped", || {
+        proxy.counts(Direction::FromServer).lost == 1
+    })
+    .await;
     assert_eq!(proxy.counts(Direction::ToServer).delivered, 1);
     proxy.set_both(Faults::blackhole());
     send(&client, 2).await;
-    until("the request to be dropped", || proxy.counts(Direction::ToServer).lost == 1).await;
+    until("the request to be dropped", || {
+        proxy.counts(Direction::ToServer).lost == 1
+    })
+    .await;
     proxy.heal();
     send(&client, 3).await;
-    assert_eq!(receive(&client).await, 3, "dropped datagrams must not arrive after healing");
+    assert_eq!(
+        receive(&client).await,
+        3,
+        "dropped datagrams must not arrive after healing"
+    );
 }
 
 #[tokio::test]
@@ -112,7 +147,13 @@ async fn loss_duplication_and_reordering_are_applied() {
     let (server, client) = echo().await;
     let proxy = ChaosProxy::start(42, server).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
-    let faults = Faults { loss: 0.2, duplicate: 0.2, reorder: 0.3, hold: Duration::from_millis(30), ..Faults::default() };
+    let faults = Faults {
+        loss: 0.2,
+        duplicate: 0.2,
+        reorder: 0.3,
+        hold: Duration::from_millis(30),
+        ..Faults::default()
+    };
     proxy.set(Direction::ToServer, faults);
     let mut got = Vec::new();
     let sent = 200u32;
@@ -120,7 +161,10 @@ async fn loss_duplication_and_reordering_are_applied() {
     for n in 0..sent {
         send(&client, n).await;
         // Send one at a time, so that no socket buffer overflows and only the proxy causes loss.
-        until("the datagram to arrive", || proxy.counts(Direction::ToServer).received == u64::from(n) + 1).await;
+        until("the datagram to arrive", || {
+            proxy.counts(Direction::ToServer).received == u64::from(n) + 1
+        })
+        .await;
         let counts = proxy.counts(Direction::ToServer);
         expected = counts.received - counts.lost + counts.duplicated;
     }
@@ -128,12 +172,18 @@ async fn loss_duplication_and_reordering_are_applied() {
         got.push(receive(&client).await);
     }
     let counts = proxy.counts(Direction::ToServer);
-    assert!(counts.lost > 20 && counts.duplicated > 15 && counts.reordered > 25, "{counts:?}");
+    assert!(
+        counts.lost > 20 && counts.duplicated > 15 && counts.reordered > 25,
+        "{counts:?}"
+    );
     let mut unique = got.clone();
     unique.sort_unstable();
     unique.dedup();
     assert_eq!(unique.len() as u64, u64::from(sent) - counts.lost);
-    assert!(got.windows(2).any(|w| w[0] > w[1]), "no datagram was reordered");
+    assert!(
+        got.windows(2).any(|w| w[0] > w[1]),
+        "no datagram was reordered"
+    );
 }
 
 #[tokio::test]
@@ -141,12 +191,21 @@ async fn delay_queue_is_bounded_under_a_flood() {
     let (server, client) = echo().await;
     let proxy = ChaosProxy::start(1, server).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
-    proxy.set(Direction::ToServer, Faults { delay: Duration::from_secs(3600), ..Faults::default() });
+    proxy.set(
+        Direction::ToServer,
+        Faults {
+            delay: Duration::from_secs(3600),
+            ..Faults::default()
+        },
+    );
     let mut sent = 0u64;
     while proxy.counts(Direction::ToServer).overflow == 0 {
         send(&client, 0).await;
         sent += 1;
-        assert!(sent < 20 * MAX_HELD as u64, "the delay queue must be bounded");
+        assert!(
+            sent < 20 * MAX_HELD as u64,
+            "the delay queue must be bounded"
+        );
         if sent.is_multiple_of(64) {
             tokio::task::yield_now().await;
         }
@@ -164,7 +223,10 @@ async fn redirect_reaches_a_moved_server() {
     let proxy = ChaosProxy::start(1, gone).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
     send(&client, 1).await;
-    until("the proxy to receive the datagram", || proxy.counts(Direction::ToServer).received == 1).await;
+    until("the proxy to receive the datagram", || {
+        proxy.counts(Direction::ToServer).received == 1
+    })
+    .await;
     // A new client is forwarded to the new address.
     proxy.redirect(server);
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();

@@ -11,9 +11,13 @@ pub mod proxy;
 
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::join_token::JoinToken;
-use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, DesiredSetDelta, DesiredSetFrame, Message, NodeFingerprint};
+use optimus_common::protocol::{
+    AllocStatus, Blob, DesiredAlloc, DesiredSetDelta, DesiredSetFrame, Message, NodeFingerprint,
+};
 use optimus_common::reason::Reason;
-use optimus_common::spec::{self, ParseContext, ParsedProject, ProjectSpec, SpecErrors, WorkloadSpec};
+use optimus_common::spec::{
+    self, ParseContext, ParsedProject, ProjectSpec, SpecErrors, WorkloadSpec,
+};
 use optimus_common::{Bytes, Millicores, Name, Span};
 use optimus_core::state::{Proposal, State};
 use optimus_runner::{ExitRecord, Request, RunRecord, StartFile, Status};
@@ -44,21 +48,39 @@ pub const TARGETS: &[(&str, Target)] = &[
 
 /// Decodes a network frame.
 pub fn frame(data: &[u8]) {
-    let Some((head, payload)) = data.split_first_chunk::<{ codec::FRAME_HEAD }>() else { return };
-    let Ok((kind, version, length)) = codec::frame_head(*head) else { return };
+    let Some((head, payload)) = data.split_first_chunk::<{ codec::FRAME_HEAD }>() else {
+        return;
+    };
+    let Ok((kind, version, length)) = codec::frame_head(*head) else {
+        return;
+    };
     assert!(length <= codec::FRAME_MAX);
     let payload = &payload[..payload.len().min(length)];
-    let Ok(message) = Message::decode(kind, version, payload) else { return };
+    let Ok(message) = Message::decode(kind, version, payload) else {
+        return;
+    };
     // Compare the encodings, because a value may contain a NaN, which equals nothing.
     let encoded = message.encode();
-    let (kind, version, _) = codec::frame_head(encoded[..codec::FRAME_HEAD].try_into().expect("a frame has a head")).expect("our own head");
-    let decoded = Message::decode(kind, version, &encoded[codec::FRAME_HEAD..]).expect("a re-encoded frame must decode");
+    let (kind, version, _) = codec::frame_head(
+        encoded[..codec::FRAME_HEAD]
+            .try_into()
+            .expect("a frame has a head"),
+    )
+    .expect("our own head");
+    let decoded = Message::decode(kind, version, &encoded[codec::FRAME_HEAD..])
+        .expect("a re-encoded frame must decode");
     assert_eq!(decoded.encode(), encoded);
     match &message {
-        Message::DesiredSetFrame(DesiredSetFrame { allocs, .. }) | Message::DesiredSetDelta(DesiredSetDelta { allocs, .. }) => {
-            allocs.iter().for_each(|alloc| drop(DesiredAlloc::spec(alloc)));
+        Message::DesiredSetFrame(DesiredSetFrame { allocs, .. })
+        | Message::DesiredSetDelta(DesiredSetDelta { allocs, .. }) => {
+            allocs
+                .iter()
+                .for_each(|alloc| drop(DesiredAlloc::spec(alloc)));
         }
-        Message::Report(report) => report.statuses.iter().for_each(|status| drop(status.decode::<AllocStatus>())),
+        Message::Report(report) => report
+            .statuses
+            .iter()
+            .for_each(|status| drop(status.decode::<AllocStatus>())),
         Message::Hello(hello) => drop(hello.facts.decode::<NodeFingerprint>()),
         _ => {}
     }
@@ -73,17 +95,29 @@ pub fn envelope(data: &[u8]) {
     let sealed = codec::envelope_bytes(1, 1, data);
     assert_eq!(codec::open_envelope(&sealed), Ok((1, 1, data)));
     let _ = codec::from_envelope::<ProjectSpec>(1, 1, &sealed);
-    assert!(matches!(codec::from_envelope::<ProjectSpec>(2, 1, &sealed), Err(DecodeError::Unknown { kind: 1, version: 1 })));
+    assert!(matches!(
+        codec::from_envelope::<ProjectSpec>(2, 1, &sealed),
+        Err(DecodeError::Unknown {
+            kind: 1,
+            version: 1
+        })
+    ));
 }
 
 /// Decodes the MessagePack values that envelopes and frames carry.
 pub fn msgpack(data: &[u8]) {
     let blob = Blob(data.to_vec());
     if let Ok(workload) = blob.decode::<WorkloadSpec>() {
-        let project = ProjectSpec { project: name("p"), environment: name("e"), workloads: [(name("w"), workload.clone())].into() };
+        let project = ProjectSpec {
+            project: name("p"),
+            environment: name("e"),
+            workloads: [(name("w"), workload.clone())].into(),
+        };
         let faults = spec::check(&project);
         if faults.is_empty() {
-            let decoded = Blob::encode(&workload).decode::<WorkloadSpec>().expect("a re-encoded spec must decode");
+            let decoded = Blob::encode(&workload)
+                .decode::<WorkloadSpec>()
+                .expect("a re-encoded spec must decode");
             assert_eq!(decoded, workload);
         }
     }
@@ -99,30 +133,43 @@ pub fn msgpack(data: &[u8]) {
 
 /// Parses a TOML project file.
 pub fn spec_toml(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else { return };
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     for environment in [None, Name::new("prod").ok()] {
-        let context = ParseContext { environment, ..context() };
+        let context = ParseContext {
+            environment,
+            ..context()
+        };
         check_parse_result(spec::parse_toml("optimus.toml", text, &context), Some(text));
     }
 }
 
 /// Parses a JSON project file.
 pub fn spec_json(data: &[u8]) {
-    let Ok(json) = serde_json::from_slice::<serde_json::Value>(data) else { return };
+    let Ok(json) = serde_json::from_slice::<serde_json::Value>(data) else {
+        return;
+    };
     check_parse_result(spec::parse_json(&json, &context()), None);
     // The typed form that the API accepts.
     if let Ok(project) = serde_json::from_value::<ProjectSpec>(json) {
         let faults = spec::check(&project);
         if faults.is_empty() {
-            let text = serde_json::to_string(&project).expect("a valid spec must serialize to JSON");
-            assert_eq!(serde_json::from_str::<ProjectSpec>(&text).expect("a serialized spec must parse"), project);
+            let text =
+                serde_json::to_string(&project).expect("a valid spec must serialize to JSON");
+            assert_eq!(
+                serde_json::from_str::<ProjectSpec>(&text).expect("a serialized spec must parse"),
+                project
+            );
         }
     }
 }
 
 /// Parses user-written names, sizes, durations, core counts and command lines.
 pub fn quantities(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else { return };
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     if let Ok(size) = text.parse::<Bytes>() {
         assert_eq!(size.to_string().parse::<Bytes>(), Ok(size));
     }
@@ -144,21 +191,40 @@ pub fn quantities(data: &[u8]) {
 fn check_parse_result(result: Result<ParsedProject, SpecErrors>, text: Option<&str>) {
     match result {
         Ok(parsed) => {
-            assert_eq!(spec::check(&parsed.spec), [], "the parser accepted a spec that fails validation");
+            assert_eq!(
+                spec::check(&parsed.spec),
+                [],
+                "the parser accepted a spec that fails validation"
+            );
             let json = serde_json::to_string(&parsed.spec).expect("a spec must serialize to JSON");
-            assert_eq!(serde_json::from_str::<ProjectSpec>(&json).expect("a serialized spec must parse"), parsed.spec);
+            assert_eq!(
+                serde_json::from_str::<ProjectSpec>(&json).expect("a serialized spec must parse"),
+                parsed.spec
+            );
             let bytes = codec::to_msgpack(&parsed.spec);
-            assert_eq!(codec::from_msgpack::<ProjectSpec>(&bytes).as_ref(), Ok(&parsed.spec));
+            assert_eq!(
+                codec::from_msgpack::<ProjectSpec>(&bytes).as_ref(),
+                Ok(&parsed.spec)
+            );
         }
         Err(errors) => {
             assert!(!errors.errors.is_empty() && errors.errors.len() <= spec::ERRORS_MAX);
             let shown = errors.to_string();
             assert!(shown.starts_with("error[OPT-1001]: "), "{shown}");
-            assert!(!shown.chars().any(|c| c.is_control() && c != '\n'), "{shown:?}");
+            assert!(
+                !shown.chars().any(|c| c.is_control() && c != '\n'),
+                "{shown:?}"
+            );
             for error in &errors.errors {
-                assert!(!error.message.is_empty() && error.message.len() < 4096, "{error:?}");
+                assert!(
+                    !error.message.is_empty() && error.message.len() < 4096,
+                    "{error:?}"
+                );
                 if let Some(text) = text {
-                    let span = error.span.as_ref().expect("an error in a file must have a source location");
+                    let span = error
+                        .span
+                        .as_ref()
+                        .expect("an error in a file must have a source location");
                     assert!(span.start <= text.len(), "{error:?}");
                 }
             }
@@ -167,7 +233,11 @@ fn check_parse_result(result: Result<ParsedProject, SpecErrors>, text: Option<&s
 }
 
 fn context() -> ParseContext {
-    ParseContext { default_project: Some(name("shop")), base_dir: "/srv/shop".into(), environment: None }
+    ParseContext {
+        default_project: Some(name("shop")),
+        base_dir: "/srv/shop".into(),
+        environment: None,
+    }
 }
 
 fn name(text: &str) -> Name {
@@ -177,7 +247,12 @@ fn name(text: &str) -> Name {
 /// Decodes snapshots and log commands. However odd a committed command is, `apply` must not panic.
 pub fn stored(data: &[u8]) {
     if let Ok(state) = State::from_bytes(data) {
-        assert_eq!(State::from_bytes(&state.to_bytes()).expect("a re-encoded snapshot must decode").digest(), state.digest());
+        assert_eq!(
+            State::from_bytes(&state.to_bytes())
+                .expect("a re-encoded snapshot must decode")
+                .digest(),
+            state.digest()
+        );
     }
     if let Ok(proposal) = codec::from_msgpack::<Proposal>(data) {
         let mut state = State::default();

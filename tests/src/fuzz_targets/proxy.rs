@@ -11,7 +11,8 @@ use optimus_proxy::framing::{FramingFlags, FramingGuard};
 use optimus_proxy::proxy_protocol::read_client;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
-const AMBIGUOUS_REQUEST: &[u8] = b"POST / HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n";
+const AMBIGUOUS_REQUEST: &[u8] =
+    b"POST / HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n";
 const CHUNK_SIZES: [usize; 2] = [1, 7];
 /// The chunk size that does not split the input.
 const WHOLE: usize = usize::MAX;
@@ -25,9 +26,14 @@ struct Connection<'a> {
 }
 
 impl AsyncRead for Connection<'_> {
-    fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let unread = self.unread;
-        let (chunk, rest) = unread.split_at(unread.len().min(self.chunk_size).min(buffer.remaining()));
+        let (chunk, rest) =
+            unread.split_at(unread.len().min(self.chunk_size).min(buffer.remaining()));
         buffer.put_slice(chunk);
         self.unread = rest;
         Poll::Ready(Ok(()))
@@ -49,20 +55,36 @@ pub fn http_framing(data: &[u8]) {
     let [alone, with_request] = [data, extended.as_slice()].map(|input| {
         let expected = is_ambiguous(input, WHOLE);
         for chunk_size in CHUNK_SIZES {
-            assert_eq!(is_ambiguous(input, chunk_size), expected, "chunks of {chunk_size} bytes change the result");
+            assert_eq!(
+                is_ambiguous(input, chunk_size),
+                expected,
+                "chunks of {chunk_size} bytes change the result"
+            );
         }
         expected
     });
     assert!(with_request || !alone, "a later request cleared the flag");
 
     let head = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n", data.len());
-    assert!(!is_ambiguous(&[head.as_bytes(), data].concat(), WHOLE), "a body was read as headers");
-    assert!(is_ambiguous(&[head.as_bytes(), extended.as_slice()].concat(), WHOLE), "a body hid the next request");
+    assert!(
+        !is_ambiguous(&[head.as_bytes(), data].concat(), WHOLE),
+        "a body was read as headers"
+    );
+    assert!(
+        is_ambiguous(&[head.as_bytes(), extended.as_slice()].concat(), WHOLE),
+        "a body hid the next request"
+    );
 }
 
 fn is_ambiguous(input: &[u8], chunk_size: usize) -> bool {
     let flags = Arc::new(FramingFlags::default());
-    let mut guard = FramingGuard::new(Connection { unread: input, chunk_size }, Arc::clone(&flags));
+    let mut guard = FramingGuard::new(
+        Connection {
+            unread: input,
+            chunk_size,
+        },
+        Arc::clone(&flags),
+    );
     let mut output = Vec::with_capacity(input.len());
     complete(guard.read_to_end(&mut output)).expect("reading from memory must succeed");
     assert_eq!(output, input, "the guard changed the bytes");
@@ -72,20 +94,38 @@ fn is_ambiguous(input: &[u8], chunk_size: usize) -> bool {
 /// Reads a PROXY protocol header.
 pub fn proxy_protocol(data: &[u8]) {
     let (client, length) = read_header(data, WHOLE);
-    let limit = if data.starts_with(b"PROXY ") { V1_HEADER_MAX } else { V2_HEADER_MAX };
+    let limit = if data.starts_with(b"PROXY ") {
+        V1_HEADER_MAX
+    } else {
+        V2_HEADER_MAX
+    };
     assert!(length <= limit, "{length} bytes were read");
     for chunk_size in CHUNK_SIZES {
-        assert_eq!(read_header(data, chunk_size), (client, length), "chunks of {chunk_size} bytes change the result");
+        assert_eq!(
+            read_header(data, chunk_size),
+            (client, length),
+            "chunks of {chunk_size} bytes change the result"
+        );
     }
     if client.is_ok() {
-        assert_eq!(read_header(&data[..length], WHOLE), (client, length), "bytes after the header change the result");
-        assert_eq!(read_header(&data[..length - 1], WHOLE).0, Err(io::ErrorKind::UnexpectedEof));
+        assert_eq!(
+            read_header(&data[..length], WHOLE),
+            (client, length),
+            "bytes after the header change the result"
+        );
+        assert_eq!(
+            read_header(&data[..length - 1], WHOLE).0,
+            Err(io::ErrorKind::UnexpectedEof)
+        );
     }
 }
 
 /// Returns the client address and the number of bytes consumed.
 fn read_header(input: &[u8], chunk_size: usize) -> (Result<Option<IpAddr>, io::ErrorKind>, usize) {
-    let mut connection = Connection { unread: input, chunk_size };
+    let mut connection = Connection {
+        unread: input,
+        chunk_size,
+    };
     let client = complete(read_client(&mut connection)).map_err(|error| error.kind());
     (client, input.len() - connection.unread.len())
 }

@@ -29,7 +29,11 @@ pub enum OpKind {
     Read(Value),
     /// Sets the register to `new` if it holds `expected`. `done` is the result, and is ignored if the operation has no
     /// end.
-    CompareAndSet { expected: Value, new: u64, done: bool },
+    CompareAndSet {
+        expected: Value,
+        new: u64,
+        done: bool,
+    },
 }
 
 /// One operation of one client. All clients share one clock, in any unit.
@@ -65,7 +69,11 @@ impl Op {
         match self.kind {
             OpKind::Write(value) => Some(Some(value)),
             OpKind::Read(observed) => (observed == state).then_some(state),
-            OpKind::CompareAndSet { expected, new, done } => match (expected == state, self.end.is_none() || done) {
+            OpKind::CompareAndSet {
+                expected,
+                new,
+                done,
+            } => match (expected == state, self.end.is_none() || done) {
                 (true, true) => Some(Some(new)),
                 (false, false) => Some(state),
                 // An operation of unknown outcome that does not fit is treated as if it never arrived.
@@ -79,14 +87,31 @@ impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let show = |v: Value| v.map_or("nothing".to_owned(), |v| v.to_string());
         match self.end {
-            Some(end) => write!(f, "[{:>10} .. {:>10}] client {} {}: ", self.call, end, self.client, self.key)?,
-            None => write!(f, "[{:>10} .. {:>10}] client {} {}: ", self.call, "?", self.client, self.key)?,
+            Some(end) => write!(
+                f,
+                "[{:>10} .. {:>10}] client {} {}: ",
+                self.call, end, self.client, self.key
+            )?,
+            None => write!(
+                f,
+                "[{:>10} .. {:>10}] client {} {}: ",
+                self.call, "?", self.client, self.key
+            )?,
         }
         match self.kind {
             OpKind::Write(value) => write!(f, "write {value}"),
             OpKind::Read(observed) => write!(f, "read {}", show(observed)),
-            OpKind::CompareAndSet { expected, new, done } => {
-                write!(f, "{} -> {new} {}", show(expected), if done { "done" } else { "refused" })
+            OpKind::CompareAndSet {
+                expected,
+                new,
+                done,
+            } => {
+                write!(
+                    f,
+                    "{} -> {new} {}",
+                    show(expected),
+                    if done { "done" } else { "refused" }
+                )
             }
         }
     }
@@ -98,7 +123,11 @@ pub enum Violation {
     /// No order explains these operations. They are a minimized counterexample, sorted by call time.
     NotLinearizable { key: String, operations: Vec<Op> },
     /// The search hit its step limit, so nothing is proven.
-    Undecided { key: String, operations: usize, steps: u64 },
+    Undecided {
+        key: String,
+        operations: usize,
+        steps: u64,
+    },
     /// An operation ends before it starts, which is a bug in the recorder.
     Malformed { operation: Op },
 }
@@ -107,11 +136,22 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Violation::NotLinearizable { key, operations } => {
-                writeln!(f, "no order explains these {} operations on {key}:", operations.len())?;
+                writeln!(
+                    f,
+                    "no order explains these {} operations on {key}:",
+                    operations.len()
+                )?;
                 operations.iter().try_for_each(|op| writeln!(f, "  {op}"))
             }
-            Violation::Undecided { key, operations, steps } => {
-                write!(f, "{operations} operations on {key} not decided within {steps} steps")
+            Violation::Undecided {
+                key,
+                operations,
+                steps,
+            } => {
+                write!(
+                    f,
+                    "{operations} operations on {key} not decided within {steps} steps"
+                )
             }
             Violation::Malformed { operation } => write!(f, "ends before it starts: {operation}"),
         }
@@ -125,8 +165,13 @@ impl std::error::Error for Violation {}
 /// # Errors
 /// Returns the first [`Violation`] in key order, reduced to the operations needed to show it.
 pub fn check(history: &[Op]) -> Result<(), Violation> {
-    if let Some(operation) = history.iter().find(|op| op.end.is_some_and(|end| end < op.call)) {
-        return Err(Violation::Malformed { operation: operation.clone() });
+    if let Some(operation) = history
+        .iter()
+        .find(|op| op.end.is_some_and(|end| end < op.call))
+    {
+        return Err(Violation::Malformed {
+            operation: operation.clone(),
+        });
     }
     let mut keys: BTreeMap<&str, Vec<Op>> = BTreeMap::new();
     for op in history {
@@ -137,10 +182,17 @@ pub fn check(history: &[Op]) -> Result<(), Violation> {
         match search::search(&ops, MAX_STEPS) {
             search::Outcome::Linearizable => {}
             search::Outcome::Undecided => {
-                return Err(Violation::Undecided { key: key.to_owned(), operations: ops.len(), steps: MAX_STEPS });
+                return Err(Violation::Undecided {
+                    key: key.to_owned(),
+                    operations: ops.len(),
+                    steps: MAX_STEPS,
+                });
             }
             search::Outcome::NotLinearizable => {
-                return Err(Violation::NotLinearizable { key: key.to_owned(), operations: shrink::shrink(ops) });
+                return Err(Violation::NotLinearizable {
+                    key: key.to_owned(),
+                    operations: shrink::shrink(ops),
+                });
             }
         }
     }
@@ -175,7 +227,10 @@ impl ObservedValues {
             OpKind::CompareAndSet { expected, .. } => expected,
             OpKind::Write(_) => None,
         });
-        Self { values: values.collect(), any_failed_cas: ops.iter().any(Op::failed_cas) }
+        Self {
+            values: values.collect(),
+            any_failed_cas: ops.iter().any(Op::failed_cas),
+        }
     }
 
     /// Whether no response depends on `op` taking effect, so that removing it cannot make a valid history invalid.

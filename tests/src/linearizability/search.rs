@@ -64,7 +64,13 @@ impl Events {
         }
         let next = (1..=len).map(|n| if n < len { n } else { NONE }).collect();
         let previous = (0..len).map(|n| n.wrapping_sub(1)).collect();
-        Self { entries: what, next, previous, call_at, end_at }
+        Self {
+            entries: what,
+            next,
+            previous,
+            call_at,
+            end_at,
+        }
     }
 
     fn unlink(&mut self, at: usize) {
@@ -133,7 +139,9 @@ pub(super) fn search(ops: &[Op], max_steps: u64) -> Outcome {
             }
             at = events.next[at];
         } else {
-            let Some((last, before)) = chosen.pop() else { return Outcome::NotLinearizable };
+            let Some((last, before)) = chosen.pop() else {
+                return Outcome::NotLinearizable;
+            };
             events.put_back(last);
             done.flip(last);
             state = before;

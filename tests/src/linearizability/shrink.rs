@@ -49,7 +49,14 @@ pub(super) fn shrink(mut ops: Vec<Op>) -> Vec<Op> {
 fn shortest_prefix(ops: Vec<Op>) -> Vec<Op> {
     let cut = |at: u64| -> Vec<Op> {
         let called = ops.iter().filter(|op| op.call <= at).cloned();
-        drop_irrelevant(called.map(|op| Op { end: op.end.filter(|end| *end <= at), ..op }).collect())
+        drop_irrelevant(
+            called
+                .map(|op| Op {
+                    end: op.end.filter(|end| *end <= at),
+                    ..op
+                })
+                .collect(),
+        )
     };
     let mut ends: Vec<u64> = ops.iter().filter_map(|op| op.end).collect();
     ends.sort_unstable();

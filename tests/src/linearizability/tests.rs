@@ -6,7 +6,13 @@ use proptest::prelude::*;
 use super::*;
 
 fn op(client: u32, call: u64, end: impl Into<Option<u64>>, kind: OpKind) -> Op {
-    Op { client, key: "x".to_owned(), call, end: end.into(), kind }
+    Op {
+        client,
+        key: "x".to_owned(),
+        call,
+        end: end.into(),
+        kind,
+    }
 }
 
 fn write(client: u32, call: u64, end: impl Into<Option<u64>>, value: u64) -> Op {
@@ -17,8 +23,24 @@ fn read(client: u32, call: u64, end: impl Into<Option<u64>>, value: impl Into<Va
     op(client, call, end, OpKind::Read(value.into()))
 }
 
-fn cas(client: u32, call: u64, end: impl Into<Option<u64>>, expected: u64, new: u64, done: bool) -> Op {
-    op(client, call, end, OpKind::CompareAndSet { expected: Some(expected), new, done })
+fn cas(
+    client: u32,
+    call: u64,
+    end: impl Into<Option<u64>>,
+    expected: u64,
+    new: u64,
+    done: bool,
+) -> Op {
+    op(
+        client,
+        call,
+        end,
+        OpKind::CompareAndSet {
+            expected: Some(expected),
+            new,
+            done,
+        },
+    )
 }
 
 #[track_caller]
@@ -40,7 +62,13 @@ fn expect_violation(history: &[Op]) -> Vec<Op> {
 #[test]
 fn empty_and_sequential_histories_pass() {
     expect_linearizable(&[]);
-    expect_linearizable(&[read(1, 0, 1, None), write(1, 2, 3, 1), read(2, 4, 5, 1), write(2, 6, 7, 2), read(1, 8, 9, 2)]);
+    expect_linearizable(&[
+        read(1, 0, 1, None),
+        write(1, 2, 3, 1),
+        read(2, 4, 5, 1),
+        write(2, 6, 7, 2),
+        read(1, 8, 9, 2),
+    ]);
 }
 
 #[test]
@@ -52,7 +80,12 @@ fn concurrent_operations_may_take_effect_in_any_order() {
         expect_linearizable(&history);
     }
     // A read during a write may see either value.
-    expect_linearizable(&[write(1, 0, 1, 1), write(1, 2, 10, 2), read(2, 3, 4, 1), read(2, 5, 6, 2)]);
+    expect_linearizable(&[
+        write(1, 0, 1, 1),
+        write(1, 2, 10, 2),
+        read(2, 3, 4, 1),
+        read(2, 5, 6, 2),
+    ]);
     // Operations that share a timestamp are concurrent.
     expect_linearizable(&[write(1, 0, 5, 1), read(2, 5, 6, None)]);
 }
@@ -64,63 +97,135 @@ fn stale_read_fails_with_a_minimal_counterexample() {
         history.push(write(3, 10 + n * 4, 11 + n * 4, 100 + n));
         history.push(read(4, 12 + n * 4, 13 + n * 4, 100 + n));
     }
-    assert_eq!(expect_violation(&history), [write(1, 0, 1, 1), write(1, 2, 3, 2), read(2, 4, 5, 1)]);
+    assert_eq!(
+        expect_violation(&history),
+        [write(1, 0, 1, 1), write(1, 2, 3, 2), read(2, 4, 5, 1)]
+    );
 }
 
 #[test]
 fn lost_write_fails() {
-    assert_eq!(expect_violation(&[write(1, 0, 1, 1), read(2, 2, 3, None)]).len(), 2);
+    assert_eq!(
+        expect_violation(&[write(1, 0, 1, 1), read(2, 2, 3, None)]).len(),
+        2
+    );
 }
 
 #[test]
 fn split_brain_fails() {
     // Two leaders acknowledge writes, and each serves reads from its own state.
-    let history = [write(1, 0, 1, 1), write(2, 2, 3, 2), read(3, 4, 5, 1), read(4, 4, 5, 2), read(3, 6, 7, 1), read(4, 6, 7, 2)];
+    let history = [
+        write(1, 0, 1, 1),
+        write(2, 2, 3, 2),
+        read(3, 4, 5, 1),
+        read(4, 4, 5, 2),
+        read(3, 6, 7, 1),
+        read(4, 6, 7, 2),
+    ];
     let counterexample = expect_violation(&history);
     assert!(counterexample.len() <= 3, "{counterexample:?}");
 }
 
 #[test]
 fn reading_a_value_never_written_fails() {
-    assert_eq!(expect_violation(&[write(1, 0, 1, 1), read(2, 2, 3, 7), read(2, 4, 5, 1)]), [read(2, 2, 3, 7)]);
+    assert_eq!(
+        expect_violation(&[write(1, 0, 1, 1), read(2, 2, 3, 7), read(2, 4, 5, 1)]),
+        [read(2, 2, 3, 7)]
+    );
 }
 
 #[test]
 fn reading_a_value_before_its_write_fails() {
-    assert_eq!(expect_violation(&[read(2, 0, 1, 7), write(1, 2, 3, 7)]), [read(2, 0, 1, 7)]);
+    assert_eq!(
+        expect_violation(&[read(2, 0, 1, 7), write(1, 2, 3, 7)]),
+        [read(2, 0, 1, 7)]
+    );
 }
 
 #[test]
 fn non_monotonic_reads_fail_even_during_the_write() {
-    let history = [write(1, 0, 1, 1), write(1, 2, 100, 2), read(2, 10, 11, 2), read(3, 20, 21, 1)];
+    let history = [
+        write(1, 0, 1, 1),
+        write(1, 2, 100, 2),
+        read(2, 10, 11, 2),
+        read(3, 20, 21, 1),
+    ];
     assert_eq!(expect_violation(&history).len(), 4);
-    let unknown = [write(1, 0, 1, 1), write(1, 2, None, 2), read(2, 10, 11, 2), read(3, 20, 21, 1)];
+    let unknown = [
+        write(1, 0, 1, 1),
+        write(1, 2, None, 2),
+        read(2, 10, 11, 2),
+        read(3, 20, 21, 1),
+    ];
     assert_eq!(expect_violation(&unknown).len(), 4);
 }
 
 #[test]
 fn unknown_write_may_apply_late_or_never_but_not_twice() {
-    expect_linearizable(&[write(1, 0, 1, 1), write(1, 2, None, 2), read(2, 10, 11, 1), read(2, 20, 21, 1)]);
-    expect_linearizable(&[write(1, 0, 1, 1), write(1, 2, None, 2), read(2, 10, 11, 1), read(2, 20, 21, 2)]);
+    expect_linearizable(&[
+        write(1, 0, 1, 1),
+        write(1, 2, None, 2),
+        read(2, 10, 11, 1),
+        read(2, 20, 21, 1),
+    ]);
+    expect_linearizable(&[
+        write(1, 0, 1, 1),
+        write(1, 2, None, 2),
+        read(2, 10, 11, 1),
+        read(2, 20, 21, 2),
+    ]);
     expect_linearizable(&[read(1, 0, None, 99), write(1, 1, 2, 1)]);
-    let applied_twice = [write(1, 0, None, 2), read(2, 3, 4, 2), write(3, 5, 6, 3), read(2, 7, 8, 3), read(2, 9, 10, 2)];
+    let applied_twice = [
+        write(1, 0, None, 2),
+        read(2, 3, 4, 2),
+        write(3, 5, 6, 3),
+        read(2, 7, 8, 3),
+        read(2, 9, 10, 2),
+    ];
     assert!(!expect_violation(&applied_twice).is_empty());
 }
 
 #[test]
 fn compare_and_set_is_exclusive_and_its_failure_is_observable() {
-    expect_linearizable(&[write(1, 0, 1, 1), cas(1, 2, 9, 1, 2, true), cas(2, 2, 9, 1, 3, false), read(1, 10, 11, 2)]);
-    assert_eq!(expect_violation(&[write(1, 0, 1, 1), cas(1, 2, 9, 1, 2, true), cas(2, 2, 9, 1, 3, true)]).len(), 3);
-    assert_eq!(expect_violation(&[write(1, 0, 1, 1), cas(1, 2, 3, 1, 2, false)]).len(), 2);
+    expect_linearizable(&[
+        write(1, 0, 1, 1),
+        cas(1, 2, 9, 1, 2, true),
+        cas(2, 2, 9, 1, 3, false),
+        read(1, 10, 11, 2),
+    ]);
+    assert_eq!(
+        expect_violation(&[
+            write(1, 0, 1, 1),
+            cas(1, 2, 9, 1, 2, true),
+            cas(2, 2, 9, 1, 3, true)
+        ])
+        .len(),
+        3
+    );
+    assert_eq!(
+        expect_violation(&[write(1, 0, 1, 1), cas(1, 2, 3, 1, 2, false)]).len(),
+        2
+    );
     // A failed compare-and-set can be the only evidence that a write of unknown outcome took effect.
-    expect_linearizable(&[write(1, 0, 1, 1), write(2, 2, None, 5), cas(1, 3, 4, 1, 2, false)]);
-    expect_linearizable(&[write(1, 0, 1, 1), cas(2, 2, None, 1, 5, true), cas(1, 3, 4, 1, 2, false)]);
+    expect_linearizable(&[
+        write(1, 0, 1, 1),
+        write(2, 2, None, 5),
+        cas(1, 3, 4, 1, 2, false),
+    ]);
+    expect_linearizable(&[
+        write(1, 0, 1, 1),
+        cas(2, 2, None, 1, 5, true),
+        cas(1, 3, 4, 1, 2, false),
+    ]);
 }
 
 #[test]
 fn keys_are_checked_separately_and_the_failing_key_is_named() {
     let mut history = vec![write(1, 0, 1, 1), read(1, 2, 3, 1)];
-    history.extend([write(1, 4, 5, 9), read(1, 6, 7, 1)].map(|op| Op { key: "y".to_owned(), ..op }));
+    history.extend([write(1, 4, 5, 9), read(1, 6, 7, 1)].map(|op| Op {
+        key: "y".to_owned(),
+        ..op
+    }));
     match check(&history) {
         Err(violation @ Violation::NotLinearizable { .. }) => {
             let text = violation.to_string();
@@ -132,7 +237,10 @@ fn keys_are_checked_separately_and_the_failing_key_is_named() {
 
 #[test]
 fn operation_that_ends_before_it_starts_is_malformed() {
-    assert!(matches!(check(&[write(1, 5, 4, 1)]), Err(Violation::Malformed { .. })));
+    assert!(matches!(
+        check(&[write(1, 5, 4, 1)]),
+        Err(Violation::Malformed { .. })
+    ));
 }
 
 #[test]
@@ -169,13 +277,20 @@ struct GeneratedOp {
 }
 
 fn choice() -> impl Strategy<Value = GeneratedOp> {
-    (0..6u32, 0..10u8, 0..40u64, 0..40u64, proptest::bool::weighted(0.05)).prop_map(|(client, what, before, after, lost)| GeneratedOp {
-        client,
-        what,
-        before,
-        after,
-        lost,
-    })
+    (
+        0..6u32,
+        0..10u8,
+        0..40u64,
+        0..40u64,
+        proptest::bool::weighted(0.05),
+    )
+        .prop_map(|(client, what, before, after, lost)| GeneratedOp {
+            client,
+            what,
+            before,
+            after,
+            lost,
+        })
 }
 
 /// Applies the choices to a real register, `SPACING` apart, and returns the history that clients would record.
@@ -186,7 +301,13 @@ fn generate(choices: &[GeneratedOp]) -> Vec<Op> {
     let mut history = Vec::new();
     for (n, choice) in choices.iter().enumerate() {
         let at = 100 + n as u64 * SPACING;
-        let GeneratedOp { client, what, before, after, lost } = choice.clone();
+        let GeneratedOp {
+            client,
+            what,
+            before,
+            after,
+            lost,
+        } = choice.clone();
         let value = n as u64;
         let call = at.saturating_sub(before).max(free[client as usize]);
         if call > at {
@@ -195,12 +316,26 @@ fn generate(choices: &[GeneratedOp]) -> Vec<Op> {
         let kind = match what {
             0..=3 => OpKind::Write(value),
             4..=7 => OpKind::Read(state),
-            8 => OpKind::CompareAndSet { expected: state, new: value, done: true },
-            _ => OpKind::CompareAndSet { expected: Some(u64::MAX), new: value, done: false },
+            8 => OpKind::CompareAndSet {
+                expected: state,
+                new: value,
+                done: true,
+            },
+            _ => OpKind::CompareAndSet {
+                expected: Some(u64::MAX),
+                new: value,
+                done: false,
+            },
         };
         let end = (!lost).then_some(at + after);
         free[client as usize] = at + after + 1;
-        if let OpKind::Write(value) | OpKind::CompareAndSet { new: value, done: true, .. } = kind {
+        if let OpKind::Write(value)
+        | OpKind::CompareAndSet {
+            new: value,
+            done: true,
+            ..
+        } = kind
+        {
             state = Some(value);
         }
         history.push(op(client, call, end, kind));
@@ -262,7 +397,11 @@ fn any_order(ops: &[Op], done: &mut Vec<bool>, state: Value) -> bool {
     if (0..ops.len()).all(|n| done[n] || ops[n].end.is_none()) {
         return true;
     }
-    let first_end = (0..ops.len()).filter(|n| !done[*n]).filter_map(|n| ops[n].end).min().unwrap_or(u64::MAX);
+    let first_end = (0..ops.len())
+        .filter(|n| !done[*n])
+        .filter_map(|n| ops[n].end)
+        .min()
+        .unwrap_or(u64::MAX);
     (0..ops.len()).any(|n| {
         if done[n] || ops[n].call > first_end {
             return false;

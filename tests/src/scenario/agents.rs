@@ -30,20 +30,68 @@ pub enum Behaviour {
 
 /// The scenario keywords for behaviours: plural form, singular form, value and help text.
 pub const BEHAVIOURS: &[(&str, &str, Behaviour, &str)] = &[
-    ("are-ready", "is-ready", Behaviour::Ready, "runs and is ready at once; so is every copy unless told otherwise"),
-    ("are-not-ready", "is-not-ready", Behaviour::NotReady, "runs, but its readiness check fails (status 500)"),
-    ("fetch", "fetches", Behaviour::Fetching, "has not begun: its node still gets the image or the artifact"),
-    ("crash", "crashes", Behaviour::Exits(1), "ends with status 1 a second after each start; its agent starts it again"),
-    ("end-well", "ends-well", Behaviour::Exits(0), "the same with status 0"),
-    ("find-the-port-taken", "finds-the-port-taken", Behaviour::PortTaken, "fails because a stranger on the host holds its port"),
-    ("are-broken", "is-broken", Behaviour::Broken, "cannot be started on its node: its agent gives up at once"),
-    ("are-silent", "is-silent", Behaviour::Silent, "nothing is ever heard of it"),
-    ("are-stubborn", "is-stubborn", Behaviour::Stubborn, "is ready, but does not end when told to"),
+    (
+        "are-ready",
+        "is-ready",
+        Behaviour::Ready,
+        "runs and is ready at once; so is every copy unless told otherwise",
+    ),
+    (
+        "are-not-ready",
+        "is-not-ready",
+        Behaviour::NotReady,
+        "runs, but its readiness check fails (status 500)",
+    ),
+    (
+        "fetch",
+        "fetches",
+        Behaviour::Fetching,
+        "has not begun: its node still gets the image or the artifact",
+    ),
+    (
+        "crash",
+        "crashes",
+        Behaviour::Exits(1),
+        "ends with status 1 a second after each start; its agent starts it again",
+    ),
+    (
+        "end-well",
+        "ends-well",
+        Behaviour::Exits(0),
+        "the same with status 0",
+    ),
+    (
+        "find-the-port-taken",
+        "finds-the-port-taken",
+        Behaviour::PortTaken,
+        "fails because a stranger on the host holds its port",
+    ),
+    (
+        "are-broken",
+        "is-broken",
+        Behaviour::Broken,
+        "cannot be started on its node: its agent gives up at once",
+    ),
+    (
+        "are-silent",
+        "is-silent",
+        Behaviour::Silent,
+        "nothing is ever heard of it",
+    ),
+    (
+        "are-stubborn",
+        "is-stubborn",
+        Behaviour::Stubborn,
+        "is ready, but does not end when told to",
+    ),
 ];
 
 impl Behaviour {
     pub fn named(name: &str) -> anyhow::Result<Self> {
-        match BEHAVIOURS.iter().find(|(plural, singular, ..)| *plural == name || *singular == name) {
+        match BEHAVIOURS
+            .iter()
+            .find(|(plural, singular, ..)| *plural == name || *singular == name)
+        {
             Some((_, _, behaviour, _)) => Ok(*behaviour),
             None => bail!("copies do not `{name}`"),
         }
@@ -74,7 +122,10 @@ impl Agents {
         let scripted = self
             .by_alloc
             .get(&alloc.id)
-            .or_else(|| self.by_release_and_node.get(&(name.clone(), alloc.release, alloc.node)))
+            .or_else(|| {
+                self.by_release_and_node
+                    .get(&(name.clone(), alloc.release, alloc.node))
+            })
             .or_else(|| self.by_release.get(&(name, alloc.release)))
             .or_else(|| self.by_node.get(&alloc.node));
         scripted.copied().unwrap_or(Behaviour::Ready)
@@ -85,16 +136,34 @@ impl Agents {
         if !alloc.run {
             return None;
         }
-        let name = if alloc.is_release_step() { alloc.name() } else { alloc.key.workload.to_string() };
+        let name = if alloc.is_release_step() {
+            alloc.name()
+        } else {
+            alloc.key.workload.to_string()
+        };
         let began = *self.started_at.entry(alloc.id).or_insert(now);
         let (duration, code) = self.work.get(&name).copied().unwrap_or((Span::secs(5), 0));
         if now < began + duration {
             return None;
         }
         self.seq += 1;
-        let exit = Exit { code: Some(code), signal: None, oom: None, at: now, ran_for: duration };
-        let old = alloc.status.as_deref().cloned().unwrap_or_else(|| AllocStatus::unknown(alloc.id));
-        let phase = if code == 0 { Phase::Stopped } else { Phase::Failed };
+        let exit = Exit {
+            code: Some(code),
+            signal: None,
+            oom: None,
+            at: now,
+            ran_for: duration,
+        };
+        let old = alloc
+            .status
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| AllocStatus::unknown(alloc.id));
+        let phase = if code == 0 {
+            Phase::Stopped
+        } else {
+            Phase::Failed
+        };
         Some(AllocStatus {
             seq: self.seq,
             phase,
@@ -120,9 +189,22 @@ impl Agents {
         }
         let behaviour = self.behaviour(alloc);
         let old = alloc.status.as_deref();
-        let exit_code = if let Exits(code) = behaviour { Some(code) } else { None };
-        let exit = Exit { code: exit_code, signal: None, oom: None, at: now, ran_for: Span::secs(1) };
-        let failed = |step: &str| Reason::StartFailed { step: step.into(), error: "no such device".into() };
+        let exit_code = if let Exits(code) = behaviour {
+            Some(code)
+        } else {
+            None
+        };
+        let exit = Exit {
+            code: exit_code,
+            signal: None,
+            oom: None,
+            at: now,
+            ran_for: Span::secs(1),
+        };
+        let failed = |step: &str| Reason::StartFailed {
+            step: step.into(),
+            error: "no such device".into(),
+        };
         let restarts = old.map_or(0, |s| s.restarts);
         let (phase, ready, restarts, reason) = match (alloc.run, behaviour) {
             (_, Silent) => return None,
@@ -130,18 +212,51 @@ impl Agents {
             (false, _) => (Phase::Stopped, false, restarts, None),
             (true, Ready | Stubborn) => (Phase::Running, true, restarts, None),
             (true, NotReady) => {
-                let reason = Reason::NotReady { probe: "GET /healthz".into(), last: "status 500".into(), listening: vec![], port: None };
+                let reason = Reason::NotReady {
+                    probe: "GET /healthz".into(),
+                    last: "status 500".into(),
+                    listening: vec![],
+                    port: None,
+                };
                 (Phase::Running, false, restarts, Some(reason))
             }
-            (true, Fetching) => (Phase::Starting, false, restarts, Some(Reason::Fetching { done: Bytes(0), total: Bytes(0) })),
-            (true, Exits(_)) => (Phase::Backoff, false, old.map_or(0, |s| s.restarts + 1), Some(Reason::Exited { exit: exit.clone() })),
+            (true, Fetching) => (
+                Phase::Starting,
+                false,
+                restarts,
+                Some(Reason::Fetching {
+                    done: Bytes(0),
+                    total: Bytes(0),
+                }),
+            ),
+            (true, Exits(_)) => (
+                Phase::Backoff,
+                false,
+                old.map_or(0, |s| s.restarts + 1),
+                Some(Reason::Exited { exit: exit.clone() }),
+            ),
             (true, PortTaken) => {
                 let port = alloc.ports.first().map_or(0, |(_, port)| *port);
-                (Phase::Failed, false, restarts, Some(Reason::PortTaken { port, holder: Some("nginx (pid 7)".into()) }))
+                (
+                    Phase::Failed,
+                    false,
+                    restarts,
+                    Some(Reason::PortTaken {
+                        port,
+                        holder: Some("nginx (pid 7)".into()),
+                    }),
+                )
             }
-            (true, Broken) => (Phase::Failed, false, restarts, Some(failed("mount the volume"))),
+            (true, Broken) => (
+                Phase::Failed,
+                false,
+                restarts,
+                Some(failed("mount the volume")),
+            ),
         };
-        let crashed_now = old.and_then(|s| s.last_exit.as_ref()).is_some_and(|e| e.at == now);
+        let crashed_now = old
+            .and_then(|s| s.last_exit.as_ref())
+            .is_some_and(|e| e.at == now);
         let unchanged = old.is_some_and(|s| s.phase == phase && s.ready == ready);
         if unchanged && (exit_code.is_none() || crashed_now || !alloc.run) {
             return None;

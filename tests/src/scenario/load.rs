@@ -23,14 +23,33 @@ pub struct Load {
 }
 
 pub fn observe(state: &State, loads: &BTreeMap<WorkloadKey, Load>, now: Timestamp) -> Observation {
-    let mut observation = Observation { at: now, servers: state.servers.keys().copied().collect(), ..Observation::default() };
+    let mut observation = Observation {
+        at: now,
+        servers: state.servers.keys().copied().collect(),
+        ..Observation::default()
+    };
     for (key, load) in loads {
-        let ready: Vec<_> = state.allocs_of(key).filter(|alloc| alloc.run && alloc.is_ready()).collect();
+        let ready: Vec<_> = state
+            .allocs_of(key)
+            .filter(|alloc| alloc.run && alloc.is_ready())
+            .collect();
         for alloc in ready.iter().take(load.measured.unwrap_or(usize::MAX)) {
-            let startup = if now.since(alloc.created_at) < STARTUP { load.startup_cpu } else { 0.0 };
-            observation.replicas.insert(alloc.id, Gauges::default().with(Gauge::CpuPercent, load.cpu / ready.len() as f64 + startup));
+            let startup = if now.since(alloc.created_at) < STARTUP {
+                load.startup_cpu
+            } else {
+                0.0
+            };
+            observation.replicas.insert(
+                alloc.id,
+                Gauges::default().with(Gauge::CpuPercent, load.cpu / ready.len() as f64 + startup),
+            );
         }
-        observation.workloads.extend(load.rate.map(|rate| (key.clone(), Gauges::default().with(Gauge::RequestRate, rate))));
+        observation.workloads.extend(load.rate.map(|rate| {
+            (
+                key.clone(),
+                Gauges::default().with(Gauge::RequestRate, rate),
+            )
+        }));
     }
     observation
 }

@@ -60,14 +60,21 @@ pub struct Failure {
 pub fn run(text: &str) -> anyhow::Result<()> {
     match play(text, false).failure {
         None => Ok(()),
-        Some(Failure { line: Some((number, line)), error }) => Err(error.context(format!("line {number}: {line}"))),
+        Some(Failure {
+            line: Some((number, line)),
+            error,
+        }) => Err(error.context(format!("line {number}: {line}"))),
         Some(Failure { line: None, error }) => Err(error),
     }
 }
 
 /// Runs a scenario and records the result of each line.
 pub fn play(text: &str, trace: bool) -> ScenarioRun {
-    let mut played = ScenarioRun { steps: vec![], failure: None, world: World::new(trace) };
+    let mut played = ScenarioRun {
+        steps: vec![],
+        failure: None,
+        world: World::new(trace),
+    };
     if let Err(failure) = play_lines(&mut played, text) {
         played.failure = Some(failure);
     }
@@ -85,7 +92,8 @@ fn play_lines(played: &mut ScenarioRun, text: &str) -> Result<(), Failure> {
             continue;
         }
         let before = played.world.state.clone();
-        let done = steps::run(&mut played.world, section, line).and_then(|()| played.world.check_invariants());
+        let done = steps::run(&mut played.world, section, line)
+            .and_then(|()| played.world.check_invariants());
         played.steps.push(StepResult {
             line: number,
             section,
@@ -93,10 +101,16 @@ fn play_lines(played: &mut ScenarioRun, text: &str) -> Result<(), Failure> {
             changes: print::changes(&before, &played.world.state),
             trace: std::mem::take(&mut played.world.trace),
         });
-        done.map_err(|error| Failure { line: Some((number, line.to_owned())), error })?;
+        done.map_err(|error| Failure {
+            line: Some((number, line.to_owned())),
+            error,
+        })?;
     }
     let whole = || -> anyhow::Result<()> {
-        ensure!(played.steps.len() > 1, "a scenario without lines proves nothing");
+        ensure!(
+            played.steps.len() > 1,
+            "a scenario without lines proves nothing"
+        );
         played.world.check_replay()
     };
     whole().map_err(|error| Failure { line: None, error })
@@ -108,7 +122,9 @@ pub fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     const DEPTH_MAX: usize = 8;
     fn walk(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
         ensure!(depth < DEPTH_MAX, "{} is too deep", dir.display());
-        for entry in fs::read_dir(dir).with_context(|| format!("failed to list {}", dir.display()))? {
+        for entry in
+            fs::read_dir(dir).with_context(|| format!("failed to list {}", dir.display()))?
+        {
             let path = entry?.path();
             if path.is_dir() {
                 if path.file_name().is_none_or(|name| name != "pending") {

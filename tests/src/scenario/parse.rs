@@ -36,12 +36,17 @@ impl fmt::Display for Section {
 
 /// Returns the non-empty lines with their numbers, with comments removed.
 pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    text.lines().enumerate().map(|(n, line)| (n + 1, without_comment(line).trim())).filter(|(_, line)| !line.is_empty())
+    text.lines()
+        .enumerate()
+        .map(|(n, line)| (n + 1, without_comment(line).trim()))
+        .filter(|(_, line)| !line.is_empty())
 }
 
 /// Returns the file's first comment, which is its title.
 pub fn title(text: &str) -> Option<&str> {
-    text.lines().find_map(|line| line.trim().strip_prefix('#')).map(str::trim)
+    text.lines()
+        .find_map(|line| line.trim().strip_prefix('#'))
+        .map(str::trim)
 }
 
 fn without_comment(line: &str) -> &str {
@@ -68,7 +73,10 @@ pub fn tokens(line: &str) -> anyhow::Result<Vec<Token>> {
     let mut tokens = vec![];
     let mut rest = line.trim_start();
     while !rest.is_empty() {
-        let mut token = Token { text: String::new(), quoted: rest.starts_with('"') };
+        let mut token = Token {
+            text: String::new(),
+            quoted: rest.starts_with('"'),
+        };
         let mut inside = false;
         let mut end = rest.len();
         for (at, c) in rest.char_indices() {
@@ -98,7 +106,9 @@ pub struct Args {
 impl Args {
     pub fn get(&self, name: &str) -> anyhow::Result<&str> {
         let found = self.values.iter().find(|(n, _)| *n == name);
-        found.map(|(_, value)| value.as_str()).with_context(|| format!("the sentence has no {name}"))
+        found
+            .map(|(_, value)| value.as_str())
+            .with_context(|| format!("the sentence has no {name}"))
     }
     pub fn parse<T: FromStr<Err: fmt::Display>>(&self, name: &str) -> anyhow::Result<T> {
         let value = self.get(name)?;
@@ -112,7 +122,11 @@ impl Args {
     pub fn settings(&self) -> anyhow::Result<Vec<(&str, &str)>> {
         self.rest
             .iter()
-            .map(|setting| setting.split_once('=').with_context(|| format!("`{setting}`: a setting is written key=value")))
+            .map(|setting| {
+                setting
+                    .split_once('=')
+                    .with_context(|| format!("`{setting}`: a setting is written key=value"))
+            })
             .collect()
     }
 }
@@ -135,7 +149,8 @@ pub fn matches(pattern: &'static str, line: &[Token]) -> Option<(usize, Args)> {
             if !token.quoted {
                 return None;
             }
-            args.values.push((name.trim_end_matches('"'), token.text.clone()));
+            args.values
+                .push((name.trim_end_matches('"'), token.text.clone()));
         } else if part.chars().all(|c| c.is_ascii_uppercase() || c == '-') {
             args.values.push((part, token.text.clone()));
         } else if part == token.text && !token.quoted {
@@ -161,12 +176,22 @@ pub fn expect_eq(found: &str, expected: &str) -> anyhow::Result<()> {
     if found == expected {
         return Ok(());
     }
-    Err(Mismatch { found: found.into(), expected: expected.into(), contained: false }.into())
+    Err(Mismatch {
+        found: found.into(),
+        expected: expected.into(),
+        contained: false,
+    }
+    .into())
 }
 
 pub fn expect_contains(found: &str, expected: &str) -> anyhow::Result<()> {
     if found.contains(expected) {
         return Ok(());
     }
-    Err(Mismatch { found: found.into(), expected: expected.into(), contained: true }.into())
+    Err(Mismatch {
+        found: found.into(),
+        expected: expected.into(),
+        contained: true,
+    }
+    .into())
 }

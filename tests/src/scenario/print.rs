@@ -26,13 +26,25 @@ pub fn changes(before: &State, after: &State) -> Vec<String> {
     for (id, node) in &after.nodes {
         let name = &node.facts.name;
         match before.nodes.get(id) {
-            None => lines.push(format!("node {name}: {}", if node.up { "joined" } else { "admitted" })),
-            Some(old) if old.up != node.up => lines.push(format!("node {name}: {}", if node.up { "up" } else { "down" })),
-            Some(old) if old.facts != node.facts || old.cordoned != node.cordoned => lines.push(format!("node {name}: changed")),
+            None => lines.push(format!(
+                "node {name}: {}",
+                if node.up { "joined" } else { "admitted" }
+            )),
+            Some(old) if old.up != node.up => lines.push(format!(
+                "node {name}: {}",
+                if node.up { "up" } else { "down" }
+            )),
+            Some(old) if old.facts != node.facts || old.cordoned != node.cordoned => {
+                lines.push(format!("node {name}: changed"))
+            }
             Some(_) => {}
         }
     }
-    for node in before.nodes.iter().filter(|(id, _)| !after.nodes.contains_key(*id)) {
+    for node in before
+        .nodes
+        .iter()
+        .filter(|(id, _)| !after.nodes.contains_key(*id))
+    {
         lines.push(format!("node {}: gone", node.1.facts.name));
     }
     for (key, workload) in &after.workloads {
@@ -47,17 +59,38 @@ pub fn changes(before: &State, after: &State) -> Vec<String> {
             Some(_) => {}
         }
         if workload.stopped && old.is_none_or(|o| !o.stopped) {
-            lines.push(format!("workload {name}: {}", if workload.removing { "is being removed" } else { "stopped" }));
+            lines.push(format!(
+                "workload {name}: {}",
+                if workload.removing {
+                    "is being removed"
+                } else {
+                    "stopped"
+                }
+            ));
         }
     }
-    for (key, _) in before.workloads.iter().filter(|(key, _)| !after.workloads.contains_key(*key)) {
+    for (key, _) in before
+        .workloads
+        .iter()
+        .filter(|(key, _)| !after.workloads.contains_key(*key))
+    {
         lines.push(format!("workload {}: gone", key.workload));
     }
     for (id, deployment) in &after.deployments {
-        if before.deployments.get(id).is_none_or(|old| old.phase != deployment.phase) {
-            let reason_text = deployment.reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
+        if before
+            .deployments
+            .get(id)
+            .is_none_or(|old| old.phase != deployment.phase)
+        {
+            let reason_text = deployment
+                .reason
+                .as_ref()
+                .map_or_else(String::new, |r| format!(": {r}"));
             let phase = steps::phase_name(deployment.phase);
-            lines.push(format!("deployment of {} to release {}: {phase}{reason_text}", deployment.key.workload, deployment.release));
+            lines.push(format!(
+                "deployment of {} to release {}: {phase}{reason_text}",
+                deployment.key.workload, deployment.release
+            ));
         }
     }
     alloc_changes(before, after, &mut lines);
@@ -70,11 +103,18 @@ fn alloc_changes(before: &State, after: &State, lines: &mut Vec<String>) {
         match before.allocs.get(id) {
             None => lines.push(format!(
                 "  + {description}{}",
-                if alloc.status.is_some() { format!(": {}", status_text(alloc)) } else { String::new() }
+                if alloc.status.is_some() {
+                    format!(": {}", status_text(alloc))
+                } else {
+                    String::new()
+                }
             )),
             Some(old) => {
                 if old.run && !alloc.run {
-                    let reason_text = alloc.stop_reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
+                    let reason_text = alloc
+                        .stop_reason
+                        .as_ref()
+                        .map_or_else(String::new, |r| format!(": {r}"));
                     lines.push(format!("  - {description}: told to stop{reason_text}"));
                 }
                 if (old.phase(), old.is_ready()) != (alloc.phase(), alloc.is_ready()) {
@@ -83,30 +123,55 @@ fn alloc_changes(before: &State, after: &State, lines: &mut Vec<String>) {
             }
         }
     }
-    for (_, alloc) in before.allocs.iter().filter(|(id, _)| !after.allocs.contains_key(*id)) {
+    for (_, alloc) in before
+        .allocs
+        .iter()
+        .filter(|(id, _)| !after.allocs.contains_key(*id))
+    {
         lines.push(format!("    {}: forgotten", describe(before, alloc)));
     }
 }
 
 fn describe(state: &State, alloc: &Alloc) -> String {
-    let node = state.nodes.get(&alloc.node).map_or_else(|| "a node that is gone".to_owned(), |n| n.facts.name.clone());
+    let node = state.nodes.get(&alloc.node).map_or_else(
+        || "a node that is gone".to_owned(),
+        |n| n.facts.name.clone(),
+    );
     format!("{} r{} on {node}", alloc.name(), alloc.release)
 }
 
 fn status_text(alloc: &Alloc) -> String {
     let phase = format!("{:?}", alloc.phase()).to_lowercase();
     let ready = if alloc.is_ready() { ", ready" } else { "" };
-    let reason_text = alloc.status.as_ref().and_then(|s| s.reason.as_ref()).map_or_else(String::new, |r| format!(": {r}"));
+    let reason_text = alloc
+        .status
+        .as_ref()
+        .and_then(|s| s.reason.as_ref())
+        .map_or_else(String::new, |r| format!(": {r}"));
     format!("{phase}{ready}{reason_text}")
 }
 
 /// Summarizes a command in a few words.
 pub fn command(command: &Command) -> String {
     match command {
-        Command::Plan(Plan { place, stop, forget, .. }) => {
-            format!("the leader plans: {} to place, {} to stop, {} to forget", place.len(), stop.len(), forget.len())
+        Command::Plan(Plan {
+            place,
+            stop,
+            forget,
+            ..
+        }) => {
+            format!(
+                "the leader plans: {} to place, {} to stop, {} to forget",
+                place.len(),
+                stop.len(),
+                forget.len()
+            )
         }
-        Command::Report { statuses, gone, .. } => format!("an agent reports: {} changed, {} gone", statuses.len(), gone.len()),
+        Command::Report { statuses, gone, .. } => format!(
+            "an agent reports: {} changed, {} gone",
+            statuses.len(),
+            gone.len()
+        ),
         other => {
             let text = format!("{other:?}");
             text.chars().take_while(|c| c.is_alphanumeric()).collect()
@@ -118,7 +183,12 @@ pub fn command(command: &Command) -> String {
 pub fn table(world: &World) -> String {
     let state = &world.state;
     let mut text = String::new();
-    let _ = writeln!(text, "  the state at {} (index {}):", clock(world.now), state.index);
+    let _ = writeln!(
+        text,
+        "  the state at {} (index {}):",
+        clock(world.now),
+        state.index
+    );
     for node in state.nodes.values() {
         let shown = view::node(state, node, world.now);
         let _ = writeln!(
@@ -135,7 +205,9 @@ pub fn table(world: &World) -> String {
     }
     for workload in state.workloads.values() {
         let shown = view::workload(state, workload, world.now);
-        let reason_text = shown.reason.map_or_else(String::new, |r| format!(": {}", r.message));
+        let reason_text = shown
+            .reason
+            .map_or_else(String::new, |r| format!(": {}", r.message));
         let phase = format!("{:?}", shown.phase).to_lowercase();
         let _ = writeln!(
             text,
@@ -144,14 +216,28 @@ pub fn table(world: &World) -> String {
         );
         let deployment = state.newest_deployment(workload);
         if let Some(deployment) = deployment.filter(|d| d.phase != DeploymentPhase::Succeeded) {
-            let reason_text = view::deployment(state, deployment).reason.map_or_else(String::new, |r| format!(": {}", r.message));
-            let _ =
-                writeln!(text, "      deployment to release {}: {}{reason_text}", deployment.release, steps::phase_name(deployment.phase));
+            let reason_text = view::deployment(state, deployment)
+                .reason
+                .map_or_else(String::new, |r| format!(": {}", r.message));
+            let _ = writeln!(
+                text,
+                "      deployment to release {}: {}{reason_text}",
+                deployment.release,
+                steps::phase_name(deployment.phase)
+            );
         }
         let mut slots: BTreeMap<u32, Vec<String>> = BTreeMap::new();
         for alloc in state.allocs_of(&workload.key) {
-            let desired = if alloc.run { "should run" } else { "should not run" };
-            slots.entry(alloc.index).or_default().push(format!("{}: {desired}, {}", describe(state, alloc), status_text(alloc)));
+            let desired = if alloc.run {
+                "should run"
+            } else {
+                "should not run"
+            };
+            slots.entry(alloc.index).or_default().push(format!(
+                "{}: {desired}, {}",
+                describe(state, alloc),
+                status_text(alloc)
+            ));
         }
         for line in slots.into_values().flatten() {
             let _ = writeln!(text, "      {line}");
@@ -166,7 +252,11 @@ pub fn print(name: &str, text: &str, played: &ScenarioRun) -> String {
     let title = parse::title(text).map_or_else(String::new, |t| format!(": {t}"));
     let _ = writeln!(out, "{name}{title}");
     let mut section = None;
-    let failed_at = played.failure.as_ref().and_then(|f| f.line.as_ref()).map(|(number, _)| *number);
+    let failed_at = played
+        .failure
+        .as_ref()
+        .and_then(|f| f.line.as_ref())
+        .map(|(number, _)| *number);
     for step in &played.steps {
         if step.section != section {
             section = step.section;
@@ -180,18 +270,35 @@ pub fn print(name: &str, text: &str, played: &ScenarioRun) -> String {
             _ => "      ",
         };
         let _ = writeln!(out, "{mark} {:4}  {}", step.line, step.text);
-        let shown = if step.trace.is_empty() { &step.changes } else { &step.trace };
-        let limit = if step.trace.is_empty() { CHANGES_SHOWN } else { usize::MAX };
+        let shown = if step.trace.is_empty() {
+            &step.changes
+        } else {
+            &step.trace
+        };
+        let limit = if step.trace.is_empty() {
+            CHANGES_SHOWN
+        } else {
+            usize::MAX
+        };
         for change in shown.iter().take(limit) {
             let _ = writeln!(out, "                {change}");
         }
         if shown.len() > limit {
-            let _ = writeln!(out, "                and {} more (--trace shows all)", shown.len() - limit);
+            let _ = writeln!(
+                out,
+                "                and {} more (--trace shows all)",
+                shown.len() - limit
+            );
         }
     }
     match &played.failure {
         None => {
-            let _ = writeln!(out, "passed: {} lines, {} decisions of the leader", played.steps.len(), played.world.decisions);
+            let _ = writeln!(
+                out,
+                "passed: {} lines, {} decisions of the leader",
+                played.steps.len(),
+                played.world.decisions
+            );
         }
         Some(failure) => {
             match &failure.line {
@@ -200,8 +307,16 @@ pub fn print(name: &str, text: &str, played: &ScenarioRun) -> String {
             }
             .unwrap_or_default();
             match failure.error.downcast_ref::<Mismatch>() {
-                Some(Mismatch { found, expected, contained }) => {
-                    let label = if *contained { "expected it to say" } else { "expected" };
+                Some(Mismatch {
+                    found,
+                    expected,
+                    contained,
+                }) => {
+                    let label = if *contained {
+                        "expected it to say"
+                    } else {
+                        "expected"
+                    };
                     let _ = writeln!(out, "  {label:18}  {expected}\n  {:18}  {found}", "found");
                 }
                 None => {

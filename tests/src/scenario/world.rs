@@ -6,14 +6,16 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::spec::{Kind, WorkloadSpec};
-use optimus_common::{AllocId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, WorkloadKey};
+use optimus_common::{
+    AllocId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, WorkloadKey,
+};
 use optimus_core::autoscaler::Autoscaler;
 use optimus_core::deployments::LeaderObservations;
 use optimus_core::observation::OBSERVATION_INTERVAL;
 use optimus_core::reconciler::{ReconcileOutcome, WorkloadTracker};
 use optimus_core::state::{
-    Alloc, ApplyResult, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, LEVEL, Node, Plan, Proposal, RecoveryPoint, ServerFacts,
-    State,
+    Alloc, ApplyResult, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, LEVEL, Node,
+    Plan, Proposal, RecoveryPoint, ServerFacts, State,
 };
 use optimus_core::{backups, reconciler, scheduler};
 use uuid::Uuid;
@@ -97,7 +99,11 @@ impl World {
             log: vec![],
         };
         let id = ClusterId(Uuid::from_u128(9));
-        world.apply(Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] });
+        world.apply(Command::CreateCluster {
+            id,
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        });
         let owned = |text: &str| text.to_owned();
         let server = ServerFacts {
             name: owned("server-1"),
@@ -106,7 +112,11 @@ impl World {
             version: owned("1"),
             level: LEVEL,
         };
-        world.apply(Command::AdmitServer { token: None, server, key_fingerprint: vec![] });
+        world.apply(Command::AdmitServer {
+            token: None,
+            server,
+            key_fingerprint: vec![],
+        });
         world.apply(Command::RaiseVersion { to: LEVEL });
         world.trace.clear();
         world
@@ -119,22 +129,32 @@ impl World {
         let before = self.state.clone();
         self.log.push((index, proposal.clone()));
         let summary = self.tracing.then(|| print::command(&proposal.command));
-        let planned = if let Command::Plan(plan) = &proposal.command { Some(plan.clone()) } else { None };
+        let planned = if let Command::Plan(plan) = &proposal.command {
+            Some(plan.clone())
+        } else {
+            None
+        };
         let applied = self.state.apply(index, proposal);
         if let Some(plan) = planned {
             self.count(&before, &plan);
         }
         if let Some(summary) = summary {
             let changes = print::changes(&before, &self.state);
-            self.trace.push(format!("{} {summary}", print::clock(self.now)));
-            self.trace.extend(changes.into_iter().map(|c| format!("  {c}")));
+            self.trace
+                .push(format!("{} {summary}", print::clock(self.now)));
+            self.trace
+                .extend(changes.into_iter().map(|c| format!("  {c}")));
         }
         self.check_rules();
         applied
     }
 
     pub fn apply(&mut self, command: Command) -> ApplyResult {
-        self.propose(Proposal { at: self.now, request: None, command })
+        self.propose(Proposal {
+            at: self.now,
+            request: None,
+            command,
+        })
     }
 
     /// Applies a user command and keeps its result for later checks.
@@ -152,14 +172,30 @@ impl World {
     pub fn reconcile(&mut self) -> ReconcileOutcome {
         let mut ids = self.ids;
         // The simulation has a single clock, so the state's timestamps match what the leader would measure.
-        let is_fenced = |node: &Node| !node.up && self.now.since(node.changed_at).as_duration() >= FENCED_AFTER;
-        let fenced = self.state.nodes.values().filter(|node| is_fenced(node)).map(|node| node.id).collect();
-        let observations = LeaderObservations { fenced, ..LeaderObservations::default() };
+        let is_fenced =
+            |node: &Node| !node.up && self.now.since(node.changed_at).as_duration() >= FENCED_AFTER;
+        let fenced = self
+            .state
+            .nodes
+            .values()
+            .filter(|node| is_fenced(node))
+            .map(|node| node.id)
+            .collect();
+        let observations = LeaderObservations {
+            fenced,
+            ..LeaderObservations::default()
+        };
         let state = Arc::new(self.state.clone());
-        let outcome = reconciler::reconcile_incremental(&mut self.workloads, &state, &observations, self.now, &mut || {
-            ids += 1;
-            AllocId(Uuid::from_u128(1_000_000 + ids))
-        });
+        let outcome = reconciler::reconcile_incremental(
+            &mut self.workloads,
+            &state,
+            &observations,
+            self.now,
+            &mut || {
+                ids += 1;
+                AllocId(Uuid::from_u128(1_000_000 + ids))
+            },
+        );
         self.ids = ids;
         self.wake_at = outcome.wake_at;
         outcome
@@ -170,12 +206,25 @@ impl World {
         let mut acted = false;
         for command in commands {
             let answer = self.apply(command.clone());
-            ensure!(!matches!(answer, ApplyResult::Refused(_)), "the leader's own command was refused: {command:?} {answer:?}");
+            ensure!(
+                !matches!(answer, ApplyResult::Refused(_)),
+                "the leader's own command was refused: {command:?} {answer:?}"
+            );
             acted |= matches!(answer, ApplyResult::Done { .. });
             let mut reapplied = self.state.clone();
             let index = reapplied.index;
-            reapplied.apply(index, Proposal { at: self.now, request: None, command: command.clone() });
-            ensure!(reapplied.digest() == self.state.digest(), "applied twice it is not what it is applied once: {command:?}");
+            reapplied.apply(
+                index,
+                Proposal {
+                    at: self.now,
+                    request: None,
+                    command: command.clone(),
+                },
+            );
+            ensure!(
+                reapplied.digest() == self.state.digest(),
+                "applied twice it is not what it is applied once: {command:?}"
+            );
         }
         Ok(acted)
     }
@@ -185,7 +234,12 @@ impl World {
         if self.leaderless {
             return Ok(false);
         }
-        let ReconcileOutcome { plan, commands, wake_at, fetch: _ } = self.reconcile();
+        let ReconcileOutcome {
+            plan,
+            commands,
+            wake_at,
+            fetch: _,
+        } = self.reconcile();
         self.wake_at = wake_at;
         let acted = self.apply_leader_commands(commands)?;
         if plan.is_empty() {
@@ -193,15 +247,31 @@ impl World {
         }
         self.decisions += 1;
         let answer = self.apply(Command::Plan(plan.clone()));
-        ensure!(acted || !matches!(answer, ApplyResult::Unchanged { .. }), "a plan had no effect: {plan:?}");
-        let lost = plan.place.iter().find(|p| !self.state.allocs.contains_key(&p.alloc));
+        ensure!(
+            acted || !matches!(answer, ApplyResult::Unchanged { .. }),
+            "a plan had no effect: {plan:?}"
+        );
+        let lost = plan
+            .place
+            .iter()
+            .find(|p| !self.state.allocs.contains_key(&p.alloc));
         ensure!(lost.is_none(), "planned but refused when applied: {lost:?}");
         // Applying the plan again, as after a lost response, must change nothing.
         let before = self.state.digest();
         let mut reapplied = self.state.clone();
         let index = reapplied.index;
-        reapplied.apply(index, Proposal { at: self.now, request: None, command: Command::Plan(plan.clone()) });
-        ensure!(reapplied.digest() == before, "a plan applied twice is not the plan applied once: {plan:?}");
+        reapplied.apply(
+            index,
+            Proposal {
+                at: self.now,
+                request: None,
+                command: Command::Plan(plan.clone()),
+            },
+        );
+        ensure!(
+            reapplied.digest() == before,
+            "a plan applied twice is not the plan applied once: {plan:?}"
+        );
         Ok(true)
     }
 
@@ -219,9 +289,19 @@ impl World {
         self.ids = ids;
         let mut steps = decision.steps;
         for (key, run) in decision.work {
-            if let Some(node) = run.node.filter(|node| self.state.nodes.get(node).is_some_and(|node| node.up)) {
+            if let Some(node) = run
+                .node
+                .filter(|node| self.state.nodes.get(node).is_some_and(|node| node.up))
+            {
                 let outcome = Ok(self.backup_outcome(&key, &run, node));
-                steps.push((key, BackupStep::End { number: run.number, outcome, start: None }));
+                steps.push((
+                    key,
+                    BackupStep::End {
+                        number: run.number,
+                        outcome,
+                        start: None,
+                    },
+                ));
             }
         }
         let any = !steps.is_empty();
@@ -231,7 +311,12 @@ impl World {
         any
     }
 
-    fn backup_outcome(&self, key: &optimus_common::WorkloadKey, run: &BackupRun, node: NodeId) -> BackupOutcome {
+    fn backup_outcome(
+        &self,
+        key: &optimus_common::WorkloadKey,
+        run: &BackupRun,
+        node: NodeId,
+    ) -> BackupOutcome {
         let to = match &run.task {
             BackupTask::Transfer { to, .. } => Some(to.clone()),
             _ => backups::policy(&self.state, key).and_then(|(_, policy)| policy.to.clone()),
@@ -253,7 +338,8 @@ impl World {
             copy_of: None,
         };
         BackupOutcome {
-            point: matches!(run.task, BackupTask::Backup | BackupTask::Transfer { .. }).then_some(point),
+            point: matches!(run.task, BackupTask::Backup | BackupTask::Transfer { .. })
+                .then_some(point),
             ..BackupOutcome::default()
         }
     }
@@ -261,16 +347,35 @@ impl World {
     /// Makes the agent of every node that is up report its status changes. Returns whether any did.
     pub fn report(&mut self) -> bool {
         let mut any = false;
-        let nodes: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
+        let nodes: Vec<NodeId> = self
+            .state
+            .nodes
+            .values()
+            .filter(|n| n.up)
+            .map(|n| n.id)
+            .collect();
         for node in nodes {
-            let desired: Vec<Arc<Alloc>> = reconciler::desired_allocs(&self.state, node).cloned().collect();
+            let desired: Vec<Arc<Alloc>> = reconciler::desired_allocs(&self.state, node)
+                .cloned()
+                .collect();
             let is_job = |alloc: &Alloc| {
-                alloc.is_release_step() || self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.kind == Kind::Job)
+                alloc.is_release_step()
+                    || self
+                        .state
+                        .release(&alloc.key, alloc.release)
+                        .is_some_and(|r| r.spec.kind == Kind::Job)
             };
-            let statuses: Vec<_> = desired.iter().filter_map(|alloc| self.agents.next_status(alloc, is_job(alloc), self.now)).collect();
+            let statuses: Vec<_> = desired
+                .iter()
+                .filter_map(|alloc| self.agents.next_status(alloc, is_job(alloc), self.now))
+                .collect();
             if !statuses.is_empty() {
                 any = true;
-                self.apply(Command::Report { node, statuses, gone: vec![] });
+                self.apply(Command::Report {
+                    node,
+                    statuses,
+                    gone: vec![],
+                });
             }
         }
         any
@@ -302,7 +407,11 @@ impl World {
     /// Runs the autoscaler, if an observation is due in this second.
     fn autoscale(&mut self) -> anyhow::Result<()> {
         if !self.leaderless && self.now.0 % OBSERVATION_INTERVAL.0 < 1000 {
-            let changes = self.autoscaler.decide(&self.state, &load::observe(&self.state, &self.loads, self.now), self.now);
+            let changes = self.autoscaler.decide(
+                &self.state,
+                &load::observe(&self.state, &self.loads, self.now),
+                self.now,
+            );
             self.apply_leader_commands(changes.into_iter().map(Command::Autoscale).collect())?;
         }
         Ok(())
@@ -310,7 +419,8 @@ impl World {
 
     /// Simulates a leader change. The new leader has only what a snapshot preserves.
     pub fn change_leader(&mut self) -> anyhow::Result<()> {
-        self.state = State::from_bytes(&self.state.to_bytes()).context("the state does not survive a snapshot")?;
+        self.state = State::from_bytes(&self.state.to_bytes())
+            .context("the state does not survive a snapshot")?;
         self.wake_at = None;
         self.autoscaler = Autoscaler::default();
         Ok(())
@@ -323,28 +433,53 @@ impl World {
     }
 
     fn count(&mut self, before: &State, plan: &Plan) {
-        for placement in plan.place.iter().filter(|p| self.state.allocs.contains_key(&p.alloc)) {
-            *self.placed.entry(placement.key.workload.to_string()).or_default() += 1;
+        for placement in plan
+            .place
+            .iter()
+            .filter(|p| self.state.allocs.contains_key(&p.alloc))
+        {
+            *self
+                .placed
+                .entry(placement.key.workload.to_string())
+                .or_default() += 1;
         }
         let stop_ids: BTreeSet<AllocId> = plan.stop.iter().map(|(id, _)| *id).collect();
-        for alloc in stop_ids.iter().filter_map(|id| before.allocs.get(id)).filter(|a| a.run) {
-            *self.stopped.entry(alloc.key.workload.to_string()).or_default() += 1;
+        for alloc in stop_ids
+            .iter()
+            .filter_map(|id| before.allocs.get(id))
+            .filter(|a| a.run)
+        {
+            *self
+                .stopped
+                .entry(alloc.key.workload.to_string())
+                .or_default() += 1;
         }
     }
 
     // ---- queries ----
 
     pub fn node(&self, name: &str) -> anyhow::Result<NodeId> {
-        self.nodes.get(name).copied().with_context(|| format!("no node {name}"))
+        self.nodes
+            .get(name)
+            .copied()
+            .with_context(|| format!("no node {name}"))
     }
 
     pub fn node_name(&self, id: NodeId) -> &str {
-        self.nodes.iter().find(|(_, n)| **n == id).map_or("?", |(name, _)| name.as_str())
+        self.nodes
+            .iter()
+            .find(|(_, n)| **n == id)
+            .map_or("?", |(name, _)| name.as_str())
     }
 
     /// The workload's allocations that should run.
     pub fn running(&self, name: &str) -> anyhow::Result<Vec<Arc<Alloc>>> {
-        Ok(self.state.allocs_of(&key(name)?).filter(|a| a.run && !a.is_release_step()).cloned().collect())
+        Ok(self
+            .state
+            .allocs_of(&key(name)?)
+            .filter(|a| a.run && !a.is_release_step())
+            .cloned()
+            .collect())
     }
 
     /// The allocations of a slot such as `web-0`, newest last.
@@ -357,14 +492,23 @@ impl World {
 
     /// The slot's allocation that should run, or the newest if there are two.
     pub fn desired_alloc(&self, slot: &str) -> anyhow::Result<Arc<Alloc>> {
-        self.slot_allocs(slot)?.into_iter().rfind(|a| a.run).with_context(|| format!("slot {slot} has no copy that should run"))
+        self.slot_allocs(slot)?
+            .into_iter()
+            .rfind(|a| a.run)
+            .with_context(|| format!("slot {slot} has no copy that should run"))
     }
 
     /// The allocations that should run on nodes that are up.
     fn reachable_allocs(&self, name: &str) -> Vec<Arc<Alloc>> {
         let Ok(key) = key(name) else { return vec![] };
-        let is_reachable = |a: &&Arc<Alloc>| a.run && !a.is_release_step() && self.state.nodes.get(&a.node).is_some_and(|n| n.up);
-        self.state.allocs_of(&key).filter(is_reachable).cloned().collect()
+        let is_reachable = |a: &&Arc<Alloc>| {
+            a.run && !a.is_release_step() && self.state.nodes.get(&a.node).is_some_and(|n| n.up)
+        };
+        self.state
+            .allocs_of(&key)
+            .filter(is_reachable)
+            .cloned()
+            .collect()
     }
 
     // ---- invariants ----
@@ -376,14 +520,22 @@ impl World {
         let broken = self.rules.iter().find_map(|rule| match rule {
             Rule::NeverMore { max: most, of } => {
                 let count = self.reachable_allocs(of).len();
-                (count > *most).then(|| format!("{of} has {count} copies, never more than {most} are allowed"))
+                (count > *most)
+                    .then(|| format!("{of} has {count} copies, never more than {most} are allowed"))
             }
             Rule::NeverFewer { min: least, of } => {
-                let count = self.reachable_allocs(of).iter().filter(|a| a.is_ready()).count();
-                (count < *least).then(|| format!("{of} has {count} ready copies, never fewer than {least} are allowed"))
+                let count = self
+                    .reachable_allocs(of)
+                    .iter()
+                    .filter(|a| a.is_ready())
+                    .count();
+                (count < *least).then(|| {
+                    format!("{of} has {count} ready copies, never fewer than {least} are allowed")
+                })
             }
         });
-        self.rule_violation = broken.map(|message| format!("at {}: {message}", print::clock(self.now)));
+        self.rule_violation =
+            broken.map(|message| format!("at {}: {message}", print::clock(self.now)));
     }
 
     pub(super) fn check_invariants(&self) -> anyhow::Result<()> {
@@ -397,10 +549,22 @@ impl World {
         for (id, node) in &self.state.nodes {
             let allocated = scheduler::allocated_resources(&self.state, *id);
             let name = &node.facts.name;
-            ensure!(allocated.cpu <= u64::from(node.facts.cpu.0), "{name} holds more cpu than it has");
-            ensure!(allocated.memory <= node.facts.memory.0, "{name} holds more memory than it has");
-            let ports = reconciler::desired_allocs(&self.state, *id).filter(|a| a.holds_resources()).map(|a| a.ports.len()).sum::<usize>();
-            ensure!(ports == allocated.ports.len(), "a port of {name} is given twice");
+            ensure!(
+                allocated.cpu <= u64::from(node.facts.cpu.0),
+                "{name} holds more cpu than it has"
+            );
+            ensure!(
+                allocated.memory <= node.facts.memory.0,
+                "{name} holds more memory than it has"
+            );
+            let ports = reconciler::desired_allocs(&self.state, *id)
+                .filter(|a| a.holds_resources())
+                .map(|a| a.ports.len())
+                .sum::<usize>();
+            ensure!(
+                ports == allocated.ports.len(),
+                "a port of {name} is given twice"
+            );
         }
         Ok(())
     }
@@ -413,19 +577,32 @@ impl World {
             by_snapshots.apply(*index, proposal.clone());
             by_snapshots = State::from_bytes(&by_snapshots.to_bytes())?;
         }
-        ensure!(plain.digest() == self.state.digest(), "a replay gives another state");
-        ensure!(by_snapshots == self.state, "snapshots and the rest of the log give another state");
+        ensure!(
+            plain.digest() == self.state.digest(),
+            "a replay gives another state"
+        );
+        ensure!(
+            by_snapshots == self.state,
+            "snapshots and the rest of the log give another state"
+        );
         Ok(())
     }
 }
 
 /// Builds a workload key. All workloads of a scenario share one project and environment.
 pub fn key(name: &str) -> anyhow::Result<WorkloadKey> {
-    Ok(WorkloadKey { project: Name::new("shop")?, environment: Name::new("prod")?, workload: Name::new(name)? })
+    Ok(WorkloadKey {
+        project: Name::new("shop")?,
+        environment: Name::new("prod")?,
+        workload: Name::new(name)?,
+    })
 }
 
 /// Parses a slot name such as `web-0`.
 pub fn parse_slot(slot: &str) -> anyhow::Result<(WorkloadKey, u32)> {
     let (name, index) = slot.rsplit_once('-').context("a slot is written web-0")?;
-    Ok((key(name)?, index.parse().context("a slot is written web-0")?))
+    Ok((
+        key(name)?,
+        index.parse().context("a slot is written web-0")?,
+    ))
 }

@@ -11,12 +11,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use optimus_agent::driver::script::Script;
-use optimus_agent::link::handler::{AllocHandler, FactsHandler, Handlers, LogHandler, OlderGeneration};
+use optimus_agent::link::handler::{
+    AllocHandler, FactsHandler, Handlers, LogHandler, OlderGeneration,
+};
 use optimus_agent::logs::LogError;
 use optimus_agent::testing::Unsupported;
 use optimus_common::env::Env;
 use optimus_common::protocol::{
-    ALLOCS_PER_NODE_MAX, AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report,
+    ALLOCS_PER_NODE_MAX, AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest,
+    NodeFingerprint, Phase, Report,
 };
 use optimus_common::reason::{Exit, Reason};
 use optimus_common::{AllocId, Span, Timestamp, WorkloadKey};
@@ -61,12 +64,18 @@ impl Shared {
         if cache.len() >= RELEASE_CACHE_MAX {
             cache.clear();
         }
-        let script = alloc.spec().map_err(|e| e.to_string()).and_then(|spec| Script::from_spec(&spec).map_err(|e| e.to_string()));
+        let script = alloc
+            .spec()
+            .map_err(|e| e.to_string())
+            .and_then(|spec| Script::from_spec(&spec).map_err(|e| e.to_string()));
         let script = script.unwrap_or_else(|error| {
             tracing::warn!(workload = %alloc.key, error, "this script cannot be played: its copies fail");
             Script { fail: true, ..Script::default() }
         });
-        let fresh = Arc::new(CachedRelease { key: alloc.key.clone(), script });
+        let fresh = Arc::new(CachedRelease {
+            key: alloc.key.clone(),
+            script,
+        });
         cache.insert(id, Arc::clone(&fresh));
         fresh
     }
@@ -170,8 +179,15 @@ impl Host {
 
     pub fn count(&self) -> ReplicaCounts {
         let inner = self.lock();
-        let running = inner.allocs.values().filter(|c| c.run && c.phase == Phase::Running);
-        ReplicaCounts { allocs: inner.allocs.len(), running: running.clone().count(), ready: running.filter(|c| c.ready).count() }
+        let running = inner
+            .allocs
+            .values()
+            .filter(|c| c.run && c.phase == Phase::Running);
+        ReplicaCounts {
+            allocs: inner.allocs.len(),
+            running: running.clone().count(),
+            ready: running.filter(|c| c.ready).count(),
+        }
     }
 
     pub fn replicas(&self) -> Vec<ReplicaSnapshot> {
@@ -189,8 +205,20 @@ impl Host {
     /// Makes a running replica crash. Returns false if it is not running.
     pub fn crash(&self, alloc: AllocId) -> bool {
         let mut inner = self.lock();
-        let Some(attempt) = inner.allocs.get(&alloc).filter(|c| c.phase == Phase::Running).map(|c| c.attempt) else { return false };
-        inner.due.push(Reverse((self.env.clock.monotonic(), alloc, attempt, Event::Crash)));
+        let Some(attempt) = inner
+            .allocs
+            .get(&alloc)
+            .filter(|c| c.phase == Phase::Running)
+            .map(|c| c.attempt)
+        else {
+            return false;
+        };
+        inner.due.push(Reverse((
+            self.env.clock.monotonic(),
+            alloc,
+            attempt,
+            Event::Crash,
+        )));
         drop(inner);
         self.wake.notify_one();
         true
@@ -212,9 +240,13 @@ impl Host {
     }
 
     fn handle_event(&self, inner: &mut Inner, id: AllocId, event: Event, at: Duration) {
-        let Some(replica) = inner.allocs.get_mut(&id) else { return };
+        let Some(replica) = inner.allocs.get_mut(&id) else {
+            return;
+        };
         let script = &replica.release.script;
-        let mut schedule = |after: Duration, attempt: u32, event: Event| inner.due.push(Reverse((at + after, id, attempt, event)));
+        let mut schedule = |after: Duration, attempt: u32, event: Event| {
+            inner.due.push(Reverse((at + after, id, attempt, event)))
+        };
         match (event, replica.phase, replica.run) {
             (Event::Started, Phase::Starting, true) => {
                 replica.phase = Phase::Running;
@@ -232,12 +264,19 @@ impl Host {
             (Event::Ready, Phase::Running, true) => replica.ready = true,
             (Event::Crash, Phase::Running, true) => {
                 let ran_for = script.crash_after(replica.attempt).unwrap_or_default();
-                let exit =
-                    Exit { code: Some(script.code), signal: None, oom: None, at: self.env.clock.now(), ran_for: Span::from(ran_for) };
+                let exit = Exit {
+                    code: Some(script.code),
+                    signal: None,
+                    oom: None,
+                    at: self.env.clock.now(),
+                    ran_for: Span::from(ran_for),
+                };
                 replica.phase = Phase::Backoff;
                 replica.ready = false;
                 replica.exit = Some(Box::new(exit));
-                let pause = BACKOFF_FIRST.saturating_mul(1 << replica.attempt.min(10)).min(BACKOFF_MAX);
+                let pause = BACKOFF_FIRST
+                    .saturating_mul(1 << replica.attempt.min(10))
+                    .min(BACKOFF_MAX);
                 replica.attempt += 1;
                 schedule(pause, replica.attempt, Event::Restart);
             }
@@ -256,7 +295,12 @@ impl Host {
     fn apply_desired(&self, inner: &mut Inner, wanted: Vec<DesiredAlloc>) {
         let now = self.env.clock.monotonic();
         let ids: BTreeSet<AllocId> = wanted.iter().map(|a| a.id).collect();
-        let dropped: Vec<AllocId> = inner.allocs.keys().filter(|id| !ids.contains(id)).copied().collect();
+        let dropped: Vec<AllocId> = inner
+            .allocs
+            .keys()
+            .filter(|id| !ids.contains(id))
+            .copied()
+            .collect();
         for id in dropped {
             inner.allocs.remove(&id);
             inner.changed.remove(&id);
@@ -297,14 +341,21 @@ impl Host {
                 (true, true) if script.fail => replica.phase = Phase::Failed,
                 (true, true) => {
                     replica.phase = Phase::Starting;
-                    inner.due.push(Reverse((now + script.start, alloc.id, 0, Event::Started)));
+                    inner
+                        .due
+                        .push(Reverse((now + script.start, alloc.id, 0, Event::Started)));
                 }
                 (false, _) if replica.phase.is_terminal() => {}
                 (false, true) => {} // a stopped allocation is never asked to run again
                 (false, false) => {
                     replica.phase = Phase::Stopping;
                     replica.ready = false;
-                    inner.due.push(Reverse((now + script.stop.unwrap_or(GRACE), alloc.id, replica.attempt, Event::Ended)));
+                    inner.due.push(Reverse((
+                        now + script.stop.unwrap_or(GRACE),
+                        alloc.id,
+                        replica.attempt,
+                        Event::Ended,
+                    )));
                 }
             }
         }
@@ -313,11 +364,21 @@ impl Host {
 
     fn status(&self, id: AllocId, replica: &SimAlloc) -> Blob {
         let reason = match replica.phase {
-            Phase::Failed => Some(Reason::StartFailed { step: "play the script".into(), error: "it says so".into() }),
-            Phase::Backoff => replica.exit.as_ref().map(|exit| Reason::Exited { exit: (**exit).clone() }),
+            Phase::Failed => Some(Reason::StartFailed {
+                step: "play the script".into(),
+                error: "it says so".into(),
+            }),
+            Phase::Backoff => replica.exit.as_ref().map(|exit| Reason::Exited {
+                exit: (**exit).clone(),
+            }),
             Phase::Running if !replica.ready => {
                 let last = "the script says not yet".into();
-                Some(Reason::NotReady { probe: "script".into(), last, listening: vec![], port: None })
+                Some(Reason::NotReady {
+                    probe: "script".into(),
+                    last,
+                    listening: vec![],
+                    port: None,
+                })
             }
             _ => None,
         };
@@ -325,7 +386,11 @@ impl Host {
         status.seq = replica.seq;
         status.phase = replica.phase;
         status.ready = replica.ready;
-        status.ready_since = if replica.ready { replica.started_at } else { None };
+        status.ready_since = if replica.ready {
+            replica.started_at
+        } else {
+            None
+        };
         status.reason = reason;
         status.restarts = replica.attempt;
         status.started_at = replica.started_at;
@@ -338,8 +403,20 @@ impl Host {
             return None;
         }
         let changed = std::mem::take(&mut inner.changed);
-        let statuses = changed.into_iter().filter_map(|id| inner.allocs.get(&id).map(|replica| self.status(id, replica))).collect();
-        Some(Report { generation: inner.generation, statuses, gone: std::mem::take(&mut inner.gone_unreported) })
+        let statuses = changed
+            .into_iter()
+            .filter_map(|id| {
+                inner
+                    .allocs
+                    .get(&id)
+                    .map(|replica| self.status(id, replica))
+            })
+            .collect();
+        Some(Report {
+            generation: inner.generation,
+            statuses,
+            gone: std::mem::take(&mut inner.gone_unreported),
+        })
     }
 }
 
@@ -373,11 +450,16 @@ impl AllocHandler for Host {
         let mut inner = self.lock();
         let DesiredSetFrame { generation, allocs } = desired;
         let result = if generation < inner.generation {
-            Err(OlderGeneration { offered: generation, held: inner.generation })
+            Err(OlderGeneration {
+                offered: generation,
+                held: inner.generation,
+            })
         } else {
             inner.generation = generation;
             self.shared.sets.fetch_add(1, Ordering::Relaxed);
-            self.shared.set_allocs.fetch_add(allocs.len() as u64, Ordering::Relaxed);
+            self.shared
+                .set_allocs
+                .fetch_add(allocs.len() as u64, Ordering::Relaxed);
             self.apply_desired(&mut inner, allocs);
             Ok(())
         };
@@ -390,8 +472,16 @@ impl AllocHandler for Host {
         self.run_due_events(&mut inner);
         inner.changed.clear();
         inner.gone_unreported.clear();
-        let statuses = inner.allocs.iter().map(|(id, replica)| self.status(*id, replica)).collect();
-        Report { generation: inner.generation, statuses, gone: inner.gone.clone() }
+        let statuses = inner
+            .allocs
+            .iter()
+            .map(|(id, replica)| self.status(*id, replica))
+            .collect();
+        Report {
+            generation: inner.generation,
+            statuses,
+            gone: inner.gone.clone(),
+        }
     }
     fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(async move {
@@ -434,7 +524,13 @@ impl FactsHandler for Host {
 }
 
 impl LogHandler for Host {
-    fn logs(&self, request: LogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
-        Box::pin(std::future::ready(Err(LogError::NoSuchAlloc(request.alloc))))
+    fn logs(
+        &self,
+        request: LogRequest,
+        _out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>> {
+        Box::pin(std::future::ready(Err(LogError::NoSuchAlloc(
+            request.alloc,
+        ))))
     }
 }

@@ -114,8 +114,21 @@ pub struct Totals {
 impl Fleet {
     /// Joins and starts all agents. They connect in the background; see [`Fleet::wait_connected`].
     pub async fn start(config: &FleetConfig, env: &Env) -> anyhow::Result<Self> {
-        let FleetConfig { token, agents, prefix, dir, join_concurrency: concurrency, cpu, memory, zones, proxies } = config;
-        ensure!(*agents <= AGENTS_MAX, "{agents} agents are more than {AGENTS_MAX}");
+        let FleetConfig {
+            token,
+            agents,
+            prefix,
+            dir,
+            join_concurrency: concurrency,
+            cpu,
+            memory,
+            zones,
+            proxies,
+        } = config;
+        ensure!(
+            *agents <= AGENTS_MAX,
+            "{agents} agents are more than {AGENTS_MAX}"
+        );
         let join_slots = Arc::new(Semaphore::new((*concurrency).max(1)));
         let mut joining = JoinSet::new();
         for number in 0..*agents {
@@ -129,16 +142,26 @@ impl Fleet {
                 (number, name.clone(), join(&token, &name, &dir, &env).await)
             });
         }
-        let mut fleet = Fleet { agents: vec![], shared: Arc::default(), env: env.clone() };
+        let mut fleet = Fleet {
+            agents: vec![],
+            shared: Arc::default(),
+            env: env.clone(),
+        };
         let mut joined: Vec<_> = joining.join_all().await;
         joined.sort_by_key(|(number, ..)| *number);
         for (number, name, identity) in joined {
             let identity = identity.with_context(|| format!("{name} cannot join"))?;
             let mut facts = facts(&name, *cpu, *memory);
             if *zones > 0 {
-                facts.labels.insert("zone".into(), format!("z{}", number % zones));
+                facts
+                    .labels
+                    .insert("zone".into(), format!("z{}", number % zones));
             }
-            facts.proxy = proxies.then(|| ProxyFacts { tunnel_port: Some(7602), service_names: true, ..ProxyFacts::default() });
+            facts.proxy = proxies.then(|| ProxyFacts {
+                tunnel_port: Some(7602),
+                service_names: true,
+                ..ProxyFacts::default()
+            });
             fleet.agents.push(fleet.agent(name, identity, facts));
         }
         // Joining uses far more memory than the steady state, so return the freed memory to the system.
@@ -151,9 +174,21 @@ impl Fleet {
     }
 
     fn agent(&self, name: String, identity: AgentIdentity, facts: NodeFingerprint) -> SimAgent {
-        let host = Arc::new(Host::new(facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
+        let host = Arc::new(Host::new(
+            facts.clone(),
+            self.env.clone(),
+            Arc::clone(&self.shared),
+        ));
         let (_, status) = watch::channel(LinkStatus::Connecting);
-        SimAgent { name, identity, facts, host, cut: CutFlag::default(), status, link: None }
+        SimAgent {
+            name,
+            identity,
+            facts,
+            host,
+            cut: CutFlag::default(),
+            status,
+            link: None,
+        }
     }
 
     /// Waits until at least `count` agents are connected.
@@ -162,7 +197,11 @@ impl Fleet {
     }
 
     /// Waits until the fleet's totals satisfy `wanted`.
-    pub async fn wait(&self, timeout: Duration, wanted: impl Fn(&Totals) -> bool) -> anyhow::Result<()> {
+    pub async fn wait(
+        &self,
+        timeout: Duration,
+        wanted: impl Fn(&Totals) -> bool,
+    ) -> anyhow::Result<()> {
         let end = Instant::now() + timeout;
         loop {
             let totals = self.totals();
@@ -183,7 +222,11 @@ impl Fleet {
             ..Totals::default()
         };
         for agent in &self.agents {
-            let ReplicaCounts { allocs: held, running, ready } = agent.host.count();
+            let ReplicaCounts {
+                allocs: held,
+                running,
+                ready,
+            } = agent.host.count();
             totals.connected += usize::from(agent.connected());
             totals.held += held;
             totals.running += running;
@@ -227,7 +270,11 @@ impl Fleet {
         if let Some((_, task)) = agent.link.take() {
             task.abort();
         }
-        agent.host = Arc::new(Host::new(agent.facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
+        agent.host = Arc::new(Host::new(
+            agent.facts.clone(),
+            self.env.clone(),
+            Arc::clone(&self.shared),
+        ));
     }
 
     /// Restarts a host with no state except its identity.
@@ -235,12 +282,20 @@ impl Fleet {
         self.kill(agent); // a no-op if it is already dead
         let agent = &mut self.agents[agent];
         agent.cut = CutFlag::default();
-        agent.host = Arc::new(Host::new(agent.facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
+        agent.host = Arc::new(Host::new(
+            agent.facts.clone(),
+            self.env.clone(),
+            Arc::clone(&self.shared),
+        ));
         agent.start_link(&self.env);
     }
 
     /// Kills a host and waits until each of its running replicas runs on another host.
-    pub async fn kill_and_wait_replaced(&mut self, agent: usize, timeout: Duration) -> anyhow::Result<ReplacementTimes> {
+    pub async fn kill_and_wait_replaced(
+        &mut self,
+        agent: usize,
+        timeout: Duration,
+    ) -> anyhow::Result<ReplacementTimes> {
         let missing = self.kill_and_list_slots(agent);
         let since = Instant::now();
         self.wait_replaced(agent, missing, since, timeout).await
@@ -250,7 +305,11 @@ impl Fleet {
     pub fn kill_and_list_slots(&mut self, agent: usize) -> BTreeSet<(WorkloadKey, u32)> {
         let snapshots = self.agents[agent].host.replicas();
         self.kill(agent);
-        snapshots.into_iter().filter(|c| c.running).map(|c| (c.key, c.index)).collect()
+        snapshots
+            .into_iter()
+            .filter(|c| c.running)
+            .map(|c| (c.key, c.index))
+            .collect()
     }
 
     /// Waits until each slot has a running replica on a host other than `lost`. Call this right after the kill.
@@ -268,16 +327,30 @@ impl Fleet {
         let mut first = None;
         loop {
             for (_, agent) in self.agents.iter().enumerate().filter(|(n, _)| *n != lost) {
-                for ReplicaSnapshot { key, index, running, .. } in agent.host.replicas() {
+                for ReplicaSnapshot {
+                    key,
+                    index,
+                    running,
+                    ..
+                } in agent.host.replicas()
+                {
                     if running && missing.remove(&(key, index)) {
                         first.get_or_insert_with(|| since.elapsed());
                     }
                 }
             }
             if missing.is_empty() {
-                return Ok(ReplacementTimes { replicas: total, first: first.unwrap_or_default(), last: since.elapsed() });
+                return Ok(ReplacementTimes {
+                    replicas: total,
+                    first: first.unwrap_or_default(),
+                    last: since.elapsed(),
+                });
             }
-            ensure!(since.elapsed() < timeout, "{} of {total} copies are not replaced within {timeout:?}", missing.len());
+            ensure!(
+                since.elapsed() < timeout,
+                "{} of {total} copies are not replaced within {timeout:?}",
+                missing.len()
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -286,12 +359,21 @@ impl Fleet {
     pub async fn wait_route(&self, host: &str, timeout: Duration) -> anyhow::Result<Vec<Instant>> {
         let end = Instant::now() + timeout;
         loop {
-            let mut arrivals: Vec<Instant> = self.agents.iter().filter_map(|agent| agent.host.proxy().route_arrival(host)).collect();
+            let mut arrivals: Vec<Instant> = self
+                .agents
+                .iter()
+                .filter_map(|agent| agent.host.proxy().route_arrival(host))
+                .collect();
             if arrivals.len() == self.agents.len() {
                 arrivals.sort_unstable();
                 return Ok(arrivals);
             }
-            ensure!(Instant::now() < end, "only {} of {} proxies route {host} after {timeout:?}", arrivals.len(), self.agents.len());
+            ensure!(
+                Instant::now() < end,
+                "only {} of {} proxies route {host} after {timeout:?}",
+                arrivals.len(),
+                self.agents.len()
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -313,8 +395,11 @@ impl SimAgent {
     fn start_link(&mut self, env: &Env) {
         let cut = Arc::clone(&self.cut);
         let address = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
-        let endpoints = Box::new(move || socket::endpoint(&cut).map_err(|source| SetupError::Bind { address, source }));
-        let link = Link::new(self.identity.clone(), self.host.handlers(), env.clone()).with_endpoints(endpoints);
+        let endpoints = Box::new(move || {
+            socket::endpoint(&cut).map_err(|source| SetupError::Bind { address, source })
+        });
+        let link = Link::new(self.identity.clone(), self.host.handlers(), env.clone())
+            .with_endpoints(endpoints);
         self.status = link.status();
         let shutdown = CancellationToken::new();
         let task = tokio::spawn(link.run(shutdown.clone()));
@@ -341,7 +426,9 @@ async fn join(token: &str, name: &str, dir: &Path, env: &Env) -> anyhow::Result<
                 if tries >= JOIN_TRIES || !matches!(error, link::JoinError::Unreachable { .. }) {
                     return Err(error.into());
                 }
-                env.clock.sleep(JOIN_PAUSE.mul_f64(0.5 + env.random_fraction())).await;
+                env.clock
+                    .sleep(JOIN_PAUSE.mul_f64(0.5 + env.random_fraction()))
+                    .await;
             }
         }
     }
@@ -366,7 +453,10 @@ fn facts(name: &str, cpu: Millicores, memory: Bytes) -> NodeFingerprint {
 
 /// Raises the soft limit on open files to the hard limit. Each agent needs a socket.
 pub fn raise_file_limit() -> std::io::Result<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
     // SAFETY: plain getrlimit(2) and setrlimit(2) on a local value.
     let result = unsafe {
         match libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) {
@@ -377,5 +467,9 @@ pub fn raise_file_limit() -> std::io::Result<u64> {
             failed => failed,
         }
     };
-    if result == 0 { Ok(limit.rlim_cur) } else { Err(std::io::Error::last_os_error()) }
+    if result == 0 {
+        Ok(limit.rlim_cur)
+    } else {
+        Err(std::io::Error::last_os_error())
+    }
 }

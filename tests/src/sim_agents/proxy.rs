@@ -51,7 +51,12 @@ impl SimProxy {
 
     /// Returns the time at which a route for `host` arrived.
     pub fn route_arrival(&self, host: &str) -> Option<Instant> {
-        self.with_table(|table| table.services.values().find_map(|service| service.hosts.get(host).copied()))
+        self.with_table(|table| {
+            table
+                .services
+                .values()
+                .find_map(|service| service.hosts.get(host).copied())
+        })
     }
 
     /// Reports requests as if the ingress had served them.
@@ -70,9 +75,20 @@ impl SimProxy {
 }
 
 impl TableSummary {
-    fn apply(&mut self, TableUpdate { generation, replace, put, remove }: TableUpdate) {
+    fn apply(
+        &mut self,
+        TableUpdate {
+            generation,
+            replace,
+            put,
+            remove,
+        }: TableUpdate,
+    ) {
         if replace {
-            *self = TableSummary { updates: self.updates, ..TableSummary::default() };
+            *self = TableSummary {
+                updates: self.updates,
+                ..TableSummary::default()
+            };
         }
         self.generation = generation;
         self.updates += 1;
@@ -91,9 +107,22 @@ impl TableSummary {
                 Entry::Node(peer) => _ = self.peers.remove(&peer.id),
                 Entry::Service(service) => {
                     let summary = self.services.entry(service.key).or_default();
-                    let arrival = |host: &String| summary.hosts.get(host).copied().unwrap_or_else(Instant::now);
-                    let hosts = service.routes.iter().map(|route| (route.host.clone(), arrival(&route.host))).collect();
-                    *summary = ServiceSummary { replicas: service.replicas.len(), hosts };
+                    let arrival = |host: &String| {
+                        summary
+                            .hosts
+                            .get(host)
+                            .copied()
+                            .unwrap_or_else(Instant::now)
+                    };
+                    let hosts = service
+                        .routes
+                        .iter()
+                        .map(|route| (route.host.clone(), arrival(&route.host)))
+                        .collect();
+                    *summary = ServiceSummary {
+                        replicas: service.replicas.len(),
+                        hosts,
+                    };
                 }
                 Entry::Certificate(certificate) => _ = self.certificates.insert(certificate.name),
                 Entry::Challenge(_) => {}

@@ -17,7 +17,12 @@ pub type CutFlag = Arc<AtomicBool>;
 
 /// Creates a QUIC client endpoint on a socket that `cut` controls.
 pub fn endpoint(cut: &CutFlag) -> io::Result<Endpoint> {
-    Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, Arc::new(bind(cut)?), Arc::new(TokioRuntime))
+    Endpoint::new_with_abstract_socket(
+        EndpointConfig::default(),
+        None,
+        Arc::new(bind(cut)?),
+        Arc::new(TokioRuntime),
+    )
 }
 
 fn bind(cut: &CutFlag) -> io::Result<Severable> {
@@ -27,10 +32,22 @@ fn bind(cut: &CutFlag) -> io::Result<Severable> {
     // quinn has turned receive offload on. A batch would be truncated, because the buffer holds only one datagram.
     let off: libc::c_int = 0;
     // SAFETY: `inner` keeps the descriptor open, and the pointer and length describe `off`.
-    if unsafe { libc::setsockopt(fd, libc::SOL_UDP, libc::UDP_GRO, (&raw const off).cast(), size_of_val(&off) as libc::socklen_t) } != 0 {
+    if unsafe {
+        libc::setsockopt(
+            fd,
+            libc::SOL_UDP,
+            libc::UDP_GRO,
+            (&raw const off).cast(),
+            size_of_val(&off) as libc::socklen_t,
+        )
+    } != 0
+    {
         return Err(io::Error::last_os_error());
     }
-    Ok(Severable { inner, cut: Arc::clone(cut) })
+    Ok(Severable {
+        inner,
+        cut: Arc::clone(cut),
+    })
 }
 
 struct Severable {
@@ -40,7 +57,9 @@ struct Severable {
 
 impl fmt::Debug for Severable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Severable").field("cut", &self.cut).finish_non_exhaustive()
+        f.debug_struct("Severable")
+            .field("cut", &self.cut)
+            .finish_non_exhaustive()
     }
 }
 
@@ -49,9 +68,18 @@ impl AsyncUdpSocket for Severable {
         Arc::clone(&self.inner).create_io_poller()
     }
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.cut.load(Ordering::Relaxed) { Ok(()) } else { self.inner.try_send(transmit) }
+        if self.cut.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            self.inner.try_send(transmit)
+        }
     }
-    fn poll_recv(&self, cx: &mut Context<'_>, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> Poll<io::Result<usize>> {
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
         loop {
             let received = self.inner.poll_recv(cx, bufs, meta);
             if received.is_ready() && self.cut.load(Ordering::Relaxed) {
@@ -87,13 +115,26 @@ mod tests {
         let destination = (Ipv4Addr::LOCALHOST, receiver.local_addr().unwrap().port()).into();
         let sender = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let contents = [[1; SIZE], [2; SIZE], [3; SIZE]].concat();
-        let batch = Transmit { destination, ecn: None, contents: &contents, segment_size: Some(SIZE), src_ip: None };
-        quinn::udp::UdpSocketState::new((&sender).into()).unwrap().try_send((&sender).into(), &batch).unwrap();
+        let batch = Transmit {
+            destination,
+            ecn: None,
+            contents: &contents,
+            segment_size: Some(SIZE),
+            src_ip: None,
+        };
+        quinn::udp::UdpSocketState::new((&sender).into())
+            .unwrap()
+            .try_send((&sender).into(), &batch)
+            .unwrap();
 
         for expected in contents.chunks(SIZE) {
             let mut buffer = [0; 4 * SIZE];
             let mut meta = [RecvMeta::default()];
-            std::future::poll_fn(|cx| receiver.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta)).await.unwrap();
+            std::future::poll_fn(|cx| {
+                receiver.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta)
+            })
+            .await
+            .unwrap();
             assert_eq!(&buffer[..meta[0].len], expected);
         }
     }

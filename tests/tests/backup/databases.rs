@@ -30,24 +30,59 @@ impl Postgres {
         }
         sandbox.dev(&[]);
         wait_for("the cluster takes volumes", || {
-            let node = sandbox.run(&["nodes", "--json"]).json()["items"][0]["name"].as_str()?.to_owned();
-            (sandbox.run(&["volume", "create", "shop/prod/data", "--node", &node]).code == 0).then_some(())
+            let node = sandbox.run(&["nodes", "--json"]).json()["items"][0]["name"]
+                .as_str()?
+                .to_owned();
+            (sandbox
+                .run(&["volume", "create", "shop/prod/data", "--node", &node])
+                .code
+                == 0)
+                .then_some(())
         });
-        for (name, value) in [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", KEY)] {
+        for (name, value) in [
+            ("AWS_ACCESS_KEY_ID", KEY_ID),
+            ("AWS_SECRET_ACCESS_KEY", KEY),
+        ] {
             let file = sandbox.path(name);
             fs::write(&file, value).unwrap();
-            let args = ["secret", "set", &format!("shop/prod/{name}"), "--file", file.to_str().unwrap()];
-            wait_for("the cluster takes secrets", || (sandbox.run(&args).code == 0).then_some(()));
+            let args = [
+                "secret",
+                "set",
+                &format!("shop/prod/{name}"),
+                "--file",
+                file.to_str().unwrap(),
+            ];
+            wait_for("the cluster takes secrets", || {
+                (sandbox.run(&args).code == 0).then_some(())
+            });
         }
-        let files = fs::read_dir(repo_root().join("examples/postgres")).unwrap().map(|entry| entry.unwrap());
-        let files: Vec<(String, String)> =
-            files.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect();
+        let files = fs::read_dir(repo_root().join("examples/postgres"))
+            .unwrap()
+            .map(|entry| entry.unwrap());
+        let files: Vec<(String, String)> = files
+            .map(|entry| {
+                (
+                    entry.file_name().into_string().unwrap(),
+                    fs::read_to_string(entry.path()).unwrap(),
+                )
+            })
+            .collect();
         // The policy is the last table of the file.
         let with_extra_policy = |(name, text): &(String, String)| {
-            (name.clone(), if name == "optimus.toml" { format!("{text}{policy}\n") } else { text.clone() })
+            (
+                name.clone(),
+                if name == "optimus.toml" {
+                    format!("{text}{policy}\n")
+                } else {
+                    text.clone()
+                },
+            )
         };
         let files: Vec<(String, String)> = files.iter().map(with_extra_policy).collect();
-        let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
+        let files: Vec<(&str, &str)> = files
+            .iter()
+            .map(|(name, text)| (name.as_str(), text.as_str()))
+            .collect();
         let example = sandbox.project("example", &files).display().to_string();
         wait_for("the cluster takes backups", || {
             let output = sandbox.run(&["deploy", &example, "--project", "shop", "--env", "prod"]);
@@ -65,9 +100,24 @@ impl Postgres {
 
     fn sql(&self, query: &str) -> String {
         let port = port_of(&self.ready()).to_string();
-        let output = Command::new("psql").args(["-h", "127.0.0.1", "-p", &port, "-U", "postgres", "-qAtc", query]).output();
+        let output = Command::new("psql")
+            .args([
+                "-h",
+                "127.0.0.1",
+                "-p",
+                &port,
+                "-U",
+                "postgres",
+                "-qAtc",
+                query,
+            ])
+            .output();
         let output = output.expect("psql is installed (scripts/setup test)");
-        assert!(output.status.success(), "{query}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{query}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
@@ -75,13 +125,21 @@ impl Postgres {
     fn recovery_target(&self) -> String {
         let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
         let before = self.sql(now);
-        let moment = wait_for("the clock to go on", || Some(self.sql(now)).filter(|now| *now != before));
-        wait_for("the clock to go on", || (self.sql(now) != moment).then_some(()));
+        let moment = wait_for("the clock to go on", || {
+            Some(self.sql(now)).filter(|now| *now != before)
+        });
+        wait_for("the clock to go on", || {
+            (self.sql(now) != moment).then_some(())
+        });
         moment
     }
 
     fn restore(&self, extra_args: &[&str]) -> String {
-        let output = self.sandbox.run(&[&["backup", "restore", "db"], extra_args].concat()).expect(0).all();
+        let output = self
+            .sandbox
+            .run(&[&["backup", "restore", "db"], extra_args].concat())
+            .expect(0)
+            .all();
         self.ready();
         output
     }
@@ -93,22 +151,39 @@ impl Postgres {
 
 /// Returns the directory of the only database in a repository's WAL archive.
 fn database_in(repository: &std::path::Path) -> std::path::PathBuf {
-    let systems = fs::read_dir(repository.join("wal/db")).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let systems = fs::read_dir(repository.join("wal/db"))
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path());
     let systems: Vec<_> = systems.filter(|path| path.is_dir()).collect();
     assert!(systems.len() <= 1, "{systems:?}");
     systems.first().cloned().unwrap_or_default()
 }
 
 fn shell(line: &str) -> String {
-    let output = Command::new("sh").args(["-ec", line]).stdin(Stdio::null()).output().unwrap();
-    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("sh")
+        .args(["-ec", line])
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{line}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 #[test]
 fn point_in_time_recovery_undoes_a_dropped_table() {
     let db = Postgres::new();
-    let key = db.sandbox.run(&["backup", "keys", "create"]).expect(0).stdout.trim().to_owned();
+    let key = db
+        .sandbox
+        .run(&["backup", "keys", "create"])
+        .expect(0)
+        .stdout
+        .trim()
+        .to_owned();
     db.sql("create table orders (what text); insert into orders values ('before the backup')");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     db.sql("insert into orders values ('after the backup')");
@@ -116,21 +191,59 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
     db.sql("drop table orders");
     wait_for("a preview that knows what the server still holds", || {
         db.sql("select pg_logical_emit_message(true, 'test', 'a change')");
-        let would = db.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
+        let would = db
+            .sandbox
+            .run(&[
+                "backup",
+                "restore",
+                "db",
+                "--at",
+                "0s",
+                "--dry-run",
+                "--json",
+            ])
+            .expect(0)
+            .json();
         would["reached"]["pending"].as_str().map(drop)
     });
     db.sql("select pg_switch_wal()");
-    let is_archived = || db.sql("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver") == "t";
+    let is_archived = || {
+        db.sql("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver")
+            == "t"
+    };
     wait_for("the log to be handed over", || is_archived().then_some(()));
 
     let would = wait_for("a preview that knows of the drop", || {
-        let would = db.sandbox.run(&["backup", "restore", "db", "--at", &target_time, "--dry-run", "--json"]).expect(0).json();
+        let would = db
+            .sandbox
+            .run(&[
+                "backup",
+                "restore",
+                "db",
+                "--at",
+                &target_time,
+                "--dry-run",
+                "--json",
+            ])
+            .expect(0)
+            .json();
         would["reached"]["next"].is_string().then_some(would)
     });
-    assert!(would["reached"]["last"].as_str() <= Some(&target_time) && would["reached"]["next"].as_str() >= Some(&target_time), "{would}");
+    assert!(
+        would["reached"]["last"].as_str() <= Some(&target_time)
+            && would["reached"]["next"].as_str() >= Some(&target_time),
+        "{would}"
+    );
     let said = db.restore(&["--at", &target_time, "--yes"]);
-    assert!(said.contains("the last included change is from") && said.contains("the first excluded change is from"), "{said}");
-    assert_eq!(db.sql("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
+    assert!(
+        said.contains("the last included change is from")
+            && said.contains("the first excluded change is from"),
+        "{said}"
+    );
+    assert_eq!(
+        db.sql("select string_agg(what, ', ' order by what) from orders"),
+        "after the backup, before the backup"
+    );
     assert_eq!(db.sql("select pg_is_in_recovery()"), "f");
 
     // The restored database is on a new timeline, which can also be recovered from the original backup.
@@ -142,7 +255,11 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
     // The first timeline is still available too.
     db.restore(&["--at", &target_time, "--yes"]);
     assert_eq!(db.sql("select count(*) from orders"), "2");
-    assert_eq!(db.sql("select failed_count from pg_stat_archiver"), "0", "each timeline must have its own WAL file names");
+    assert_eq!(
+        db.sql("select failed_count from pg_stat_archiver"),
+        "0",
+        "each timeline must have its own WAL file names"
+    );
 
     // Read the WAL archive without Optimus, using only the recovery key, restic, age and zstd.
     let repository = db.sandbox.path("dev/agent/backups/shop/prod");
@@ -161,10 +278,24 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
          restic -r {repository} --no-cache check --read-data",
         out.display()
     ));
-    let plain = shell(&format!("grep -l 'after the backup' {}/0* | wc -l", out.display()));
-    assert_ne!(plain, "0", "the decrypted WAL must contain this database's changes");
-    let sealed = Command::new("grep").args(["-rl", "after the backup"]).arg(db.sandbox.path("dev/agent/backups")).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&sealed.stdout), "", "the WAL must be unreadable without the key");
+    let plain = shell(&format!(
+        "grep -l 'after the backup' {}/0* | wc -l",
+        out.display()
+    ));
+    assert_ne!(
+        plain, "0",
+        "the decrypted WAL must contain this database's changes"
+    );
+    let sealed = Command::new("grep")
+        .args(["-rl", "after the backup"])
+        .arg(db.sandbox.path("dev/agent/backups"))
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8_lossy(&sealed.stdout),
+        "",
+        "the WAL must be unreadable without the key"
+    );
 }
 
 #[test]
@@ -175,9 +306,19 @@ fn unarchived_wal_is_restored_too() {
     let before = db.recovery_target();
     db.sql("insert into orders values ('just now')"); // the WAL segment is far from full
     let first = db.recovery_target();
-    let output = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
-    let last = output.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
-    assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {output}");
+    let output = db
+        .sandbox
+        .run(&["backup", "restore", "db", "--beside", "--at", "0s"])
+        .expect(0)
+        .all();
+    let last = output
+        .split("the last included change is from ")
+        .nth(1)
+        .and_then(|rest| rest.split([',', ';']).next());
+    assert!(
+        last.is_some_and(|last| last >= before.as_str()),
+        "{before}: {output}"
+    );
     db.restore(&["--at", "0s", "--yes"]);
     assert_eq!(db.sql("select what from orders"), "just now");
     // Recovery also works on the first timeline, whose WAL was only partly archived.
@@ -204,7 +345,13 @@ fn restore_drill_starts_a_server_on_the_backup() {
     let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
     assert!(said.contains("check passed"), "{said}");
     // The drill leaves nothing behind and does not affect the live database.
-    let entries_of = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
+    let entries_of = |dir: &str| {
+        fs::read_dir(db.sandbox.path(dir))
+            .unwrap()
+            .flatten()
+            .map(|e| e.file_name())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(entries_of("dev/agent/volumes/shop"), ["prod"]);
     assert_eq!(entries_of("dev/agent/allocs").len(), 1);
     assert_eq!(db.sql("select count(*) from orders"), "1000");
@@ -216,26 +363,49 @@ fn wal_is_replicated_to_all_copy_destinations() {
     let bucket = format!("s3://{BUCKET}/optimus");
     let disk = tempfile::tempdir().unwrap();
     let disk = disk.path();
-    let db = Postgres::with_policy(&format!("copies_to = [\"{bucket}?endpoint={}\", \"{}\"]", server.endpoint(), disk.display()));
+    let db = Postgres::with_policy(&format!(
+        "copies_to = [\"{bucket}?endpoint={}\", \"{}\"]",
+        server.endpoint(),
+        disk.display()
+    ));
     db.sql("create table orders (what text)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     wait_for("both copies", || {
-        let backups = db.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone();
-        backups["copies"].as_array()?.iter().all(|copy| copy["missing"] == 0).then_some(())
+        let backups =
+            db.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone();
+        backups["copies"]
+            .as_array()?
+            .iter()
+            .all(|copy| copy["missing"] == 0)
+            .then_some(())
     });
     let after = db.recovery_target();
     db.sql("insert into orders values ('after the backup')"); // the WAL segment is far from full and not archived
     let file = db.sql("select pg_walfile_name(pg_current_wal_lsn())");
     wait_for("a part of the file in the last place", || {
         let repository = disk.join("shop/prod");
-        let wal_entry = repository.join("wal/db").exists().then(|| fs::read_dir(database_in(&repository)).ok())??;
-        wal_entry.flatten().any(|wal_entry| wal_entry.file_name().to_string_lossy().starts_with(&file)).then_some(())
+        let wal_entry = repository
+            .join("wal/db")
+            .exists()
+            .then(|| fs::read_dir(database_in(&repository)).ok())??;
+        wal_entry
+            .flatten()
+            .any(|wal_entry| wal_entry.file_name().to_string_lossy().starts_with(&file))
+            .then_some(())
     });
     // Restore the backup, the WAL key and the WAL from the bucket alone.
     wait_for("the change in the bucket", || {
-        let output = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
-        let last = output.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
-        last.is_some_and(|last| last >= after.as_str()).then_some(())
+        let output = db
+            .sandbox
+            .run(&["backup", "drill", "db", "--copies-in", &bucket])
+            .expect(0)
+            .all();
+        let last = output
+            .split("the last included change is from ")
+            .nth(1)
+            .and_then(|rest| rest.split([',', ';']).next());
+        last.is_some_and(|last| last >= after.as_str())
+            .then_some(())
     });
 }
 
@@ -246,8 +416,25 @@ fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
     db.sql("create table orders (what text)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     let file = db.sandbox.project("example", &[]).join("optimus.toml");
-    fs::write(&file, format!("{}copies_to = [\"{}\"]\n", fs::read_to_string(&file).unwrap(), disk.path().display())).unwrap();
-    db.sandbox.run(&["deploy", file.parent().unwrap().to_str().unwrap(), "--project", "shop", "--env", "prod"]).expect(0);
+    fs::write(
+        &file,
+        format!(
+            "{}copies_to = [\"{}\"]\n",
+            fs::read_to_string(&file).unwrap(),
+            disk.path().display()
+        ),
+    )
+    .unwrap();
+    db.sandbox
+        .run(&[
+            "deploy",
+            file.parent().unwrap().to_str().unwrap(),
+            "--project",
+            "shop",
+            "--env",
+            "prod",
+        ])
+        .expect(0);
     let status_with = |up_to_date: bool| {
         let status = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
         (status["wal_destinations"][1]["up_to_date"] == up_to_date).then_some(status)
@@ -258,7 +445,19 @@ fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
     let before = db.recovery_target();
     db.sql("insert into orders values ('after the backup')");
     wait_for("a preview that includes the change", || {
-        let preview = db.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
+        let preview = db
+            .sandbox
+            .run(&[
+                "backup",
+                "restore",
+                "db",
+                "--at",
+                "0s",
+                "--dry-run",
+                "--json",
+            ])
+            .expect(0)
+            .json();
         (preview["reached"]["last"].as_str()? >= before.as_str()).then_some(())
     });
 
@@ -269,7 +468,11 @@ fn added_destination_gets_the_wal_and_reports_its_recovery_point() {
         db.sandbox.run(&["backup", "run", "db"]).expect(0);
         status_with(false)
     });
-    assert!(status["wal_destinations"][1]["recovery_point"].is_string() && status["concern"].is_string(), "{status}");
+    assert!(
+        status["wal_destinations"][1]["recovery_point"].is_string()
+            && status["concern"].is_string(),
+        "{status}"
+    );
 }
 
 #[test]
@@ -279,7 +482,9 @@ fn restored_database_accepts_a_standby() {
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     db.sql("insert into orders values ('restored')");
     db.restore(&["--at", "0s", "--yes"]);
-    wait_for("the recovery to end", || (db.sql("select pg_is_in_recovery()") == "f").then_some(()));
+    wait_for("the recovery to end", || {
+        (db.sql("select pg_is_in_recovery()") == "f").then_some(())
+    });
     db.sql("insert into orders values ('on the new timeline')");
 
     let dir = tempfile::tempdir().unwrap();
@@ -337,32 +542,64 @@ backup = { continuous = "postgres" }
 fn point_in_time_recovery_works_in_a_container() {
     let engine = engine::Engine::new();
     let root = tempfile::tempdir().unwrap();
-    shell(&format!("set -- {} {}; {IMAGE}", root.path().display(), engine.socket().display()));
+    shell(&format!(
+        "set -- {} {}; {IMAGE}",
+        root.path().display(),
+        engine.socket().display()
+    ));
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let token = sandbox.join_token();
     let ports = format!("{0}-{0}", sandbox.workload_ports);
     let data = sandbox.path("agent").display().to_string();
-    let mut agent = sandbox.command(&["agent", "--data-dir", &data, "--ports", &ports, "--join", &token]);
+    let mut agent = sandbox.command(&[
+        "agent",
+        "--data-dir",
+        &data,
+        "--ports",
+        &ports,
+        "--join",
+        &token,
+    ]);
     agent.env("OPTIMUS_CONTAINER_ENGINE", engine.socket());
     sandbox.start_command("agent", agent);
     let node = wait_for("the node to know its engine", || {
         let node = sandbox.run(&["nodes", "--json"]).json()["items"][0].clone();
-        node["attributes"].as_object()?.keys().any(|key| key.contains("docker")).then(|| node["name"].as_str().map(str::to_owned))?
+        node["attributes"]
+            .as_object()?
+            .keys()
+            .any(|key| key.contains("docker"))
+            .then(|| node["name"].as_str().map(str::to_owned))?
     });
-    sandbox.run(&["volume", "create", "shop/prod/data", "--node", &node]).expect(0);
+    sandbox
+        .run(&["volume", "create", "shop/prod/data", "--node", &node])
+        .expect(0);
     let file = CONTAINER.replace("USER", &shell("echo $(id -u postgres):$(id -g postgres)"));
-    let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
+    let dir = sandbox
+        .project("db", &[("optimus.toml", &file)])
+        .display()
+        .to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
     let run_sql = |query: &str| {
         sandbox.ready_replicas("db", 1);
         let running = engine.docker(&["ps", "--format", "{{.Names}}"]);
-        engine.docker(&["exec", running.lines().next().unwrap(), "psql", "-h", "/tmp", "-U", "postgres", "-qAtc", query])
+        engine.docker(&[
+            "exec",
+            running.lines().next().unwrap(),
+            "psql",
+            "-h",
+            "/tmp",
+            "-U",
+            "postgres",
+            "-qAtc",
+            query,
+        ])
     };
     run_sql("create table orders (what text)");
     sandbox.run(&["backup", "run", "db"]).expect(0);
     run_sql("insert into orders values ('after the backup')");
-    let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
+    let now =
+        "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
     let before = run_sql(now);
     let target_time = run_sql(now);
     assert!(before < target_time);
@@ -371,9 +608,15 @@ fn point_in_time_recovery_works_in_a_container() {
     run_sql("select pg_switch_wal()");
     wait_for("the agent to take the file", || {
         let repository = sandbox.path("agent/backups/shop/prod");
-        database_in(&repository).join(format!("{file}.zst.age")).exists().then_some(())
+        database_in(&repository)
+            .join(format!("{file}.zst.age"))
+            .exists()
+            .then_some(())
     });
-    let said = sandbox.run(&["backup", "restore", "db", "--at", &target_time, "--yes"]).expect(0).all();
+    let said = sandbox
+        .run(&["backup", "restore", "db", "--at", &target_time, "--yes"])
+        .expect(0)
+        .all();
     assert!(said.contains("the first excluded change is from"), "{said}");
     assert_eq!(run_sql("select what from orders"), "after the backup");
 }
@@ -395,22 +638,58 @@ fn dump_is_kept_only_if_its_command_succeeds_and_is_restored_by_load() {
     sandbox.dev(&[]);
     let state = sandbox.path("state");
     fs::write(&state, "first").unwrap();
-    let dir = sandbox.project("notes", &[("optimus.toml", &NOTES.replace("STATE", &state.display().to_string()))]).display().to_string();
-    wait_for("the cluster takes backups", || (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(()));
+    let dir = sandbox
+        .project(
+            "notes",
+            &[(
+                "optimus.toml",
+                &NOTES.replace("STATE", &state.display().to_string()),
+            )],
+        )
+        .display()
+        .to_string();
+    wait_for("the cluster takes backups", || {
+        (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(())
+    });
     sandbox.ready_replicas("notes", 1);
     sandbox.run(&["backup", "run", "notes"]).expect(0);
     fs::write(state.with_extension("broken"), "").unwrap();
     let failed = sandbox.run(&["backup", "run", "notes"]);
-    assert!(failed.code != 0 && failed.all().contains("the `backup.dump` command exited with code 1"), "{}", failed.all());
-    let points = || sandbox.run(&["backup", "ls", "notes", "--json"]).expect(0).json()["items"].as_array().unwrap().len();
-    assert_eq!(points(), 1, "the output of a failed dump must not be kept as a backup");
+    assert!(
+        failed.code != 0
+            && failed
+                .all()
+                .contains("the `backup.dump` command exited with code 1"),
+        "{}",
+        failed.all()
+    );
+    let points = || {
+        sandbox
+            .run(&["backup", "ls", "notes", "--json"])
+            .expect(0)
+            .json()["items"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    assert_eq!(
+        points(),
+        1,
+        "the output of a failed dump must not be kept as a backup"
+    );
     let status = sandbox.run(&["status"]).expect(0).stdout;
     assert!(status.contains("the last backup failed"), "{status}");
     fs::remove_file(state.with_extension("broken")).unwrap();
     fs::write(&state, "second").unwrap();
-    let output = sandbox.run(&["backup", "restore", "notes", "--yes"]).expect(0).all();
+    let output = sandbox
+        .run(&["backup", "restore", "notes", "--yes"])
+        .expect(0)
+        .all();
     assert_eq!(fs::read_to_string(&state).unwrap(), "first");
     let previous_dump = sandbox.path("dev/agent/backups/shop/prod/before/notes/dump");
-    assert!(output.contains(&previous_dump.display().to_string()), "{output}");
+    assert!(
+        output.contains(&previous_dump.display().to_string()),
+        "{output}"
+    );
     assert_eq!(fs::read_to_string(previous_dump).unwrap(), "second");
 }

@@ -16,11 +16,18 @@ fn schedule_creates_a_restorable_backup() {
     sandbox.dev(&[]);
     let dir = sandbox.project("db", &[("optimus.toml", PROJECT)]);
     let deploy = ["deploy", dir.to_str().unwrap(), "--env", "prod"];
-    wait_for("the cluster to accept a backup policy", || (sandbox.run(&deploy).code == 0).then_some(()));
+    wait_for("the cluster to accept a backup policy", || {
+        (sandbox.run(&deploy).code == 0).then_some(())
+    });
     wait_for("a scheduled backup", || {
-        let backups = sandbox.run(&["backup", "ls", "db", "--json"]).expect(0).json();
+        let backups = sandbox
+            .run(&["backup", "ls", "db", "--json"])
+            .expect(0)
+            .json();
         backups["items"][0]["id"].is_string().then_some(())
     });
     // The schedule may have started the next backup already.
-    wait_for("a restore drill to pass", || (sandbox.run(&["backup", "drill", "db"]).code == 0).then_some(()));
+    wait_for("a restore drill to pass", || {
+        (sandbox.run(&["backup", "drill", "db"]).code == 0).then_some(())
+    });
 }

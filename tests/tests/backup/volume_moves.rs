@@ -11,7 +11,10 @@ fn deploy(sandbox: &Sandbox, extra: &str) -> CliOutput {
         "name = \"db\"\nproject = \"shop\"\nrun = \"echo started >> $OPTIMUS_VOLUME_DATA/starts; exec sleep 6000\"\n\
          memory = \"16M..32M\"\ncpu = 0.1\nvolumes = [\"data\"]\n{extra}\n"
     );
-    let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
+    let dir = sandbox
+        .project("db", &[("optimus.toml", &file)])
+        .display()
+        .to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"])
 }
 
@@ -19,15 +22,29 @@ fn deploy(sandbox: &Sandbox, extra: &str) -> CliOutput {
 fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
-    let ports = |sandbox: &Sandbox, offset| format!("{}-{}", sandbox.workload_ports + offset, sandbox.workload_ports + offset + 49);
+    let ports = |sandbox: &Sandbox, offset| {
+        format!(
+            "{}-{}",
+            sandbox.workload_ports + offset,
+            sandbox.workload_ports + offset + 49
+        )
+    };
     let ports_a = ports(&sandbox, 0);
     let ports_b = ports(&sandbox, 50);
     let agent_a = sandbox.another_agent("host-a", 1, &ports_a);
-    wait_for("the first deploy", || (deploy(&sandbox, "").code == 0).then_some(()));
+    wait_for("the first deploy", || {
+        (deploy(&sandbox, "").code == 0).then_some(())
+    });
     sandbox.another_agent("host-b", 2, &ports_b);
     let on_a = sandbox.path("host-a/volumes/shop/prod/data");
     let on_b = sandbox.path("host-b/volumes/shop/prod/data");
-    let node = |sandbox: &Sandbox| sandbox.run(&["volume", "inspect", VOLUME, "--json"]).expect(0).json()["node_name"].clone();
+    let node = |sandbox: &Sandbox| {
+        sandbox
+            .run(&["volume", "inspect", VOLUME, "--json"])
+            .expect(0)
+            .json()["node_name"]
+            .clone()
+    };
     let wait_for_starts = |dir: &std::path::Path, count: usize| {
         wait_for("the replica to write to its volume", || {
             (fs::read_to_string(dir.join("starts")).ok()?.lines().count() == count).then_some(())
@@ -38,15 +55,23 @@ fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
 
     // The workload has no backup policy.
     fs::write(on_a.join("orders"), "1").unwrap();
-    sandbox.run(&["volume", "move", VOLUME, "--to", "host-b"]).expect(0);
+    sandbox
+        .run(&["volume", "move", VOLUME, "--to", "host-b"])
+        .expect(0);
     assert_eq!(node(&sandbox), "host-b");
     wait_for_starts(&on_b, 2);
     assert_eq!(fs::read_to_string(on_b.join("orders")).unwrap(), "1");
-    assert_eq!(fs::read_to_string(on_a.join("orders")).unwrap(), "1", "the old files must be kept");
+    assert_eq!(
+        fs::read_to_string(on_a.join("orders")).unwrap(),
+        "1",
+        "the old files must be kept"
+    );
 
     // The files that the first move left on host-a are outdated now.
     fs::write(on_b.join("orders"), "1 2").unwrap();
-    sandbox.run(&["nodes", "drain", "host-b", "--move-volumes"]).expect(0);
+    sandbox
+        .run(&["nodes", "drain", "host-b", "--move-volumes"])
+        .expect(0);
     assert_eq!(node(&sandbox), "host-a");
     wait_for_starts(&on_a, 3);
     assert_eq!(fs::read_to_string(on_a.join("orders")).unwrap(), "1 2");
@@ -58,9 +83,17 @@ fn volume_moves_on_request_with_a_drain_and_from_a_backup() {
     fs::write(on_a.join("orders"), "1 2 3 4").unwrap();
     sandbox.process(agent_a).kill();
     sandbox.run(&["nodes", "rm", "host-a", "--yes"]).expect(0);
-    let unconfirmed = sandbox.run(&["volume", "move", VOLUME, "--to", "host-b"]).expect(2).all();
-    assert!(unconfirmed.contains("lost") && unconfirmed.contains("--yes"), "{unconfirmed}");
-    sandbox.run(&["volume", "move", VOLUME, "--to", "host-b", "--yes"]).expect(0);
+    let unconfirmed = sandbox
+        .run(&["volume", "move", VOLUME, "--to", "host-b"])
+        .expect(2)
+        .all();
+    assert!(
+        unconfirmed.contains("lost") && unconfirmed.contains("--yes"),
+        "{unconfirmed}"
+    );
+    sandbox
+        .run(&["volume", "move", VOLUME, "--to", "host-b", "--yes"])
+        .expect(0);
     assert_eq!(node(&sandbox), "host-b");
     assert_eq!(fs::read_to_string(on_b.join("orders")).unwrap(), "1 2 3");
 }

@@ -24,12 +24,23 @@ async fn wait_holders(cluster: &Cluster, server: usize, digest: &str, holders: u
     let path = format!("/v1/artifacts/{digest}");
     let end = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let response = cluster.api.get(server, &path, Duration::from_secs(10)).await;
-        let holder_count = response.as_ref().ok().and_then(|a| a.body["holders"].as_array()).map_or(0, Vec::len);
+        let response = cluster
+            .api
+            .get(server, &path, Duration::from_secs(10))
+            .await;
+        let holder_count = response
+            .as_ref()
+            .ok()
+            .and_then(|a| a.body["holders"].as_array())
+            .map_or(0, Vec::len);
         if holder_count == holders {
             return;
         }
-        assert!(Instant::now() < end, "held by {holder_count} of {holders} servers: {:?}", response.map(|a| a.body));
+        assert!(
+            Instant::now() < end,
+            "held by {holder_count} of {holders} servers: {:?}",
+            response.map(|a| a.body)
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -50,14 +61,30 @@ async fn acknowledged_upload_survives_its_server_and_is_replicated_to_a_new_one(
     // `plan` uploads the artifact and returns once the upload is acknowledged.
     let plan = cluster.cli(0, &["plan", &dir, "--json"]).expect(0).json();
     cluster.servers[0].kill();
-    let digest = plan["spec"]["workloads"]["web"]["artifact"].as_str().expect("an artifact").to_owned();
+    let digest = plan["spec"]["workloads"]["web"]["artifact"]
+        .as_str()
+        .expect("an artifact")
+        .to_owned();
 
     let out = cluster.cli(1, &["deploy", &dir]).expect(0);
-    assert!(!out.stderr.contains("uploaded"), "the other servers must already have the artifact: {}", out.stderr);
+    assert!(
+        !out.stderr.contains("uploaded"),
+        "the other servers must already have the artifact: {}",
+        out.stderr
+    );
     let copies = cluster.cli(1, &["ps", "--json"]).expect(0).json();
-    let nodes: std::collections::BTreeSet<&str> =
-        copies["items"].as_array().expect("copies").iter().filter(|c| c["ready"] == true).filter_map(|c| c["node"].as_str()).collect();
-    assert_eq!(nodes.len(), 2, "the release must run on two nodes: {copies}");
+    let nodes: std::collections::BTreeSet<&str> = copies["items"]
+        .as_array()
+        .expect("copies")
+        .iter()
+        .filter(|c| c["ready"] == true)
+        .filter_map(|c| c["node"].as_str())
+        .collect();
+    assert_eq!(
+        nodes.len(),
+        2,
+        "the release must run on two nodes: {copies}"
+    );
 
     // The server rejoins with an empty disk as a new member, and receives all artifacts.
     cluster.wipe_server(0);

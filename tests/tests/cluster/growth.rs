@@ -33,15 +33,29 @@ async fn scaling_from_one_to_five_to_three_servers_loses_no_acknowledged_write()
         let end = Instant::now() + WAIT_TIMEOUT;
         while cluster.leader().await != leaving {
             let out = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // rejected during a membership change
-            assert!(Instant::now() < end, "server {leaving} never became the leader: {}", out.all());
+            assert!(
+                Instant::now() < end,
+                "server {leaving} never became the leader: {}",
+                out.all()
+            );
         }
-        cluster.cli(0, &["cluster", "leave", "--server", &id]).expect(0);
-        assert_eq!(cluster.servers[leaving].wait_exit(), Some(0), "a removed server must exit automatically");
+        cluster
+            .cli(0, &["cluster", "leave", "--server", &id])
+            .expect(0);
+        assert_eq!(
+            cluster.servers[leaving].wait_exit(),
+            Some(0),
+            "a removed server must exit automatically"
+        );
         cluster.wait_voters(leaving).await;
         load.wait_more(WRITES).await;
     }
     let history = load.stop().await;
     history.expect_linearizable();
     expect_same_state(&cluster.api).await;
-    println!("{} writes acknowledged, {} of unknown outcome", history.acknowledged(), history.unknown());
+    println!(
+        "{} writes acknowledged, {} of unknown outcome",
+        history.acknowledged(),
+        history.unknown()
+    );
 }

@@ -24,7 +24,10 @@ fn program() -> &'static Path {
 fn a_kill_at_any_point_loses_no_acknowledged_write() {
     let kills = number_from_env("OPTIMUS_KILLS", KILLS);
     let seed = seed_from_env("OPTIMUS_KILL_SEED");
-    println!("{kills} kills at each of {} points; again: OPTIMUS_KILL_SEED={seed} OPTIMUS_KILLS={kills}", POINTS.len());
+    println!(
+        "{kills} kills at each of {} points; again: OPTIMUS_KILL_SEED={seed} OPTIMUS_KILLS={kills}",
+        POINTS.len()
+    );
     let mut rng = TestRng(seed);
     for point in POINTS {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -39,30 +42,66 @@ fn a_kill_at_any_point_loses_no_acknowledged_write() {
                 Some("snapshot" | "purge") => 1 + rng.below(8),
                 _ => 1 + rng.below(300),
             };
-            let mut writer = Writer::start(program(), dir.path(), rng.next_u64(), None, &format!("{point}=kill@{pass}"));
+            let mut writer = Writer::start(
+                program(),
+                dir.path(),
+                rng.next_u64(),
+                None,
+                &format!("{point}=kill@{pass}"),
+            );
             let status = writer.wait_exit();
-            assert_eq!(status.signal(), Some(libc::SIGKILL), "{point}@{pass}: {status}");
+            assert_eq!(
+                status.signal(),
+                Some(libc::SIGKILL),
+                "{point}@{pass}: {status}"
+            );
             acknowledged.extend(writer.kill());
-            let verdict = read(program(), dir.path()).map(|ledger| (ledger.history.len(), ledger.faults_against(&acknowledged)));
-            println!("{point}@{pass} kill {n}: {} acknowledged, recovered {:?}", acknowledged.len(), verdict.as_ref().map(|v| v.0));
-            assert!(verdict.as_ref().is_ok_and(|(_, faults)| faults.is_empty()), "{point}@{pass} of OPTIMUS_KILL_SEED={seed}: {verdict:?}");
+            let verdict = read(program(), dir.path())
+                .map(|ledger| (ledger.history.len(), ledger.faults_against(&acknowledged)));
+            println!(
+                "{point}@{pass} kill {n}: {} acknowledged, recovered {:?}",
+                acknowledged.len(),
+                verdict.as_ref().map(|v| v.0)
+            );
+            assert!(
+                verdict.as_ref().is_ok_and(|(_, faults)| faults.is_empty()),
+                "{point}@{pass} of OPTIMUS_KILL_SEED={seed}: {verdict:?}"
+            );
             n += 1;
         }
-        assert!(!acknowledged.is_empty(), "{point}: nothing was acknowledged, nothing was proven");
+        assert!(
+            !acknowledged.is_empty(),
+            "{point}: nothing was acknowledged, nothing was proven"
+        );
     }
 }
 
 #[test]
 fn a_failed_flush_ends_the_process_and_loses_nothing() {
     let mut rng = TestRng(seed_from_env("OPTIMUS_KILL_SEED"));
-    for point in ["log.before_sync", "vote.before_sync", "purge.before_sync", "snapshot.before_sync"] {
+    for point in [
+        "log.before_sync",
+        "vote.before_sync",
+        "purge.before_sync",
+        "snapshot.before_sync",
+    ] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let pass = 2 + rng.below(3);
-        let mut writer = Writer::start(program(), dir.path(), rng.next_u64(), None, &format!("{point}=error@{pass}"));
+        let mut writer = Writer::start(
+            program(),
+            dir.path(),
+            rng.next_u64(),
+            None,
+            &format!("{point}=error@{pass}"),
+        );
         let status = writer.wait_exit();
         assert_eq!(status.code(), Some(1), "{point}@{pass}: {status}");
         let acknowledged = writer.kill();
         let ledger = read(program(), dir.path()).unwrap_or_else(|e| panic!("{point}@{pass}: {e}"));
-        assert_eq!(ledger.faults_against(&acknowledged), Vec::<String>::new(), "{point}@{pass}");
+        assert_eq!(
+            ledger.faults_against(&acknowledged),
+            Vec::<String>::new(),
+            "{point}@{pass}"
+        );
     }
 }

@@ -18,7 +18,14 @@ use crate::{CLUSTER_LOCK, LoadRun, rounds, seed};
 
 /// The failpoints that a server passes regularly. Snapshots and purges are left out, since they take ten thousand
 /// entries.
-const FAILPOINTS: [&str; 6] = ["log.before_sync", "log.after_sync", "vote.before_sync", "vote.after_sync", "apply.before", "apply.after"];
+const FAILPOINTS: [&str; 6] = [
+    "log.before_sync",
+    "log.after_sync",
+    "vote.before_sync",
+    "vote.after_sync",
+    "apply.before",
+    "apply.after",
+];
 
 /// Crashes a server just before or after a sync, vote or apply, and restarts it.
 async fn crash_at_failpoint(cluster: &mut Cluster, rng: &mut TestRng) {
@@ -37,7 +44,11 @@ async fn crash_at_failpoint(cluster: &mut Cluster, rng: &mut TestRng) {
         cluster.servers[leader].kill();
         down.push(leader);
     }
-    assert_eq!(cluster.servers[victim].wait_exit(), None, "the server exited instead of being killed at the failpoint");
+    assert_eq!(
+        cluster.servers[victim].wait_exit(),
+        None,
+        "the server exited instead of being killed at the failpoint"
+    );
     cluster.servers[victim].env.clear();
     down.iter().for_each(|n| cluster.start_server(*n));
 }
@@ -70,24 +81,37 @@ async fn kills_of_any_and_of_all_servers_lose_no_acknowledged_write() {
         load_run.load.wait_more(10).await;
     }
     let (history, _) = load_run.verify(&cluster).await;
-    assert!(history.acknowledged() > 100, "only {} writes", history.acknowledged());
+    assert!(
+        history.acknowledged() > 100,
+        "only {} writes",
+        history.acknowledged()
+    );
     cluster.wait_nodes_up(2).await; // agents reconnect automatically
 }
 
 fn deployment(response: &ApiResponse) -> String {
-    response.body["deployments"][0]["id"].as_str().unwrap_or_else(|| panic!("no deployment in {}", response.body)).to_owned()
+    response.body["deployments"][0]["id"]
+        .as_str()
+        .unwrap_or_else(|| panic!("no deployment in {}", response.body))
+        .to_owned()
 }
 
 /// Retries a deploy on one server until it succeeds, and returns the deployment id.
 async fn deploy_with_retries(api: &ApiClient, server: usize, key: &str, body: &Value) -> String {
     let end = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let last = match api.post(server, "/v1/deploy", key, body, Duration::from_secs(10)).await {
+        let last = match api
+            .post(server, "/v1/deploy", key, body, Duration::from_secs(10))
+            .await
+        {
             Ok(response) if response.is_success() => return deployment(&response),
             Ok(response) => format!("{} {}", response.status, response.body),
             Err(error) => format!("{error:#}"),
         };
-        assert!(Instant::now() < end, "server {server} does not deploy: {last}");
+        assert!(
+            Instant::now() < end,
+            "server {server} does not deploy: {last}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -108,23 +132,46 @@ async fn post_retried_across_a_kill_takes_effect_once_with_the_same_response() {
             let api = api.clone();
             let key = key.clone();
             let body = body.clone();
-            async move { api.post(victim, "/v1/deploy", &key, &body, Duration::from_secs(10)).await }
+            async move {
+                api.post(victim, "/v1/deploy", &key, &body, Duration::from_secs(10))
+                    .await
+            }
         });
         // The kill lands before, during or after the handling of the request.
         tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
         cluster.servers[victim].kill();
-        let first = first.await.expect("a request does not panic").ok().filter(ApiResponse::is_success);
+        let first = first
+            .await
+            .expect("a request does not panic")
+            .ok()
+            .filter(ApiResponse::is_success);
         let mut deployment_ids: BTreeSet<String> = first.iter().map(deployment).collect();
         for other in (0..3).filter(|other| *other != victim) {
             deployment_ids.insert(deploy_with_retries(&api, other, &key, &body).await);
         }
         cluster.start_server(victim);
         deployment_ids.insert(deploy_with_retries(&api, victim, &key, &body).await);
-        assert_eq!(deployment_ids.len(), 1, "one idempotency key must create only one deployment");
+        assert_eq!(
+            deployment_ids.len(),
+            1,
+            "one idempotency key must create only one deployment"
+        );
         all.extend(deployment_ids);
     }
-    let listed = cluster.api.get(0, "/v1/deployments?page_size=1000", WAIT_TIMEOUT).await.expect("an answer");
-    assert_eq!((listed.body["items"].as_array().map(Vec::len), all.len() as u64), (Some(rounds as usize), rounds), "{}", listed.body);
+    let listed = cluster
+        .api
+        .get(0, "/v1/deployments?page_size=1000", WAIT_TIMEOUT)
+        .await
+        .expect("an answer");
+    assert_eq!(
+        (
+            listed.body["items"].as_array().map(Vec::len),
+            all.len() as u64
+        ),
+        (Some(rounds as usize), rounds),
+        "{}",
+        listed.body
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,18 +200,34 @@ async fn peer_failure_and_recovery_are_each_logged_once() {
     let victim = (cluster.leader().await + 1) % 3;
     let peer = format!("peer={} ", cluster.server_id(victim).await);
     let others = [(victim + 1) % 3, (victim + 2) % 3];
-    let count_lines = |log: &str, what: &str| log.lines().filter(|line| line.contains(what) && line.contains(&peer)).count();
-    let unresolved_failures = |log: &str| count_lines(log, "server is not responding") - count_lines(log, "server is responding again");
+    let count_lines = |log: &str, what: &str| {
+        log.lines()
+            .filter(|line| line.contains(what) && line.contains(&peer))
+            .count()
+    };
+    let unresolved_failures = |log: &str| {
+        count_lines(log, "server is not responding")
+            - count_lines(log, "server is responding again")
+    };
     cluster.servers[victim].kill();
-    wait_for("its death to be told", || others.into_iter().find(|n| unresolved_failures(&cluster.servers[*n].output()) > 0));
+    wait_for("its death to be told", || {
+        others
+            .into_iter()
+            .find(|n| unresolved_failures(&cluster.servers[*n].output()) > 0)
+    });
     cluster.start_server(victim);
     cluster.wait_voters(3).await;
     let logs = wait_for("its return to be told", || {
         let logs = others.map(|n| cluster.servers[n].output());
-        logs.iter().any(|log| count_lines(log, "server is responding again") > 0).then_some(logs)
+        logs.iter()
+            .any(|log| count_lines(log, "server is responding again") > 0)
+            .then_some(logs)
     });
     for log in logs {
-        assert!(unresolved_failures(&log) <= 1 && !log.contains("openraft::replication"), "{log}");
+        assert!(
+            unresolved_failures(&log) <= 1 && !log.contains("openraft::replication"),
+            "{log}"
+        );
     }
 }
 
@@ -189,17 +252,36 @@ struct FailoverTimes {
 
 impl FailoverTimes {
     fn print(&self) {
-        let Self { quiet, leader_kills: deaths, leader_transfers: hand_overs, recoveries: returns } = self;
+        let Self {
+            quiet,
+            leader_kills: deaths,
+            leader_transfers: hand_overs,
+            recoveries: returns,
+        } = self;
         for (what, times) in [
-            ("gap in acknowledged writes after kill -9 of the leader", deaths),
+            (
+                "gap in acknowledged writes after kill -9 of the leader",
+                deaths,
+            ),
             ("the same when it hands over", hand_overs),
             ("the same while nothing happens", quiet),
             ("a killed server was back after", returns),
         ] {
             let mut times = times.clone();
             times.sort();
-            let at = |percentile: usize| times.get(times.len().saturating_sub(1) * percentile / 100).copied().unwrap_or_default();
-            println!("{what}, {} times: median {:.1?}, 99th hundredth {:.1?}, worst {:.1?}", times.len(), at(50), at(99), at(100));
+            let at = |percentile: usize| {
+                times
+                    .get(times.len().saturating_sub(1) * percentile / 100)
+                    .copied()
+                    .unwrap_or_default()
+            };
+            println!(
+                "{what}, {} times: median {:.1?}, 99th hundredth {:.1?}, worst {:.1?}",
+                times.len(),
+                at(50),
+                at(99),
+                at(100)
+            );
         }
     }
 }
@@ -209,7 +291,12 @@ impl FailoverTimes {
 ///
 /// No agent may lose its lease. This is asserted only in explicit measurement runs, because an agent can stall that
 /// long anyway when other tests share the machine. `link/failover.rs` tests agent failover itself.
-async fn measure_failovers(cluster: &mut Cluster, seed: u64, max_kills: usize, failover_times: &mut FailoverTimes) {
+async fn measure_failovers(
+    cluster: &mut Cluster,
+    seed: u64,
+    max_kills: usize,
+    failover_times: &mut FailoverTimes,
+) {
     let load_run = LoadRun::start(cluster, seed).await;
     let load = &load_run.load;
     let mut quiet = Vec::new();
@@ -241,7 +328,16 @@ async fn measure_failovers(cluster: &mut Cluster, seed: u64, max_kills: usize, f
     }
     for _ in 0..deaths.len() {
         let at = load.now();
-        let response = cluster.api.post(0, "/v1/cluster:transfer-leader", "hand-over", &json!({}), WAIT_TIMEOUT).await;
+        let response = cluster
+            .api
+            .post(
+                0,
+                "/v1/cluster:transfer-leader",
+                "hand-over",
+                &json!({}),
+                WAIT_TIMEOUT,
+            )
+            .await;
         load.wait_more(20).await;
         match response {
             Ok(response) if response.is_success() => hand_overs.push(at..load.now()),
@@ -249,15 +345,30 @@ async fn measure_failovers(cluster: &mut Cluster, seed: u64, max_kills: usize, f
         }
     }
     let (history, events) = load_run.verify(cluster).await;
-    let gaps = |windows: Vec<Range<u64>>| windows.into_iter().map(|window| history.longest_gap(window)).collect::<Vec<_>>();
+    let gaps = |windows: Vec<Range<u64>>| {
+        windows
+            .into_iter()
+            .map(|window| history.longest_gap(window))
+            .collect::<Vec<_>>()
+    };
     failover_times.quiet.extend(gaps(quiet));
     failover_times.leader_kills.extend(gaps(deaths));
     failover_times.leader_transfers.extend(gaps(hand_overs));
     failover_times.print();
     let is_loss = |item: &&Item| matches!(item, Item::Event { body, .. } if body.contains("\"kind\":\"node_down\""));
-    let lost: Vec<&Item> = events.iter().flat_map(|stream| &stream.items).filter(is_loss).collect();
-    println!("leases that agents lost, as all servers tell of them: {}", lost.len());
-    assert!(lost.is_empty() || !is_measured, "an agent lost its lease: {lost:?}");
+    let lost: Vec<&Item> = events
+        .iter()
+        .flat_map(|stream| &stream.items)
+        .filter(is_loss)
+        .collect();
+    println!(
+        "leases that agents lost, as all servers tell of them: {}",
+        lost.len()
+    );
+    assert!(
+        lost.is_empty() || !is_measured,
+        "an agent lost its lease: {lost:?}"
+    );
     cluster.wait_nodes_up(AGENTS).await;
 }
 
@@ -273,12 +384,19 @@ async fn the_gap_after_a_leaders_death_is_measured() {
     let trials = rounds(TRIALS, 3) as usize;
     let mut failover_times = FailoverTimes::default();
     let mut cluster = loop {
-        let mut cluster = Cluster::in_namespaces(rounds("OPTIMUS_GAP_SERVERS", 3) as usize, AGENTS).await;
+        let mut cluster =
+            Cluster::in_namespaces(rounds("OPTIMUS_GAP_SERVERS", 3) as usize, AGENTS).await;
         for _ in 0..AGENTS {
             cluster.add_agent().await;
         }
         let remaining = trials - failover_times.leader_kills.len();
-        measure_failovers(&mut cluster, seed.wrapping_add(remaining as u64), remaining, &mut failover_times).await;
+        measure_failovers(
+            &mut cluster,
+            seed.wrapping_add(remaining as u64),
+            remaining,
+            &mut failover_times,
+        )
+        .await;
         if failover_times.leader_kills.len() >= trials {
             break cluster;
         }

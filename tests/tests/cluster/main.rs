@@ -80,7 +80,10 @@ impl LoadRun {
             panic!("events: {fault}");
         }
         let events: usize = streams.iter().map(|s| s.items.len()).sum();
-        assert!(events > 0, "no events were received, so the stream check proves nothing");
+        assert!(
+            events > 0,
+            "no events were received, so the stream check proves nothing"
+        );
         println!(
             "{:.1?} of load: {} writes acknowledged, {} of unknown outcome, {} reads, {events} events on {} streams",
             self.began.elapsed(),

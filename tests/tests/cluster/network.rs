@@ -18,7 +18,10 @@ for _ in range(5):
     try: s.recv(9); sys.exit(0)
     except OSError: pass
 sys.exit(1)";
-    ping.args(["-c", code, &network.address(to).to_string()]).status().expect("python3 runs").success()
+    ping.args(["-c", code, &network.address(to).to_string()])
+        .status()
+        .expect("python3 runs")
+        .success()
 }
 
 struct Echo(std::process::Child);
@@ -30,9 +33,14 @@ s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.bind(('0.0.0.0',7)); print(
 while True:
     d,a=s.recvfrom(9); s.sendto(d,a)";
         let mut command = network.command(host, Path::new("python3"));
-        let mut child = command.args(["-c", code]).stdout(Stdio::piped()).spawn().expect("python3 runs");
+        let mut child = command
+            .args(["-c", code])
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("python3 runs");
         let mut ready = [0; 5];
-        std::io::Read::read_exact(child.stdout.as_mut().expect("a pipe"), &mut ready).expect("the echo is ready");
+        std::io::Read::read_exact(child.stdout.as_mut().expect("a pipe"), &mut ready)
+            .expect("the echo is ready");
         Self(child)
     }
 }
@@ -52,16 +60,28 @@ fn hosts_reach_each_other_and_cuts_are_one_way_or_both() {
     assert!(reaches(&network, 0, 1) && reaches(&network, 1, 0) && reaches(&network, 2, 0));
     // A round trip needs both directions, so a one-way cut breaks both. `arrives` shows that the cut is one-way.
     network.cut(0, 1).expect("a rule");
-    assert!(!reaches(&network, 0, 1) && !reaches(&network, 1, 0) && reaches(&network, 0, 2) && reaches(&network, 2, 1));
-    assert!(arrives(&network, 1, 0) && !arrives(&network, 0, 1), "only one way is cut");
+    assert!(
+        !reaches(&network, 0, 1)
+            && !reaches(&network, 1, 0)
+            && reaches(&network, 0, 2)
+            && reaches(&network, 2, 1)
+    );
+    assert!(
+        arrives(&network, 1, 0) && !arrives(&network, 0, 1),
+        "only one way is cut"
+    );
     network.heal().expect("rules");
     network.isolate(2).expect("rules");
     assert!(reaches(&network, 0, 1) && !reaches(&network, 0, 2) && !reaches(&network, 2, 1));
     // This process can always reach every host.
-    let own = std::net::UdpSocket::bind(SocketAddr::new(network.client().into(), 0)).expect("a socket in the network");
-    own.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
-    own.send_to(b"x", SocketAddr::new(network.address(2).into(), 7)).expect("sent");
-    own.recv(&mut [0; 9]).expect("an isolated host answers this process");
+    let own = std::net::UdpSocket::bind(SocketAddr::new(network.client().into(), 0))
+        .expect("a socket in the network");
+    own.set_read_timeout(Some(Duration::from_secs(5)))
+        .expect("a timeout");
+    own.send_to(b"x", SocketAddr::new(network.address(2).into(), 7))
+        .expect("sent");
+    own.recv(&mut [0; 9])
+        .expect("an isolated host answers this process");
     network.heal().expect("rules");
     network.set_packet_loss(1.0).expect("rules");
     assert!(!reaches(&network, 0, 1));
@@ -75,12 +95,20 @@ fn arrives(network: &Network, from: usize, to: usize) -> bool {
 s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.bind(('0.0.0.0',9)); print('ready',flush=True)
 s.recv(9)";
     let mut receiver = network.command(to, Path::new("python3"));
-    let mut receiver = receiver.args(["-c", code]).stdout(Stdio::piped()).spawn().expect("python3 runs");
-    std::io::Read::read_exact(receiver.stdout.as_mut().expect("a pipe"), &mut [0; 5]).expect("the receiver is ready");
+    let mut receiver = receiver
+        .args(["-c", code])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("python3 runs");
+    std::io::Read::read_exact(receiver.stdout.as_mut().expect("a pipe"), &mut [0; 5])
+        .expect("the receiver is ready");
     let send = "import socket,sys
 s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM)
 for _ in range(5): s.sendto(b'x',(sys.argv[1],9))";
-    let sent = network.command(from, Path::new("python3")).args(["-c", send, &network.address(to).to_string()]).status();
+    let sent = network
+        .command(from, Path::new("python3"))
+        .args(["-c", send, &network.address(to).to_string()])
+        .status();
     assert!(sent.expect("python3 runs").success());
     // Start the timeout after sending, so that the sender's startup time does not count.
     let end = Instant::now() + Duration::from_secs(5);
@@ -90,14 +118,19 @@ for _ in range(5): s.sendto(b'x',(sys.argv[1],9))";
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    receiver.kill().and_then(|()| receiver.wait()).expect("the waiting receiver must be killable");
+    receiver
+        .kill()
+        .and_then(|()| receiver.wait())
+        .expect("the waiting receiver must be killable");
     false
 }
 
 #[test]
 fn namespaces_of_dead_processes_are_removed() {
     // Get the pid of a process that has exited.
-    let mut child = std::process::Command::new("true").spawn().expect("a process");
+    let mut child = std::process::Command::new("true")
+        .spawn()
+        .expect("a process");
     let pid = child.id();
     child.wait().expect("the process must exit");
     let name = format!("opx{pid:x}zn0");

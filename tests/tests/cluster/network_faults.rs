@@ -32,17 +32,35 @@ async fn delay_duplication_reordering_and_one_way_silence_are_survived() {
     let mut rng = TestRng(seed);
     let cluster = Cluster::behind_proxies(3, seed).await;
     let load_run = LoadRun::start(&cluster, seed).await;
-    let counts = || cluster.proxies().iter().map(|p| p.counts(Direction::ToServer)).collect::<Vec<_>>();
+    let counts = || {
+        cluster
+            .proxies()
+            .iter()
+            .map(|p| p.counts(Direction::ToServer))
+            .collect::<Vec<_>>()
+    };
     let min_rounds = rounds("OPTIMUS_CLUSTER_ROUNDS", 3);
     let mut round = 0;
-    while round < min_rounds || !counts().iter().all(|c| c.lost > 0 && c.duplicated > 0 && c.reordered > 0) {
-        assert!(round < min_rounds + MORE_ROUNDS, "not every kind of fault was injected, so the test proves nothing: {:?}", counts());
+    while round < min_rounds
+        || !counts()
+            .iter()
+            .all(|c| c.lost > 0 && c.duplicated > 0 && c.reordered > 0)
+    {
+        assert!(
+            round < min_rounds + MORE_ROUNDS,
+            "not every kind of fault was injected, so the test proves nothing: {:?}",
+            counts()
+        );
         for proxy in cluster.proxies() {
             proxy.set(Direction::ToServer, random_faults(&mut rng));
             proxy.set(Direction::FromServer, random_faults(&mut rng));
         }
         let silent = rng.below(3) as usize;
-        let direction = if rng.below(2) == 0 { Direction::ToServer } else { Direction::FromServer };
+        let direction = if rng.below(2) == 0 {
+            Direction::ToServer
+        } else {
+            Direction::FromServer
+        };
         if round % 2 == 1 {
             println!("round {round}: nothing passes the proxy of server {silent} {direction:?}");
             cluster.proxies()[silent].set(direction, Faults::blackhole());
@@ -61,7 +79,10 @@ async fn servers_with_200ms_round_trip_elect_a_leader_and_commit() {
     let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("far");
     let cluster = Cluster::behind_proxies(3, seed).await;
-    let far = Faults { delay: Duration::from_millis(100), ..Faults::default() };
+    let far = Faults {
+        delay: Duration::from_millis(100),
+        ..Faults::default()
+    };
     for proxy in cluster.proxies() {
         proxy.set(Direction::ToServer, far);
         proxy.set(Direction::FromServer, far);
@@ -78,14 +99,20 @@ async fn servers_with_200ms_round_trip_elect_a_leader_and_commit() {
 }
 
 /// Debian's paths of libfaketime, which fakes the wall clock.
-const FAKETIME: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1", "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1"];
+const FAKETIME: [&str; 2] = [
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
+];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clocks_that_jump_lose_nothing() {
     let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("clocks");
     let mut rng = TestRng(seed);
-    let library = FAKETIME.iter().find(|path| std::path::Path::new(path).exists()).expect("libfaketime is installed by scripts/setup");
+    let library = FAKETIME
+        .iter()
+        .find(|path| std::path::Path::new(path).exists())
+        .expect("libfaketime is installed by scripts/setup");
     let mut cluster = Cluster::in_namespaces(3, 0).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let offset = |n: usize| dir.path().join(format!("offset-{n}"));
@@ -106,24 +133,39 @@ async fn clocks_that_jump_lose_nothing() {
     }
     let load_run = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 4) {
-        let server = if round % 2 == 0 { cluster.leader().await } else { rng.below(3) as usize };
+        let server = if round % 2 == 0 {
+            cluster.leader().await
+        } else {
+            rng.below(3) as usize
+        };
         let jump = rng.pick(&["+3600s", "-3600s", "+86400s", "-86400s", "+20s", "+0s"]);
         println!("round {round}: the clock of server {server} jumps to {jump}");
         // Replace the file atomically, since a partly written number would be a different offset.
         let temp_file = dir.path().join("beside");
-        std::fs::write(&temp_file, jump).and_then(|()| std::fs::rename(&temp_file, offset(server))).expect("a file");
+        std::fs::write(&temp_file, jump)
+            .and_then(|()| std::fs::rename(&temp_file, offset(server)))
+            .expect("a file");
         load_run.load.wait_more(30).await;
         let expected_offset: i64 = jump.trim_end_matches('s').parse().expect("seconds");
         // Check the jump against the server's log timestamps, which follow it after a short delay.
         let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             let log = cluster.servers[server].output();
-            let logged_at = log.lines().rev().find_map(|line| line.split_whitespace().next()?.parse::<jiff::Timestamp>().ok());
-            let ahead = logged_at.expect("a time in the log").as_second() - jiff::Timestamp::now().as_second();
+            let logged_at = log.lines().rev().find_map(|line| {
+                line.split_whitespace()
+                    .next()?
+                    .parse::<jiff::Timestamp>()
+                    .ok()
+            });
+            let ahead = logged_at.expect("a time in the log").as_second()
+                - jiff::Timestamp::now().as_second();
             if (ahead - expected_offset).abs() < 15 {
                 break;
             }
-            assert!(Instant::now() < end, "the clock of server {server} is {ahead} s ahead, not {expected_offset}: nothing was proven");
+            assert!(
+                Instant::now() < end,
+                "the clock of server {server} is {ahead} s ahead, not {expected_offset}: nothing was proven"
+            );
             load_run.load.wait_more(1).await;
         }
     }

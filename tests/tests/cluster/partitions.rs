@@ -16,14 +16,21 @@ async fn partitioned_leader_never_serves_requests_alone() {
     let load_run = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 3) {
         let leader = cluster.leader().await;
-        let victim = if rng.below(3) > 0 { leader } else { rng.below(3) as usize };
+        let victim = if rng.below(3) > 0 {
+            leader
+        } else {
+            rng.below(3) as usize
+        };
         let network = cluster.network();
         let fault = match round % 3 {
             0 => network.isolate(victim).map(|()| "is cut off"),
             1 => network.drop_outgoing(victim).map(|()| "is not heard"),
             _ => network.drop_incoming(victim).map(|()| "hears nobody"),
         };
-        println!("round {round}: server {victim} (leader {leader}) {}", fault.expect("rules"));
+        println!(
+            "round {round}: server {victim} (leader {leader}) {}",
+            fault.expect("rules")
+        );
         // The majority continues. The partitioned server rejects clients, which then try the others.
         load_run.load.wait_more(20 + rng.below(40)).await;
         network.heal().expect("rules");
@@ -40,10 +47,17 @@ async fn five_percent_packet_loss_only_adds_latency() {
     cluster.add_agent().await;
     let load_run = LoadRun::start(&cluster, seed).await;
     cluster.network().set_packet_loss(0.05).expect("rules");
-    load_run.load.wait_more(rounds("OPTIMUS_CLUSTER_ROUNDS", 10) * 20).await;
+    load_run
+        .load
+        .wait_more(rounds("OPTIMUS_CLUSTER_ROUNDS", 10) * 20)
+        .await;
     cluster.network().heal().expect("rules");
     load_run.verify(&cluster).await;
-    assert_eq!(cluster.nodes_up().await, Some(1), "the agent kept its lease");
+    assert_eq!(
+        cluster.nodes_up().await,
+        Some(1),
+        "the agent kept its lease"
+    );
 }
 
 /// Number of times a server is partitioned to provoke stale reads.
@@ -69,7 +83,11 @@ async fn stale_reads_from_a_partitioned_server_are_detected() {
     match optimus_tests::linearizability::check(&history.ops) {
         Err(violation @ Violation::NotLinearizable { .. }) => println!("{violation}"),
         other => {
-            panic!("the checker found no violation in {} writes and {} stale reads: {other:?}", history.acknowledged(), history.reads())
+            panic!(
+                "the checker found no violation in {} writes and {} stale reads: {other:?}",
+                history.acknowledged(),
+                history.reads()
+            )
         }
     }
 }

@@ -31,15 +31,39 @@ enum CutTrigger {
 /// Every sixth cut hits a random moment. Each of the others targets one kind of operation.
 fn plan(n: u64, rng: &mut TestRng) -> CutTrigger {
     match n % 6 {
-        0 => CutTrigger::Acknowledged(1 + rng.below(2500) as usize, Duration::from_micros(rng.below(5000))),
-        1 => CutTrigger::Point(rng.pick(&["log.before_sync", "log.after_sync"]), 20 + rng.below(500)),
-        2 => CutTrigger::Point(rng.pick(&["vote.before_sync", "vote.after_sync"]), 2 + rng.below(4)),
+        0 => CutTrigger::Acknowledged(
+            1 + rng.below(2500) as usize,
+            Duration::from_micros(rng.below(5000)),
+        ),
+        1 => CutTrigger::Point(
+            rng.pick(&["log.before_sync", "log.after_sync"]),
+            20 + rng.below(500),
+        ),
+        2 => CutTrigger::Point(
+            rng.pick(&["vote.before_sync", "vote.after_sync"]),
+            2 + rng.below(4),
+        ),
         3 => {
-            let points = ["snapshot.before_sync", "snapshot.before_rename", "snapshot.after_rename", "snapshot.durable"];
+            let points = [
+                "snapshot.before_sync",
+                "snapshot.before_rename",
+                "snapshot.after_rename",
+                "snapshot.durable",
+            ];
             CutTrigger::Point(rng.pick(&points), 1 + rng.below(10))
         }
-        4 => CutTrigger::Point(rng.pick(&["compact.before_rename", "compact.after_rename", "compact.durable"]), 1),
-        _ => CutTrigger::Point(rng.pick(&["purge.before_sync", "purge.after_sync"]), 1 + rng.below(15)),
+        4 => CutTrigger::Point(
+            rng.pick(&[
+                "compact.before_rename",
+                "compact.after_rename",
+                "compact.durable",
+            ]),
+            1,
+        ),
+        _ => CutTrigger::Point(
+            rng.pick(&["purge.before_sync", "purge.after_sync"]),
+            1 + rng.below(15),
+        ),
     }
 }
 
@@ -52,7 +76,13 @@ fn cut(seed: u64, when: &CutTrigger, syncs: Option<u64>) -> (usize, Result<usize
         CutTrigger::Acknowledged(..) => String::new(),
         CutTrigger::Point(point, pass) => format!("{point}=stop@{pass}"),
     };
-    let mut writer = Writer::start(program, &image.path().join("raft"), seed, syncs, &failpoints);
+    let mut writer = Writer::start(
+        program,
+        &image.path().join("raft"),
+        seed,
+        syncs,
+        &failpoints,
+    );
     match when {
         CutTrigger::Acknowledged(n, moment) => {
             writer.wait_acknowledged(*n);
@@ -85,10 +115,16 @@ fn power_loss_loses_no_acknowledged_write() {
         let when = plan(n, &mut rng);
         let (acknowledged, verdict) = cut(rng.next_u64(), &when, None);
         println!("cut {n}: {when:?}, {acknowledged} acknowledged, recovered {verdict:?}");
-        assert!(verdict.is_ok(), "cut {n} of OPTIMUS_POWER_SEED={seed}, {when:?}: {verdict:?}");
+        assert!(
+            verdict.is_ok(),
+            "cut {n} of OPTIMUS_POWER_SEED={seed}, {when:?}: {verdict:?}"
+        );
         total += acknowledged;
     }
-    assert!(total > 50 * cuts as usize, "only {total} writes were acknowledged in {cuts} cuts: nothing was proven");
+    assert!(
+        total > 50 * cuts as usize,
+        "only {total} writes were acknowledged in {cuts} cuts: nothing was proven"
+    );
 }
 
 /// Proves that the test above can fail.
@@ -103,7 +139,10 @@ fn disk_that_ignores_syncs_loses_writes() {
             verdict.is_err()
         })
         .count();
-    assert!(lost > 0, "three power cuts on a disk that does not sync lost nothing, so the harness cannot detect loss");
+    assert!(
+        lost > 0,
+        "three power cuts on a disk that does not sync lost nothing, so the harness cannot detect loss"
+    );
 }
 
 /// An agent's metrics history may lose data, but must never block the agent. After any power cut it opens, accepts new
@@ -116,7 +155,11 @@ fn metrics_history_reopens_after_power_loss_without_wrong_values() {
     let mut rng = TestRng(seed);
     let image = LoopImage::new().expect("a loop image");
     let open_history = |image: &LoopImage, now| {
-        let config = HistoryConfig { dir: image.path().join("metrics"), keep: Span::secs(4 * 3600), bytes_max: Bytes::mib(64) };
+        let config = HistoryConfig {
+            dir: image.path().join("metrics"),
+            keep: Span::secs(4 * 3600),
+            bytes_max: Bytes::mib(64),
+        };
         History::open(config, now).expect("the history must open")
     };
     let at = |second: u64| Timestamp(1_800_000_000_000) + Span::secs(second);
@@ -141,13 +184,34 @@ fn metrics_history_reopens_after_power_loss_without_wrong_values() {
         let mut history = open_history(&after, at(now));
         history.append(Subject::Host, row(now));
         let from = now.saturating_sub(1800);
-        let query = Query { subject: Subject::Host, metrics: vec![Metric::Cpu], from: at(from), to: at(now + 1), step: Span::secs(1) };
-        let points = history.query(&query).expect("few enough points").swap_remove(0);
-        let wrong = points.iter().zip(from..).find(|(point, second)| point.is_some_and(|point| point.mean != second % 200));
-        assert!(wrong.is_none() && points.last().is_some_and(Option::is_some), "cut {cut}, seed {seed}: {wrong:?}");
+        let query = Query {
+            subject: Subject::Host,
+            metrics: vec![Metric::Cpu],
+            from: at(from),
+            to: at(now + 1),
+            step: Span::secs(1),
+        };
+        let points = history
+            .query(&query)
+            .expect("few enough points")
+            .swap_remove(0);
+        let wrong = points
+            .iter()
+            .zip(from..)
+            .find(|(point, second)| point.is_some_and(|point| point.mean != second % 200));
+        assert!(
+            wrong.is_none() && points.last().is_some_and(Option::is_some),
+            "cut {cut}, seed {seed}: {wrong:?}"
+        );
         let recovered = points.iter().flatten().count() - 1;
-        println!("cut {cut}: {recovered} of the last {} seconds are known", points.len() - 1);
+        println!(
+            "cut {cut}: {recovered} of the last {} seconds are known",
+            points.len() - 1
+        );
         found += recovered;
     }
-    assert!(found > 0, "no saved sample was recovered, so the test proves nothing");
+    assert!(
+        found > 0,
+        "no saved sample was recovered, so the test proves nothing"
+    );
 }

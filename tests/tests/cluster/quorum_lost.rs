@@ -16,15 +16,28 @@ async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_serve
     let mut cluster = Cluster::in_namespaces(3, 1).await;
     cluster.add_agent().await;
     let project = tempfile::tempdir().expect("a directory");
-    std::fs::write(project.path().join("optimus.toml"), "name = \"sleeper\"\nrun = \"sleep 1000\"\n").expect("a project file");
+    std::fs::write(
+        project.path().join("optimus.toml"),
+        "name = \"sleeper\"\nrun = \"sleep 1000\"\n",
+    )
+    .expect("a project file");
     // The replica never starts, because a namespace has no cgroups. Only the desired state matters here.
-    cluster.cli(0, &["deploy", "--no-wait", &project.path().display().to_string()]).expect(0);
+    cluster
+        .cli(
+            0,
+            &["deploy", "--no-wait", &project.path().display().to_string()],
+        )
+        .expect(0);
     let data = cluster.servers[0].data().display().to_string();
 
     // With one of three servers down there is still a quorum, so recovery from its store is refused.
     cluster.servers[0].stop();
     let refused = cluster.cli(0, &["cluster", "recover", "--data-dir", &data, "--yes"]);
-    assert!(refused.code != 0 && refused.stderr.contains("majority"), "{}", refused.all());
+    assert!(
+        refused.code != 0 && refused.stderr.contains("majority"),
+        "{}",
+        refused.all()
+    );
     cluster.start_server(0);
     cluster.wait_ready(0).await;
     cluster.wait_voters(3).await;
@@ -34,27 +47,59 @@ async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_serve
     }
     for args in [["status"].as_slice(), &["ps"], &["nodes"]] {
         let out = cluster.cli(0, args).expect(0);
-        let shown = if args == ["nodes"] { "host-0" } else { "sleeper" };
-        assert!(out.stdout.contains(shown) && out.stderr.contains("the cluster has no leader"), "{}", out.all());
+        let shown = if args == ["nodes"] {
+            "host-0"
+        } else {
+            "sleeper"
+        };
+        assert!(
+            out.stdout.contains(shown) && out.stderr.contains("the cluster has no leader"),
+            "{}",
+            out.all()
+        );
     }
     let out = cluster.cli(0, &["cluster"]).expect(0);
-    assert!(out.stdout.contains("no leader") && out.stdout.matches("unreachable").count() == 2, "{}", out.all());
-    assert!(out.stderr.contains("no quorum: 1 of 3") && out.stderr.contains("optimus cluster recover"), "{}", out.all());
+    assert!(
+        out.stdout.contains("no leader") && out.stdout.matches("unreachable").count() == 2,
+        "{}",
+        out.all()
+    );
+    assert!(
+        out.stderr.contains("no quorum: 1 of 3") && out.stderr.contains("optimus cluster recover"),
+        "{}",
+        out.all()
+    );
     let seen = cluster.cli(0, &["cluster", "--json"]).expect(0).json();
     assert_eq!(seen["leader"], json!(null), "{seen}");
     // Those commands ran as root on the server's host. Remote clients never get possibly stale state, whatever their
     // credentials.
     let started = std::time::Instant::now();
-    while cluster.api.get(0, "/v1/cluster", REQUEST_TIMEOUT).await.expect("an answer").status != 503 {
-        assert!(started.elapsed() < REQUEST_TIMEOUT, "still served from an old state");
+    while cluster
+        .api
+        .get(0, "/v1/cluster", REQUEST_TIMEOUT)
+        .await
+        .expect("an answer")
+        .status
+        != 503
+    {
+        assert!(
+            started.elapsed() < REQUEST_TIMEOUT,
+            "still served from an old state"
+        );
     }
 
     cluster.servers[0].stop();
-    cluster.cli(0, &["cluster", "recover", "--data-dir", &data, "--yes"]).expect(0);
+    cluster
+        .cli(0, &["cluster", "recover", "--data-dir", &data, "--yes"])
+        .expect(0);
     cluster.start_server(0);
     cluster.wait_ready(0).await;
     let out = cluster.cli(0, &["ps"]).expect(0);
-    assert!(out.stdout.contains("sleeper") && !out.stderr.contains("the cluster has no leader"), "{}", out.all());
+    assert!(
+        out.stdout.contains("sleeper") && !out.stderr.contains("the cluster has no leader"),
+        "{}",
+        out.all()
+    );
     for rejoining in [1, 2] {
         cluster.wipe_server(rejoining);
         cluster.join_server(rejoining).await;

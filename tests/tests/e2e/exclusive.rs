@@ -26,19 +26,47 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     sandbox.server();
     let first_port = sandbox.workload_ports;
     let agents = [
-        ("one", sandbox.another_agent("one", 1, &format!("{first_port}-{}", first_port + 49))),
-        ("two", sandbox.another_agent("two", 2, &format!("{}-{}", first_port + 50, first_port + 99))),
+        (
+            "one",
+            sandbox.another_agent("one", 1, &format!("{first_port}-{}", first_port + 49)),
+        ),
+        (
+            "two",
+            sandbox.another_agent(
+                "two",
+                2,
+                &format!("{}-{}", first_port + 50, first_port + 99),
+            ),
+        ),
     ];
     let log = sandbox.path("written");
     // The replica ignores SIGTERM, so only its runner can end it.
-    let run = format!("trap '' TERM; while :; do echo $(date +%s%N) $OPTIMUS_NODE >> {}; sleep 0.02; done", log.display());
-    let file = format!("name = \"db\"\nexclusive = true\nmemory = \"32M\"\nstop = {{ grace = \"1s\" }}\nrun = {run:?}\n");
-    let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
+    let run = format!(
+        "trap '' TERM; while :; do echo $(date +%s%N) $OPTIMUS_NODE >> {}; sleep 0.02; done",
+        log.display()
+    );
+    let file = format!(
+        "name = \"db\"\nexclusive = true\nmemory = \"32M\"\nstop = {{ grace = \"1s\" }}\nrun = {run:?}\n"
+    );
+    let dir = sandbox
+        .project("db", &[("optimus.toml", &file)])
+        .display()
+        .to_string();
     let deploy = |sandbox: &Sandbox| (sandbox.run(&["deploy", &dir]).code == 0).then_some(());
     wait_for("the cluster takes it", || deploy(&sandbox));
-    let holder = |sandbox: &Sandbox| sandbox.ready_replicas("db", 1)[0]["node_name"].as_str().unwrap().to_owned();
+    let holder = |sandbox: &Sandbox| {
+        sandbox.ready_replicas("db", 1)[0]["node_name"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let wait_for_new_writer = |from: &str| {
-        wait_for("another one writes", || writer_sequence(&log).last().filter(|last| *last != from).cloned());
+        wait_for("another one writes", || {
+            writer_sequence(&log)
+                .last()
+                .filter(|last| *last != from)
+                .cloned()
+        });
     };
 
     // Freeze the agent, so that it cannot notice its lease expiring.
@@ -47,13 +75,18 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     let pid = pid_of(&sandbox.replicas("db")[0]);
     sandbox.process(stopped).signal(libc::SIGSTOP);
     wait_for_new_writer(&first);
-    assert!(!alive(pid), "the runner must kill the replica without its agent");
+    assert!(
+        !alive(pid),
+        "the runner must kill the replica without its agent"
+    );
     sandbox.process(stopped).signal(libc::SIGCONT);
     let second = holder(&sandbox);
     assert_ne!(first, second);
     let both_up = |sandbox: &Sandbox| {
         wait_for("both nodes are up", || {
-            let nodes = sandbox.run(&["nodes", "--json"]).json()["items"].as_array().cloned()?;
+            let nodes = sandbox.run(&["nodes", "--json"]).json()["items"]
+                .as_array()
+                .cloned()?;
             nodes.iter().all(|node| node["phase"] == "up").then_some(())
         });
     };
@@ -79,5 +112,9 @@ fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_s
     let killed = agents.iter().find(|(name, _)| *name == first).unwrap().1;
     sandbox.process(killed).kill();
     wait_for_new_writer(&first);
-    assert_eq!(writer_sequence(&log), [first.clone(), second.clone(), first, second], "writers must never overlap");
+    assert_eq!(
+        writer_sequence(&log),
+        [first.clone(), second.clone(), first, second],
+        "writers must never overlap"
+    );
 }

@@ -65,7 +65,10 @@ struct Target {
 /// Reads the server's own CLI context by name. It is marked as the current context only after the server already
 /// responds.
 fn context(sandbox: &Sandbox) -> serde_json::Value {
-    serde_json::from_str(&fs::read_to_string(sandbox.path("config/optimus/contexts/server.json")).unwrap()).unwrap()
+    serde_json::from_str(
+        &fs::read_to_string(sandbox.path("config/optimus/contexts/server.json")).unwrap(),
+    )
+    .unwrap()
 }
 
 impl Target {
@@ -74,19 +77,32 @@ impl Target {
         let context = context(sandbox);
         let mut roots = rustls::RootCertStore::empty();
         let pem = context["ca_pem"].as_str().unwrap();
-        roots.add(rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Target { api: sandbox.api_port, quic: sandbox.agent_port, tls: Arc::new(tls), token: context["token"].as_str().unwrap().to_owned() }
+        roots
+            .add(rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())
+            .unwrap();
+        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(
+            rustls::crypto::ring::default_provider(),
+        ))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+        Target {
+            api: sandbox.api_port,
+            quic: sandbox.agent_port,
+            tls: Arc::new(tls),
+            token: context["token"].as_str().unwrap().to_owned(),
+        }
     }
 
     /// Sends raw bytes to the TLS port.
     fn raw_tcp(&self, bytes: &[u8]) {
-        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.api)) else { return };
-        stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.api)) else {
+            return;
+        };
+        stream
+            .set_read_timeout(Some(Duration::from_millis(200)))
+            .unwrap();
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(std::net::Shutdown::Write);
         let _ = stream.read(&mut [0u8; 256]);
@@ -98,9 +114,13 @@ impl Target {
     }
 
     fn send_tls_over(&self, tcp: TcpStream, bytes: &[u8]) -> Vec<u8> {
-        tcp.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+        tcp.set_read_timeout(Some(Duration::from_millis(300)))
+            .unwrap();
         let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
-        let mut stream = rustls::StreamOwned::new(rustls::ClientConnection::new(self.tls.clone(), name).unwrap(), tcp);
+        let mut stream = rustls::StreamOwned::new(
+            rustls::ClientConnection::new(self.tls.clone(), name).unwrap(),
+            tcp,
+        );
         let _ = stream.write_all(bytes);
         let mut response = Vec::new();
         let mut buffer = [0u8; 4096];
@@ -132,7 +152,11 @@ impl Target {
         let seeds = [
             self.request("POST", "/v1/deploy", spec),
             self.request("GET", "/v1/workloads?page_size=10&page_token=abc", ""),
-            self.request("POST", "/v1/projects/a/envs/b/workloads/c:scale", r#"{"copies":2}"#),
+            self.request(
+                "POST",
+                "/v1/projects/a/envs/b/workloads/c:scale",
+                r#"{"copies":2}"#,
+            ),
             self.request("GET", "/v1/events?since=0", ""),
             self.request("POST", "/v1/join-tokens", r#"{"ttl":"5s","uses":1}"#),
         ];
@@ -147,7 +171,11 @@ impl Target {
             let mutant = random.mutate(&seeds[n as usize % seeds.len()]);
             let response = self.send_tls(&mutant);
             let text = String::from_utf8_lossy(&response);
-            assert!(!text.starts_with("HTTP/1.1 500"), "{}\n{text}", String::from_utf8_lossy(&mutant));
+            assert!(
+                !text.starts_with("HTTP/1.1 500"),
+                "{}\n{text}",
+                String::from_utf8_lossy(&mutant)
+            );
             for _ in 0..4 {
                 let _ = udp.send(&noise);
                 // A QUIC long header with a supported version: an Initial packet full of noise.
@@ -161,7 +189,13 @@ impl Target {
 
 fn rss_kib(pid: u32) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap().trim().trim_end_matches(" kB").parse().unwrap()
+    text.lines()
+        .find_map(|l| l.strip_prefix("VmRSS:"))
+        .unwrap()
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .unwrap()
 }
 
 #[test]
@@ -189,11 +223,17 @@ fn garbage_on_the_ports_is_rejected_without_memory_growth() {
 
 /// Connects from another loopback address.
 fn connect_from(source: [u8; 4], port: u16) -> TcpStream {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let stream = runtime.block_on(async {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from((source, 0))).unwrap();
-        socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await.unwrap()
+        socket
+            .connect(SocketAddr::from(([127, 0, 0, 1], port)))
+            .await
+            .unwrap()
     });
     let stream = stream.into_std().unwrap();
     stream.set_nonblocking(false).unwrap();
@@ -210,7 +250,10 @@ fn connections_are_limited_per_address() {
     let is_served = |connect: &dyn Fn() -> TcpStream| {
         let began = Instant::now();
         // Give up before the silent connections hit the handshake timeout.
-        while !target.send_tls_over(connect(), &request).starts_with(b"HTTP/1.1 200") {
+        while !target
+            .send_tls_over(connect(), &request)
+            .starts_with(b"HTTP/1.1 200")
+        {
             if began.elapsed() > HANDSHAKE_TIMEOUT / 2 {
                 return false;
             }
@@ -218,7 +261,9 @@ fn connections_are_limited_per_address() {
         true
     };
     let connect_local = || TcpStream::connect(("127.0.0.1", target.api)).unwrap();
-    let held: Vec<TcpStream> = (0..CONNECTIONS_PER_ADDRESS).map(|_| connect_local()).collect();
+    let held: Vec<TcpStream> = (0..CONNECTIONS_PER_ADDRESS)
+        .map(|_| connect_local())
+        .collect();
     let mut extra = connect_local();
     extra.set_read_timeout(Some(HANDSHAKE_TIMEOUT / 2)).unwrap();
     let closed = match extra.read(&mut [0]) {
@@ -226,7 +271,13 @@ fn connections_are_limited_per_address() {
         Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
     };
     assert!(closed, "a connection over the limit must be closed");
-    assert!(is_served(&|| connect_from([127, 0, 0, 2], target.api)), "another address must still be served");
+    assert!(
+        is_served(&|| connect_from([127, 0, 0, 2], target.api)),
+        "another address must still be served"
+    );
     drop(held);
-    assert!(is_served(&connect_local), "closed connections must free their slots");
+    assert!(
+        is_served(&connect_local),
+        "closed connections must free their slots"
+    );
 }

@@ -38,7 +38,10 @@ fn cluster(engine: &Engine, ports: u16) -> Sandbox {
 
 /// Returns the node configuration that selects [`NEW_DOCKERD`].
 fn buildkit_config() -> String {
-    assert!(Path::new(NEW_DOCKERD).exists(), "{NEW_DOCKERD} is missing; run scripts/setup languages to install it");
+    assert!(
+        Path::new(NEW_DOCKERD).exists(),
+        "{NEW_DOCKERD} is missing; run scripts/setup languages to install it"
+    );
     format!("[build]\ndockerd = {NEW_DOCKERD:?}\n")
 }
 
@@ -51,14 +54,19 @@ fn cluster_with_config(engine: &Engine, ports: u16, config: &str) -> Sandbox {
     start_agent(&mut sandbox, engine, ports);
     wait_for("the node to know its engine", || {
         let nodes = sandbox.run(&["nodes", "--json"]).json();
-        nodes["items"][0]["attributes"].as_object()?.keys().any(|key| key.contains("docker")).then_some(())
+        nodes["items"][0]["attributes"]
+            .as_object()?
+            .keys()
+            .any(|key| key.contains("docker"))
+            .then_some(())
     });
     sandbox
 }
 
 /// Deploys a directory whose image serves HTTP on port 8080. `settings` are further lines of its project file.
 fn deploy_image(sandbox: &Sandbox, name: &str, settings: &str, files: &[(&str, &str)]) {
-    let file = format!("name = \"{name}\"\nport = \"auto\"\ncontainer.ports.http = 8080\n{settings}\n");
+    let file =
+        format!("name = \"{name}\"\nport = \"auto\"\ncontainer.ports.http = 8080\n{settings}\n");
     let dir = sandbox.project(name, &[files, &[("optimus.toml", file.as_str())]].concat());
     sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
 }
@@ -72,23 +80,47 @@ fn served_file(sandbox: &Sandbox, name: &str, path: &str) -> Option<String> {
 
 /// The newest build's id.
 fn newest_build_id(sandbox: &Sandbox) -> String {
-    wait_for("a build", || Some(sandbox.run(&["builds", "--json"]).json()["items"][0]["id"].as_str()?.to_owned()))
+    wait_for("a build", || {
+        Some(
+            sandbox.run(&["builds", "--json"]).json()["items"][0]["id"]
+                .as_str()?
+                .to_owned(),
+        )
+    })
 }
 
 /// The command lines of a build's processes.
 fn processes(id: &str) -> Vec<String> {
     let group = format!("build.{id}");
-    let all = fs::read_dir("/proc").unwrap().flatten().map(|pid| pid.path());
-    let build_processes = all.filter(|pid| fs::read_to_string(pid.join("cgroup")).is_ok_and(|groups| groups.contains(&group)));
-    build_processes.filter_map(|pid| fs::read_to_string(pid.join("cmdline")).ok()).map(|line| line.replace('\0', " ")).collect()
+    let all = fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .map(|pid| pid.path());
+    let build_processes = all.filter(|pid| {
+        fs::read_to_string(pid.join("cgroup")).is_ok_and(|groups| groups.contains(&group))
+    });
+    build_processes
+        .filter_map(|pid| fs::read_to_string(pid.join("cmdline")).ok())
+        .map(|line| line.replace('\0', " "))
+        .collect()
 }
 
 /// Lists the cgroups, mounts, processes and files that a build has left behind.
 fn leftovers(sandbox: &Sandbox, id: &str) -> Vec<String> {
-    let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", &format!("build.{id}*")]).output().unwrap();
+    let groups = Command::new("find")
+        .args(["/sys/fs/cgroup", "-name", &format!("build.{id}*")])
+        .output()
+        .unwrap();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    let mounts = mounts.lines().filter(|mount| mount.contains("/run/optimus/"));
-    let mut found: Vec<String> = String::from_utf8(groups.stdout).unwrap().lines().chain(mounts).map(str::to_owned).collect();
+    let mounts = mounts
+        .lines()
+        .filter(|mount| mount.contains("/run/optimus/"));
+    let mut found: Vec<String> = String::from_utf8(groups.stdout)
+        .unwrap()
+        .lines()
+        .chain(mounts)
+        .map(str::to_owned)
+        .collect();
     found.extend(processes(id));
     let files = sandbox.path("agent").join("builds").join(id).join("engine");
     found.extend(files.exists().then(|| files.display().to_string()));
@@ -108,23 +140,63 @@ fn directory_with_a_dockerfile_is_built_and_serves_requests() {
     let dir = sandbox.project("boxed", &[("Dockerfile", &text)]);
     sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     let replica = &sandbox.ready_replicas("boxed", 1)[0];
-    assert_eq!(http_get(port_of(replica), "/index.html").unwrap(), (200, "built\n".to_owned()));
+    assert_eq!(
+        http_get(port_of(replica), "/index.html").unwrap(),
+        (200, "built\n".to_owned())
+    );
     let redeploy = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    assert!(redeploy.stderr.contains("already up to date"), "{}", redeploy.all());
+    assert!(
+        redeploy.stderr.contains("already up to date"),
+        "{}",
+        redeploy.all()
+    );
     // The build steps ran as root in their container, mapped to an unprivileged host uid.
     let who = http_get(port_of(replica), "/who").unwrap().1;
     let words: Vec<&str> = who.split_whitespace().collect();
-    assert!(words[..3] == ["0", "0", "2013265920"] && words[5..].contains(&"1000"), "{who}");
+    assert!(
+        words[..3] == ["0", "0", "2013265920"] && words[5..].contains(&"1000"),
+        "{who}"
+    );
     let id = newest_build_id(&sandbox);
-    wait_for("nothing to be left of it", || leftovers(&sandbox, &id).is_empty().then_some(()));
+    wait_for("nothing to be left of it", || {
+        leftovers(&sandbox, &id).is_empty().then_some(())
+    });
     let ours = fs::read_to_string(sandbox.path("agent").join("images.json")).unwrap();
-    assert!(ours.contains("optimus-build:"), "a built image must be tracked for garbage collection: {ours}");
+    assert!(
+        ours.contains("optimus-build:"),
+        "a built image must be tracked for garbage collection: {ours}"
+    );
 
     // Deploy the same image by name, without a directory.
     let images = engine.docker(&["images", "--format", "{{.Repository}}:{{.Tag}}"]);
-    engine.docker(&["tag", images.lines().find(|image| image.starts_with("optimus-build:")).unwrap(), "optimus-test/boxed:1"]);
-    sandbox.run(&["deploy", "--image", "optimus-test/boxed:1", "--name", "plain", "--port", "8080"]).expect(0);
-    assert_eq!(http_get(port_of(&sandbox.ready_replicas("plain", 1)[0]), "/index.html").unwrap().1, "built\n");
+    engine.docker(&[
+        "tag",
+        images
+            .lines()
+            .find(|image| image.starts_with("optimus-build:"))
+            .unwrap(),
+        "optimus-test/boxed:1",
+    ]);
+    sandbox
+        .run(&[
+            "deploy",
+            "--image",
+            "optimus-test/boxed:1",
+            "--name",
+            "plain",
+            "--port",
+            "8080",
+        ])
+        .expect(0);
+    assert_eq!(
+        http_get(
+            port_of(&sandbox.ready_replicas("plain", 1)[0]),
+            "/index.html"
+        )
+        .unwrap()
+        .1,
+        "built\n"
+    );
 }
 
 #[test]
@@ -139,14 +211,20 @@ fn buildkit_gets_the_arguments_target_and_context() {
 
 fn check_arguments_target_and_context(config: &str) {
     let engine = Engine::new();
-    let sandbox = cluster_with_config(&engine, 50, &format!("{config}[build.env]\nMIRROR = \"node\"\nFLAVOUR = \"node\"\n"));
+    let sandbox = cluster_with_config(
+        &engine,
+        50,
+        &format!("{config}[build.env]\nMIRROR = \"node\"\nFLAVOUR = \"node\"\n"),
+    );
     let text = format!(
         "# syntax=docker/dockerfile:1\nARG BASE=missing\nFROM --platform=$BUILDPLATFORM $BASE AS runtime\n\
          ARG MIRROR\nARG FLAVOUR=default\nARG TARGETPLATFORM\nRUN echo $MIRROR $FLAVOUR $TARGETPLATFORM > /args\nCOPY . /app\n{SERVE}\
          FROM runtime\nRUN false\n"
     );
     let build = |file: &str| {
-        format!("build = {{ dockerfile = \"{file}\", target = \"runtime\", args = {{ BASE = \"{IMAGE}\", FLAVOUR = \"a b\" }} }}")
+        format!(
+            "build = {{ dockerfile = \"{file}\", target = \"runtime\", args = {{ BASE = \"{IMAGE}\", FLAVOUR = \"a b\" }} }}"
+        )
     };
     let files = [
         ("Dockerfile", text.as_str()),
@@ -158,8 +236,13 @@ fn check_arguments_target_and_context(config: &str) {
     ];
     deploy_image(&sandbox, "web", &build("Dockerfile"), &files);
     let platform = engine.docker(&["version", "--format", "{{.Server.Os}}/{{.Server.Arch}}"]);
-    assert_eq!(served_file(&sandbox, "web", "/args"), Some(format!("node a b {platform}\n")));
-    let keys = |name: &str| ["/app/secret.key", "/app/public.key"].map(|path| served_file(&sandbox, name, path));
+    assert_eq!(
+        served_file(&sandbox, "web", "/args"),
+        Some(format!("node a b {platform}\n"))
+    );
+    let keys = |name: &str| {
+        ["/app/secret.key", "/app/public.key"].map(|path| served_file(&sandbox, name, path))
+    };
     assert_eq!(keys("web"), [None, Some("public".to_owned())]);
     deploy_image(&sandbox, "other", &build("other.Dockerfile"), &files);
     assert_eq!(keys("other"), [Some("secret".to_owned()), None]);
@@ -176,19 +259,35 @@ fn buildkit_builds_mounts_heredocs_and_links() {
          cat /proc/self/uid_map > /who\nls -ln /www/x >> /who\nprintf 'step %s\\n' output\nEOF\n{SERVE}"
     );
     let deploy = |name: &str, x: &str| {
-        deploy_image(&sandbox, name, "build = { dockerfile = \"Dockerfile\" }", &[("Dockerfile", text.as_str()), ("x", x)]);
+        deploy_image(
+            &sandbox,
+            name,
+            "build = { dockerfile = \"Dockerfile\" }",
+            &[("Dockerfile", text.as_str()), ("x", x)],
+        );
     };
     let seen = |name: &str| served_file(&sandbox, name, "/seen").unwrap();
     deploy("web", "1");
     assert_eq!(served_file(&sandbox, "web", "/www/x").as_deref(), Some("1"));
     let who = served_file(&sandbox, "web", "/who").unwrap();
     let words: Vec<&str> = who.split_whitespace().collect();
-    assert_eq!((words[1], words[3], words[5]), ("2013265920", "-rwxr-x---", "0"), "{who}");
+    assert_eq!(
+        (words[1], words[3], words[5]),
+        ("2013265920", "-rwxr-x---", "0"),
+        "{who}"
+    );
     assert_eq!(served_file(&sandbox, "web", "/scratch/file"), None);
     let log = sandbox.run(&["builds", "web"]).expect(0).all();
-    assert!(["BuildKit", "COPY --link", " step output", " DONE "].iter().all(|part| log.contains(part)), "{log}");
+    assert!(
+        ["BuildKit", "COPY --link", " step output", " DONE "]
+            .iter()
+            .all(|part| log.contains(part)),
+        "{log}"
+    );
     let id = newest_build_id(&sandbox);
-    wait_for("the build to be cleaned up", || leftovers(&sandbox, &id).is_empty().then_some(()));
+    wait_for("the build to be cleaned up", || {
+        leftovers(&sandbox, &id).is_empty().then_some(())
+    });
 
     // A cache mount is kept between the builds of one workload, and hidden from other workloads.
     deploy("other", "2");
@@ -206,12 +305,30 @@ fn buildkit_failures_name_their_cause() {
     let sandbox = cluster_with_config(&engine, 50, &buildkit_config());
     for (name, instruction, expected) in [
         ("step", "RUN printf 'last %s' words; exit 3", "last words"),
-        ("git", "ADD http://127.0.0.1:9/x.git /x", "Git repository is not supported"),
-        ("host", "RUN --network=host true", "cannot use the host's network"),
-        ("secret", "RUN --mount=type=secret,id=a true", "Dockerfile line 2"),
+        (
+            "git",
+            "ADD http://127.0.0.1:9/x.git /x",
+            "Git repository is not supported",
+        ),
+        (
+            "host",
+            "RUN --network=host true",
+            "cannot use the host's network",
+        ),
+        (
+            "secret",
+            "RUN --mount=type=secret,id=a true",
+            "Dockerfile line 2",
+        ),
     ] {
-        let dir = sandbox.project(name, &[("Dockerfile", &format!("FROM {IMAGE}\n{instruction}\n"))]);
-        let output = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(6).all();
+        let dir = sandbox.project(
+            name,
+            &[("Dockerfile", &format!("FROM {IMAGE}\n{instruction}\n"))],
+        );
+        let output = sandbox
+            .run(&["deploy", dir.to_str().unwrap()])
+            .expect(6)
+            .all();
         assert!(output.contains(expected), "{output}");
     }
 }
@@ -228,17 +345,37 @@ fn private_base_image_is_pulled_with_the_secret() {
     let sandbox = cluster(&engine, 50);
     let login = sandbox.path("login");
     fs::write(&login, format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap();
-    sandbox.run(&["secret", "set", "shop/dev/LOGIN", "--file", login.to_str().unwrap()]).expect(0);
-    let settings =
-        "project = \"shop\"\nbuild = { dockerfile = \"Dockerfile\" }\ncontainer.pull = \"always\"\ncontainer.auth_secret = \"LOGIN\"";
-    deploy_image(&sandbox, "web", settings, &[("Dockerfile", &format!("FROM {base}\n{SERVE}"))]);
-    assert_eq!(served_file(&sandbox, "web", "/mark").as_deref(), Some("current"));
-    assert!(!sandbox.run(&["builds", "web"]).expect(0).all().contains(Registry::PASSWORD));
+    sandbox
+        .run(&[
+            "secret",
+            "set",
+            "shop/dev/LOGIN",
+            "--file",
+            login.to_str().unwrap(),
+        ])
+        .expect(0);
+    let settings = "project = \"shop\"\nbuild = { dockerfile = \"Dockerfile\" }\ncontainer.pull = \"always\"\ncontainer.auth_secret = \"LOGIN\"";
+    deploy_image(
+        &sandbox,
+        "web",
+        settings,
+        &[("Dockerfile", &format!("FROM {base}\n{SERVE}"))],
+    );
+    assert_eq!(
+        served_file(&sandbox, "web", "/mark").as_deref(),
+        Some("current")
+    );
+    assert!(
+        !sandbox
+            .run(&["builds", "web"])
+            .expect(0)
+            .all()
+            .contains(Registry::PASSWORD)
+    );
 }
 
 /// A build step that tries to exceed the process limit and records whether it could.
-const LIMITED: &str =
-    "RUN (n=0; while test $n -lt 1100; do sleep 60 & n=$((n + 1)); done; echo free > /processes) || echo limited > /processes\n";
+const LIMITED: &str = "RUN (n=0; while test $n -lt 1100; do sleep 60 & n=$((n + 1)); done; echo free > /processes) || echo limited > /processes\n";
 
 #[test]
 fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
@@ -259,11 +396,15 @@ fn check_step_isolation(config: &str) {
     host.set_nonblocking(true).unwrap();
     let port = host.local_addr().unwrap().port();
     let host_ip = host_address();
-    for (name, network, expected) in [("curious", "internet", "was not established"), ("alone", "none", "unreachable")] {
+    for (name, network, expected) in [
+        ("curious", "internet", "was not established"),
+        ("alone", "none", "unreachable"),
+    ] {
         let file = format!(
             "name = \"{name}\"\nbuild = {{ dockerfile = \"Dockerfile\", network = \"{network}\" }}\nport = \"auto\"\ncontainer.ports.http = 8080\n"
         );
-        let probe_step = |to: &str, port: u16| format!("RUN nc -w 3 {to} {port} < /dev/null || true\n");
+        let probe_step =
+            |to: &str, port: u16| format!("RUN nc -w 3 {to} {port} < /dev/null || true\n");
         let text = format!(
             "FROM {IMAGE}\nRUN : {name} # no layer of another build\n{}{}{LIMITED}CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n",
             probe_step(&host_ip.to_string(), port),
@@ -273,23 +414,54 @@ fn check_step_isolation(config: &str) {
         sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
         let replica = &sandbox.ready_replicas(name, 1)[0];
         let log = sandbox.run(&["builds", name]).expect(0).all();
-        assert_eq!(http_get(port_of(replica), "/processes").unwrap(), (200, "limited\n".to_owned()), "{log}");
+        assert_eq!(
+            http_get(port_of(replica), "/processes").unwrap(),
+            (200, "limited\n".to_owned()),
+            "{log}"
+        );
         assert_eq!(log.matches(expected).count(), 2, "{log}");
-        assert!(host.accept().is_err(), "the build must not connect to the host");
+        assert!(
+            host.accept().is_err(),
+            "the build must not connect to the host"
+        );
     }
     // The builder itself cannot fetch from the host either.
-    let dir = sandbox.project("thief", &[("Dockerfile", &format!("FROM {IMAGE}\nADD http://{host_ip}:{port}/x /x\n"))]);
+    let dir = sandbox.project(
+        "thief",
+        &[(
+            "Dockerfile",
+            &format!("FROM {IMAGE}\nADD http://{host_ip}:{port}/x /x\n"),
+        )],
+    );
     let out = sandbox.run(&["deploy", dir.to_str().unwrap()]);
-    assert!(out.code != 0 && out.all().contains(&format!("Get \"http://{host_ip}:{port}/x\"")), "{}", out.all());
-    assert!(host.accept().is_err(), "the builder must not connect to the host");
+    assert!(
+        out.code != 0
+            && out
+                .all()
+                .contains(&format!("Get \"http://{host_ip}:{port}/x\"")),
+        "{}",
+        out.all()
+    );
+    assert!(
+        host.accept().is_err(),
+        "the builder must not connect to the host"
+    );
 }
 
 #[test]
 fn image_build_is_cleaned_up_after_its_agent_is_killed() {
     let engine = Engine::new();
     let mut sandbox = cluster(&engine, 50);
-    let dir = sandbox.project("endless", &[("Dockerfile", &format!("FROM {IMAGE}\nRUN exec sleep 1234\n"))]);
-    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    let dir = sandbox.project(
+        "endless",
+        &[(
+            "Dockerfile",
+            &format!("FROM {IMAGE}\nRUN exec sleep 1234\n"),
+        )],
+    );
+    sandbox
+        .run(&["deploy", "--no-wait", dir.to_str().unwrap()])
+        .expect(0);
     let id = newest_build_id(&sandbox);
     let runs = |command: &str| processes(&id).iter().any(|line| line.starts_with(command));
     wait_for("its step to run", || runs("sleep 1234").then_some(()));
@@ -297,7 +469,9 @@ fn image_build_is_cleaned_up_after_its_agent_is_killed() {
     assert!(runs("dockerd"), "the build daemon must outlive the agent");
     sandbox.run(&["builds", "endless", "--cancel"]).expect(0);
     start_agent(&mut sandbox, &engine, 50);
-    wait_for("nothing to be left of it", || leftovers(&sandbox, &id).is_empty().then_some(()));
+    wait_for("nothing to be left of it", || {
+        leftovers(&sandbox, &id).is_empty().then_some(())
+    });
 }
 
 #[test]
@@ -322,8 +496,18 @@ fn unavailable_image_fails_the_deployment_while_the_old_replica_keeps_running() 
     let said = deploy("127.0.0.1:9/shop/web:2", &[]).expect(6).all();
     assert!(said.contains("127.0.0.1:9/shop/web:2"), "{said}");
     let after = sandbox.ready_replicas("web", 1);
-    let same = |replica: &Value| (replica["id"].clone(), replica["started_at"].clone(), replica["restarts"].clone());
-    assert_eq!(after.iter().map(same).collect::<Vec<_>>(), before.iter().map(same).collect::<Vec<_>>(), "{said}");
+    let same = |replica: &Value| {
+        (
+            replica["id"].clone(),
+            replica["started_at"].clone(),
+            replica["restarts"].clone(),
+        )
+    };
+    assert_eq!(
+        after.iter().map(same).collect::<Vec<_>>(),
+        before.iter().map(same).collect::<Vec<_>>(),
+        "{said}"
+    );
 
     engine.import_with("optimus-test/busybox:2", "two");
     deploy("optimus-test/busybox:2", &[]).expect(0);

@@ -24,10 +24,14 @@ fn imported_nomad_job_serves_requests() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let dir = sandbox.project("web", &[("web.nomad", NOMAD_JOB)]);
-    sandbox.run(&["import", dir.join("web.nomad").to_str().unwrap()]).expect(0);
+    sandbox
+        .run(&["import", dir.join("web.nomad").to_str().unwrap()])
+        .expect(0);
     sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     for replica in sandbox.ready_replicas("web", 2) {
-        let (status, body) = wait_for("the replica to respond", || http_get(port_of(&replica), "/").ok());
+        let (status, body) = wait_for("the replica to respond", || {
+            http_get(port_of(&replica), "/").ok()
+        });
         assert_eq!(status, 200, "{body}");
     }
 }

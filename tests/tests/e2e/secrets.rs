@@ -14,10 +14,25 @@ use serde_json::json;
 fn set(sandbox: &Sandbox, name: &str, value: &str, extra_args: &[&str]) -> String {
     let mut args = vec!["secret", "set", name];
     args.extend_from_slice(extra_args);
-    let mut child = sandbox.command(&args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(value.as_bytes()).unwrap();
+    let mut child = sandbox
+        .command(&args)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(value.as_bytes())
+        .unwrap();
     let out = child.wait_with_output().unwrap();
-    let text = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    let text = format!(
+        "{}{}",
+        String::from_utf8_lossy(&out.stdout),
+        String::from_utf8_lossy(&out.stderr)
+    );
     assert!(out.status.success(), "{text}");
     assert!(!text.contains(value), "{text}");
     text
@@ -26,7 +41,10 @@ fn set(sandbox: &Sandbox, name: &str, value: &str, extra_args: &[&str]) -> Strin
 fn deploy(sandbox: &Sandbox, extra_args: &[&str]) -> CliOutput {
     let file = "name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 600\"\nmemory = \"16M..32M\"\ncpu = 0.1\nsecrets = [\"API_KEY\"]\n\
         files.conf = \"key = {{ secret.API_KEY }} of {{ environment }}\"\n";
-    let dir = sandbox.project("web", &[("optimus.toml", file)]).display().to_string();
+    let dir = sandbox
+        .project("web", &[("optimus.toml", file)])
+        .display()
+        .to_string();
     let mut args = vec!["deploy", &dir, "--env", "prod"];
     args.extend_from_slice(extra_args);
     sandbox.run(&args)
@@ -36,8 +54,14 @@ fn deploy(sandbox: &Sandbox, extra_args: &[&str]) -> CliOutput {
 fn deploy_without_secret(sandbox: &Sandbox) -> String {
     let named = |out: &CliOutput| out.all().contains("secret API_KEY not found in shop/prod");
     // Retry, because a cluster that has just started does not accept artifacts yet.
-    let out = wait_for("the name of what is missing", || Some(deploy(sandbox, &[])).filter(named));
-    assert!(out.code != 0 && sandbox.replicas("web").is_empty(), "{}", out.all());
+    let out = wait_for("the name of what is missing", || {
+        Some(deploy(sandbox, &[])).filter(named)
+    });
+    assert!(
+        out.code != 0 && sandbox.replicas("web").is_empty(),
+        "{}",
+        out.all()
+    );
     out.all()
 }
 
@@ -45,9 +69,13 @@ fn deploy_without_secret(sandbox: &Sandbox) -> String {
 fn replica_api_key(sandbox: &Sandbox) -> String {
     wait_for("the process and its environment", || {
         let items = sandbox.replicas("web");
-        let [replica] = items.as_slice() else { return None };
+        let [replica] = items.as_slice() else {
+            return None;
+        };
         let bytes = std::fs::read(format!("/proc/{}/environ", replica["pid"].as_i64()?)).ok()?;
-        let own = bytes.split(|b| *b == 0).find_map(|line| line.strip_prefix(b"API_KEY="));
+        let own = bytes
+            .split(|b| *b == 0)
+            .find_map(|line| line.strip_prefix(b"API_KEY="));
         own.map(|value| String::from_utf8_lossy(value).into_owned())
     })
 }
@@ -75,30 +103,62 @@ fn a_deploy_without_its_secret_is_refused_and_no_file_log_or_process_list_shows_
     let mut sandbox = Sandbox::new();
     let dev = sandbox.dev(&[]);
     let said = deploy_without_secret(&sandbox);
-    assert!(said.contains("optimus secret set API_KEY --project shop --env prod"), "{said}");
+    assert!(
+        said.contains("optimus secret set API_KEY --project shop --env prod"),
+        "{said}"
+    );
     set(&sandbox, "shop/prod/API_KEY", "zebra-first-4711", &[]);
     deploy(&sandbox, &[]).expect(0);
     assert_eq!(replica_api_key(&sandbox), "zebra-first-4711");
 
     // A new version applies only to later deployments.
     let said = set(&sandbox, "shop/prod/API_KEY", "zebra-second-4712\n", &[]);
-    assert!(said.contains("version 2") && said.contains("an older version is still in use by web"), "{said}");
+    assert!(
+        said.contains("version 2") && said.contains("an older version is still in use by web"),
+        "{said}"
+    );
     assert_eq!(replica_api_key(&sandbox), "zebra-first-4711");
-    let said = set(&sandbox, "shop/prod/API_KEY", "zebra-second-4712\n", &["--restart"]);
-    assert!(said.contains("is unchanged") && said.contains("restarting web"), "{said}");
-    wait_for("the second version", || (replica_api_key(&sandbox) == "zebra-second-4712").then_some(()));
+    let said = set(
+        &sandbox,
+        "shop/prod/API_KEY",
+        "zebra-second-4712\n",
+        &["--restart"],
+    );
+    assert!(
+        said.contains("is unchanged") && said.contains("restarting web"),
+        "{said}"
+    );
+    wait_for("the second version", || {
+        (replica_api_key(&sandbox) == "zebra-second-4712").then_some(())
+    });
     // A rollback restores the secret version together with the release.
     sandbox.run(&["rollback", "web", "--to", "1"]).expect(0);
-    wait_for("the first version", || (replica_api_key(&sandbox) == "zebra-first-4711").then_some(()));
+    wait_for("the first version", || {
+        (replica_api_key(&sandbox) == "zebra-first-4711").then_some(())
+    });
 
     // Create a support bundle, so that the search covers it too.
-    sandbox.run(&["support-bundle", "--out", &sandbox.path("bundle.json").display().to_string()]).expect(0);
+    sandbox
+        .run(&[
+            "support-bundle",
+            "--out",
+            &sandbox.path("bundle.json").display().to_string(),
+        ])
+        .expect(0);
     let mut found = Vec::new();
     find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
-    assert!(found.is_empty(), "secrets are stored in plain text: {found:?}");
-    let has_secret_in_args =
-        |pid: &i32| String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("zebra-");
-    assert!(!pids_with("zebra-").iter().any(has_secret_in_args), "a secret appears in the arguments of a process");
+    assert!(
+        found.is_empty(),
+        "secrets are stored in plain text: {found:?}"
+    );
+    let has_secret_in_args = |pid: &i32| {
+        String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default())
+            .contains("zebra-")
+    };
+    assert!(
+        !pids_with("zebra-").iter().any(has_secret_in_args),
+        "a secret appears in the arguments of a process"
+    );
     for args in [
         &["secret", "--json"][..],
         &["secret", "show", "shop/prod/API_KEY", "--json"],
@@ -110,22 +170,44 @@ fn a_deploy_without_its_secret_is_refused_and_no_file_log_or_process_list_shows_
         let said = sandbox.run(args).all();
         assert!(!said.contains("zebra-"), "{args:?}: {said}");
     }
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", sandbox.process(dev).pid())).unwrap();
-    let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
-    assert_eq!(core.split_whitespace().take(2).collect::<Vec<_>>(), ["0", "0"], "core dumps must be disabled");
+    let limits =
+        std::fs::read_to_string(format!("/proc/{}/limits", sandbox.process(dev).pid())).unwrap();
+    let core = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max core file size"))
+        .unwrap();
+    assert_eq!(
+        core.split_whitespace().take(2).collect::<Vec<_>>(),
+        ["0", "0"],
+        "core dumps must be disabled"
+    );
     let refused = sandbox.run(&["secret", "rm", "shop/prod/API_KEY"]);
-    assert!(refused.code != 0 && refused.all().contains("used by shop/prod/web"), "{}", refused.all());
+    assert!(
+        refused.code != 0 && refused.all().contains("used by shop/prod/web"),
+        "{}",
+        refused.all()
+    );
 }
 
 #[test]
 fn a_project_without_a_file_has_the_secrets_of_its_environment() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
-    let dir = sandbox.project("web", &[("Procfile", "worker: exec sleep 600\n")]).display().to_string();
+    let dir = sandbox
+        .project("web", &[("Procfile", "worker: exec sleep 600\n")])
+        .display()
+        .to_string();
     let deploy = || sandbox.run(&["deploy", &dir, "--env", "prod"]);
-    wait_for("the cluster takes secrets", || (deploy().code == 0).then_some(()));
+    wait_for("the cluster takes secrets", || {
+        (deploy().code == 0).then_some(())
+    });
     for environment in ["prod", "dev"] {
-        set(&sandbox, &format!("web/{environment}/API_KEY"), &format!("zebra-{environment}"), &[]);
+        set(
+            &sandbox,
+            &format!("web/{environment}/API_KEY"),
+            &format!("zebra-{environment}"),
+            &[],
+        );
     }
     deploy().expect(0);
     assert_eq!(replica_api_key(&sandbox), "zebra-prod");
@@ -145,20 +227,35 @@ fn restarted_agent_provides_secrets_without_a_server() {
     sandbox.restart_agent();
     // SAFETY: plain kill(2) on a replica that this test started.
     assert_eq!(unsafe { libc::kill(before, libc::SIGKILL) }, 0);
-    let restarted_pid =
-        wait_for("another process with the secret", || pids_with("API_KEY=zebra-third-4713").into_iter().find(|pid| *pid != before));
+    let restarted_pid = wait_for("another process with the secret", || {
+        pids_with("API_KEY=zebra-third-4713")
+            .into_iter()
+            .find(|pid| *pid != before)
+    });
     // The config file is also rendered again, from the agent's sealed copy of the secret.
     let environment = std::fs::read_to_string(format!("/proc/{restarted_pid}/environ")).unwrap();
-    let files = environment.split('\0').find_map(|line| line.strip_prefix("OPTIMUS_FILES=")).unwrap();
-    assert_eq!(std::fs::read_to_string(format!("{files}/conf")).unwrap(), "key = zebra-third-4713 of prod");
+    let files = environment
+        .split('\0')
+        .find_map(|line| line.strip_prefix("OPTIMUS_FILES="))
+        .unwrap();
+    assert_eq!(
+        std::fs::read_to_string(format!("{files}/conf")).unwrap(),
+        "key = zebra-third-4713 of prod"
+    );
     let plaintext_files = || {
         let mut found = Vec::new();
         find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
         found
     };
     // The agent deletes the start file once the runner reports that the replica runs.
-    let has_start_file = || plaintext_files().iter().any(|file| file.ends_with(START_FILE));
-    wait_for("its start file to be deleted", || (!has_start_file()).then_some(()));
+    let has_start_file = || {
+        plaintext_files()
+            .iter()
+            .any(|file| file.ends_with(START_FILE))
+    };
+    wait_for("its start file to be deleted", || {
+        (!has_start_file()).then_some(())
+    });
     assert_eq!(plaintext_files(), Vec::<String>::new());
 }
 
@@ -167,20 +264,58 @@ fn workload_identity_token_verifies_against_the_published_keys() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let file = "name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 600\"\nmemory = \"16M..32M\"\ncpu = 0.1\nidentity = { vault = \"https://vault\" }\n";
-    let dir = sandbox.project("web", &[("optimus.toml", file)]).display().to_string();
-    wait_for("the cluster gives tokens", || (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(()));
+    let dir = sandbox
+        .project("web", &[("optimus.toml", file)])
+        .display()
+        .to_string();
+    wait_for("the cluster gives tokens", || {
+        (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(())
+    });
     let pid = pid_of(&sandbox.ready_replicas("web", 1)[0]);
     let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
-    let path = environment.split('\0').find_map(|line| line.strip_prefix("OPTIMUS_IDENTITY_VAULT=")).unwrap();
+    let path = environment
+        .split('\0')
+        .find_map(|line| line.strip_prefix("OPTIMUS_IDENTITY_VAULT="))
+        .unwrap();
     let token = std::fs::read_to_string(format!("/proc/{pid}/root{path}")).unwrap();
 
     // Verify the token as its audience would, with the cluster's published keys.
-    let published = sandbox.run(&["api", "/.well-known/jwks.json"]).expect(0).json();
+    let published = sandbox
+        .run(&["api", "/.well-known/jwks.json"])
+        .expect(0)
+        .json();
     let keys: Vec<Jwk> = serde_json::from_value(published["keys"].clone()).unwrap();
-    let issuer = sandbox.run(&["access", "issuer"]).expect(0).stdout.trim().to_owned();
-    let now = Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64);
-    let verify_for = |client: &str| id_token::verify(&token, &keys, ExpectedClaims { issuer: &issuer, client, nonce: None, now });
+    let issuer = sandbox
+        .run(&["access", "issuer"])
+        .expect(0)
+        .stdout
+        .trim()
+        .to_owned();
+    let now = Timestamp(
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_millis() as u64,
+    );
+    let verify_for = |client: &str| {
+        id_token::verify(
+            &token,
+            &keys,
+            ExpectedClaims {
+                issuer: &issuer,
+                client,
+                nonce: None,
+                now,
+            },
+        )
+    };
     let claims = verify_for("https://vault").unwrap();
-    assert_eq!((&claims["sub"], &claims["environment"], &claims["release"]), (&json!("shop/prod/web"), &json!("prod"), &json!(1)));
-    assert!(verify_for("https://another").is_err(), "a token must be valid for only one audience");
+    assert_eq!(
+        (&claims["sub"], &claims["environment"], &claims["release"]),
+        (&json!("shop/prod/web"), &json!("prod"), &json!(1))
+    );
+    assert!(
+        verify_for("https://another").is_err(),
+        "a token must be valid for only one audience"
+    );
 }

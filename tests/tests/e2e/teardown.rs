@@ -21,8 +21,12 @@ sandbox = "none"
 "#
     );
     let dir = sandbox.project("host", &[("optimus.toml", &project)]);
-    sandbox.run(&["deploy", &dir.display().to_string()]).expect(0);
-    wait_for("the replica to set its trap", || (stop_log(sandbox) == "started\n").then_some(()));
+    sandbox
+        .run(&["deploy", &dir.display().to_string()])
+        .expect(0);
+    wait_for("the replica to set its trap", || {
+        (stop_log(sandbox) == "started\n").then_some(())
+    });
     pid_of(&sandbox.ready_replicas("db", 1)[0])
 }
 
@@ -32,24 +36,46 @@ fn stop_log(sandbox: &Sandbox) -> String {
 
 fn terminate(sandbox: &mut Sandbox, index: usize) {
     sandbox.process(index).signal(libc::SIGTERM);
-    assert_eq!(sandbox.process(index).wait(), Some(0), "{}", sandbox.process(index).output());
+    assert_eq!(
+        sandbox.process(index).wait(),
+        Some(0),
+        "{}",
+        sandbox.process(index).output()
+    );
 }
 
 /// Starts a daemon as systemd would, and returns its notification socket. Its `systemctl` prints the file `jobs`.
 fn start_unit(sandbox: &mut Sandbox, name: &str, mut command: Command) -> (usize, UnixDatagram) {
-    let bin = sandbox.project("systemd", &[("systemctl", &format!("#!/bin/sh\ncat {}\n", sandbox.path("jobs").display()))]);
+    let bin = sandbox.project(
+        "systemd",
+        &[(
+            "systemctl",
+            &format!("#!/bin/sh\ncat {}\n", sandbox.path("jobs").display()),
+        )],
+    );
     fs::set_permissions(bin.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
     let path = sandbox.path(&format!("{name}.notify"));
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_nonblocking(true).unwrap();
-    command.env("NOTIFY_SOCKET", path).env("INVOCATION_ID", "1").env("PATH", format!("{}:/usr/bin:/bin", bin.display()));
+    command
+        .env("NOTIFY_SOCKET", path)
+        .env("INVOCATION_ID", "1")
+        .env("PATH", format!("{}:/usr/bin:/bin", bin.display()));
     (sandbox.start_command(name, command), socket)
 }
 
 fn start_agent_unit(sandbox: &mut Sandbox, name: &str) -> (usize, UnixDatagram) {
     let data = sandbox.path("agent").display().to_string();
     let ports = format!("{0}-{0}", sandbox.workload_ports);
-    let command = sandbox.command(&["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
+    let command = sandbox.command(&[
+        "agent",
+        "--data-dir",
+        &data,
+        "--ports",
+        &ports,
+        "--workload-user",
+        "root",
+    ]);
     let (index, socket) = start_unit(sandbox, name, command);
     wait_for_notification(&socket, "READY=1");
     (index, socket)
@@ -57,7 +83,12 @@ fn start_agent_unit(sandbox: &mut Sandbox, name: &str) -> (usize, UnixDatagram) 
 
 fn wait_for_notification(socket: &UnixDatagram, text: &str) {
     let mut message = [0; 1024];
-    wait_for(text, || socket.recv(&mut message).ok().filter(|len| String::from_utf8_lossy(&message[..*len]).contains(text)));
+    wait_for(text, || {
+        socket
+            .recv(&mut message)
+            .ok()
+            .filter(|len| String::from_utf8_lossy(&message[..*len]).contains(text))
+    });
 }
 
 #[test]
@@ -69,10 +100,17 @@ fn replicas_stop_with_the_host_but_not_with_the_agent() {
     terminate(&mut sandbox, server);
     terminate(&mut sandbox, agent);
 
-    fs::write(sandbox.path("jobs"), "4 optimus-agent.service restart running\n").unwrap();
+    fs::write(
+        sandbox.path("jobs"),
+        "4 optimus-agent.service restart running\n",
+    )
+    .unwrap();
     let (agent, _socket) = start_agent_unit(&mut sandbox, "restarted");
     terminate(&mut sandbox, agent);
-    assert!(alive(pid), "a restart of the agent must not stop the replica");
+    assert!(
+        alive(pid),
+        "a restart of the agent must not stop the replica"
+    );
 
     fs::write(sandbox.path("jobs"), "9 shutdown.target start waiting\n").unwrap();
     let (agent, socket) = start_agent_unit(&mut sandbox, "shut-down");
@@ -82,10 +120,14 @@ fn replicas_stop_with_the_host_but_not_with_the_agent() {
     assert_eq!(stop_log(&sandbox), "started\nbefore_stop\nINT\n");
 
     let _booted = start_agent_unit(&mut sandbox, "booted");
-    wait_for("the replica to start without a server", || stop_log(&sandbox).ends_with("INT\nstarted\n").then_some(()));
+    wait_for("the replica to start without a server", || {
+        stop_log(&sandbox).ends_with("INT\nstarted\n").then_some(())
+    });
     sandbox.server();
     let replica = wait_for("the new run to be reported", || {
-        sandbox.replicas("db").into_iter().find(|replica| replica["ready"] == true && replica["pid"].is_number() && replica["pid"] != pid)
+        sandbox.replicas("db").into_iter().find(|replica| {
+            replica["ready"] == true && replica["pid"].is_number() && replica["pid"] != pid
+        })
     });
     assert_eq!(replica["restarts"], 0, "{replica}");
     let environment = fs::read(format!("/proc/{}/environ", pid_of(&replica))).unwrap();
@@ -98,13 +140,38 @@ fn server_is_ready_although_its_context_cannot_be_written() {
     let api = format!("127.0.0.1:{}", sandbox.api_port);
     let agents = format!("127.0.0.1:{}", sandbox.agent_port);
     let data = sandbox.path("optimus/server").display().to_string();
-    let mut command = sandbox.command(&["server", "--data-dir", &data, "--api-listen", &api, "--agent-listen", &agents]);
-    command.env_remove("HOME").env("XDG_CONFIG_HOME", "/dev/null/config");
+    let mut command = sandbox.command(&[
+        "server",
+        "--data-dir",
+        &data,
+        "--api-listen",
+        &api,
+        "--agent-listen",
+        &agents,
+    ]);
+    command
+        .env_remove("HOME")
+        .env("XDG_CONFIG_HOME", "/dev/null/config");
     let (server, socket) = start_unit(&mut sandbox, "server", command);
     wait_for_notification(&socket, "READY=1");
-    assert!(sandbox.process(server).output().contains("failed to write the CLI context"));
-    let mode = |name: &str| fs::metadata(sandbox.path(name)).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode("optimus"), mode("optimus/server")), (0o711, 0o700), "replicas must be able to reach the agent's directory");
+    assert!(
+        sandbox
+            .process(server)
+            .output()
+            .contains("failed to write the CLI context")
+    );
+    let mode = |name: &str| {
+        fs::metadata(sandbox.path(name))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777
+    };
+    assert_eq!(
+        (mode("optimus"), mode("optimus/server")),
+        (0o711, 0o700),
+        "replicas must be able to reach the agent's directory"
+    );
     terminate(&mut sandbox, server);
 }
 
@@ -116,9 +183,20 @@ fn agent_that_waits_to_join_reports_its_status_and_exits_on_sigterm() {
     let data = sandbox.path("agent").display().to_string();
     let secret = secret.display().to_string();
     let server = format!("127.0.0.1:{}", sandbox.api_port);
-    let command = sandbox.command(&["agent", "--data-dir", &data, "--join-via", &server, "--agent-secret-file", &secret]);
+    let command = sandbox.command(&[
+        "agent",
+        "--data-dir",
+        &data,
+        "--join-via",
+        &server,
+        "--agent-secret-file",
+        &secret,
+    ]);
     let (agent, socket) = start_unit(&mut sandbox, "agent", command);
-    wait_for_notification(&socket, "STATUS=waiting to join the cluster\nEXTEND_TIMEOUT_USEC=");
+    wait_for_notification(
+        &socket,
+        "STATUS=waiting to join the cluster\nEXTEND_TIMEOUT_USEC=",
+    );
     terminate(&mut sandbox, agent);
 }
 
@@ -128,25 +206,45 @@ fn teardown_removes_what_the_agent_left_running_and_purges_on_request() {
     sandbox.server();
     let agent = sandbox.agent();
     let pid = deploy_service(&sandbox);
-    let parent_cgroup = cgroup_dir(pid, "memory").unwrap().parent().unwrap().to_owned();
+    let parent_cgroup = cgroup_dir(pid, "memory")
+        .unwrap()
+        .parent()
+        .unwrap()
+        .to_owned();
     let data = sandbox.path("agent").display().to_string();
 
-    let refused = sandbox.run(&["teardown", "--yes", "--data-dir", &data]).expect(1);
-    assert!(refused.all().contains("stop that agent first"), "{}", refused.all());
+    let refused = sandbox
+        .run(&["teardown", "--yes", "--data-dir", &data])
+        .expect(1);
+    assert!(
+        refused.all().contains("stop that agent first"),
+        "{}",
+        refused.all()
+    );
     terminate(&mut sandbox, agent);
     sandbox.run(&["teardown", "--data-dir", &data]).expect(2);
     assert!(alive(pid) && !pids_with(&data).is_empty());
 
-    sandbox.run(&["teardown", "--yes", "--data-dir", &data]).expect(0);
+    sandbox
+        .run(&["teardown", "--yes", "--data-dir", &data])
+        .expect(0);
     assert!(!alive(pid) && !parent_cgroup.exists());
-    assert_eq!(pids_with(&data), Vec::<i32>::new(), "a runner or the proxy is left");
+    assert_eq!(
+        pids_with(&data),
+        Vec::<i32>::new(),
+        "a runner or the proxy is left"
+    );
     assert!(sandbox.path("agent/identity").exists());
 
     let server_data = sandbox.path("server").display().to_string();
-    sandbox.run(&["teardown", "--yes", "--purge", "--data-dir", &server_data]).expect(1);
+    sandbox
+        .run(&["teardown", "--yes", "--purge", "--data-dir", &server_data])
+        .expect(1);
     assert!(sandbox.path("server/raft").exists());
     for _ in 0..2 {
-        sandbox.run(&["teardown", "--yes", "--purge", "--data-dir", &data]).expect(0);
+        sandbox
+            .run(&["teardown", "--yes", "--purge", "--data-dir", &data])
+            .expect(0);
         assert!(!sandbox.path("agent").exists());
     }
 }

@@ -35,12 +35,22 @@ struct Files(BTreeMap<String, Vec<u8>>);
 
 impl Listing for Files {
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
-        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        let prefix = if dir.is_empty() {
+            String::new()
+        } else {
+            format!("{dir}/")
+        };
         let below = self.0.keys().filter_map(|path| path.strip_prefix(&prefix));
         let mut entries: Vec<Entry> = below
             .map(|rest| match rest.split_once('/') {
-                Some((name, _)) => Entry { name: name.into(), is_dir: true },
-                None => Entry { name: rest.into(), is_dir: false },
+                Some((name, _)) => Entry {
+                    name: name.into(),
+                    is_dir: true,
+                },
+                None => Entry {
+                    name: rest.into(),
+                    is_dir: false,
+                },
             })
             .collect();
         entries.dedup();
@@ -48,7 +58,10 @@ impl Listing for Files {
     }
 
     fn read(&self, path: &str, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.0.get(path).map(|text| text[..text.len().min(max_bytes)].to_vec()))
+        Ok(self
+            .0
+            .get(path)
+            .map(|text| text[..text.len().min(max_bytes)].to_vec()))
     }
 }
 
@@ -59,7 +72,11 @@ struct Case {
 }
 
 fn parse_case(text: &str) -> Case {
-    let mut case = Case { files: Files::default(), options: Options::default(), everything: false };
+    let mut case = Case {
+        files: Files::default(),
+        options: Options::default(),
+        everything: false,
+    };
     let mut windows = false;
     let mut wide = false;
     let mut last = String::new();
@@ -77,9 +94,10 @@ fn parse_case(text: &str) -> Case {
             Some(("containers", "no")) => case.options.containers = false,
             Some(("write", "crlf")) => windows = true,
             Some(("write", "utf-16")) => wide = true,
-            Some(("many", n)) => {
-                texts.extend((0..n.parse::<u32>().unwrap()).map(|n| (format!("data/{:02}/{n}.txt", n % 100), String::new())))
-            }
+            Some(("many", n)) => texts.extend(
+                (0..n.parse::<u32>().unwrap())
+                    .map(|n| (format!("data/{:02}/{n}.txt", n % 100), String::new())),
+            ),
             Some((word, _)) => panic!("unknown directive `{word}`"),
             None if line.is_empty() => {}
             None => {
@@ -89,10 +107,24 @@ fn parse_case(text: &str) -> Case {
         }
     }
     let bytes = |text: String| {
-        let text = if windows { text.replace('\n', "\r\n") } else { text };
-        if wide { [0xff, 0xfe].into_iter().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect() } else { text.into_bytes() }
+        let text = if windows {
+            text.replace('\n', "\r\n")
+        } else {
+            text
+        };
+        if wide {
+            [0xff, 0xfe]
+                .into_iter()
+                .chain(text.encode_utf16().flat_map(u16::to_le_bytes))
+                .collect()
+        } else {
+            text.into_bytes()
+        }
     };
-    case.files.0 = texts.into_iter().map(|(path, text)| (path, bytes(text))).collect();
+    case.files.0 = texts
+        .into_iter()
+        .map(|(path, text)| (path, bytes(text)))
+        .collect();
     case
 }
 
@@ -109,7 +141,11 @@ fn render(case: &Case) -> String {
     }
     let mut text = format!("{}\n", found.title);
     for decision in &found.decisions {
-        let _ = writeln!(text, "{}: {}  ({})", decision.what, decision.value, decision.because);
+        let _ = writeln!(
+            text,
+            "{}: {}  ({})",
+            decision.what, decision.value, decision.because
+        );
     }
     for note in &found.notes {
         let _ = writeln!(text, "note: {note}");
@@ -119,27 +155,55 @@ fn render(case: &Case) -> String {
 
 /// Checks that the generated project file is valid, and so is every suggested override.
 fn check(found: &Detected, file: &str) {
-    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
-    let mut parsed = spec::parse_toml("optimus.toml", file, &context).unwrap_or_else(|errors| panic!("{errors}\n{file}"));
+    let context = ParseContext {
+        default_project: Name::new("shop").ok(),
+        base_dir: "/srv/shop".into(),
+        environment: None,
+    };
+    let mut parsed = spec::parse_toml("optimus.toml", file, &context)
+        .unwrap_or_else(|errors| panic!("{errors}\n{file}"));
     assert_eq!(parsed.spec.workloads.len(), found.processes.len());
     for (name, source) in &parsed.sources {
-        detect::complete(parsed.spec.workloads.get_mut(name).unwrap(), source, found.clone());
+        detect::complete(
+            parsed.spec.workloads.get_mut(name).unwrap(),
+            source,
+            found.clone(),
+        );
     }
     let is_built = !found.build.steps.is_empty() || found.build.dockerfile.is_some();
-    assert_eq!(parsed.sources.len(), if is_built { found.processes.len() } else { 0 });
+    assert_eq!(
+        parsed.sources.len(),
+        if is_built { found.processes.len() } else { 0 }
+    );
     assert_eq!(spec::check(&parsed.spec), [], "{file}");
-    for change in found.decisions.iter().filter_map(|decision| decision.change.as_ref()) {
-        let port = if change.starts_with("health") { "port = \"auto\"\n" } else { "" };
-        let run = if change.starts_with("run") { "" } else { "run = \"x\"\n" };
+    for change in found
+        .decisions
+        .iter()
+        .filter_map(|decision| decision.change.as_ref())
+    {
+        let port = if change.starts_with("health") {
+            "port = \"auto\"\n"
+        } else {
+            ""
+        };
+        let run = if change.starts_with("run") {
+            ""
+        } else {
+            "run = \"x\"\n"
+        };
         let text = format!("name = \"shop\"\n{run}{port}{change}\n");
-        spec::parse_toml("optimus.toml", &text, &context).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
+        spec::parse_toml("optimus.toml", &text, &context)
+            .unwrap_or_else(|errors| panic!("{errors}\n{text}"));
     }
 }
 
 #[test]
 fn each_source_directory_is_detected_as_expected() {
     let dir = repo_root().join("tests/detection");
-    let mut paths: Vec<PathBuf> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut paths: Vec<PathBuf> = fs::read_dir(&dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     paths.sort();
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
     let mut failures = Vec::new();
@@ -149,7 +213,10 @@ fn each_source_directory_is_detected_as_expected() {
         let case = parse_case(tree);
         let found = render(&case);
         if found != expected {
-            failures.push(format!("{}: expected\n{expected}\nfound\n{found}", path.file_stem().unwrap().to_string_lossy()));
+            failures.push(format!(
+                "{}: expected\n{expected}\nfound\n{found}",
+                path.file_stem().unwrap().to_string_lossy()
+            ));
             if update {
                 fs::write(path, format!("{tree}----\n{found}")).unwrap();
             }
@@ -163,10 +230,19 @@ fn each_source_directory_is_detected_as_expected() {
                 fs::write(path, text).unwrap();
             }
             let on_disk = detect::detect(&Directory(disk.path().into()), &case.options);
-            assert_eq!(on_disk, detect::detect(&case.files, &case.options), "{}", path.display());
+            assert_eq!(
+                on_disk,
+                detect::detect(&case.files, &case.options),
+                "{}",
+                path.display()
+            );
         }
     }
-    assert!(paths.len() >= CASES_MIN, "found {} cases, expected at least {CASES_MIN}", paths.len());
+    assert!(
+        paths.len() >= CASES_MIN,
+        "found {} cases, expected at least {CASES_MIN}",
+        paths.len()
+    );
     assert!(
         update || failures.is_empty(),
         "{} of {}:\n{}\nUPDATE_EXPECT=1 rewrites them",
@@ -179,12 +255,22 @@ fn each_source_directory_is_detected_as_expected() {
 #[test]
 fn procfile_is_read_the_same_with_any_line_ending_or_byte_order_mark() {
     let processes = |text: &str| {
-        let files = Files(BTreeMap::from([("Procfile".to_owned(), text.as_bytes().to_vec())]));
-        detect::detect(&files, &Options::default()).unwrap().processes
+        let files = Files(BTreeMap::from([(
+            "Procfile".to_owned(),
+            text.as_bytes().to_vec(),
+        )]));
+        detect::detect(&files, &Options::default())
+            .unwrap()
+            .processes
     };
     let plain = "web: ./serve\nworker: ./work\n";
     assert_eq!(processes(plain).len(), 2);
-    for text in [plain.replace('\n', "\r"), plain.replace('\n', "\r\n"), format!("\u{feff}{plain}"), plain.replace('\n', " # note\n")] {
+    for text in [
+        plain.replace('\n', "\r"),
+        plain.replace('\n', "\r\n"),
+        format!("\u{feff}{plain}"),
+        plain.replace('\n', " # note\n"),
+    ] {
         assert_eq!(processes(&text), processes(plain), "{text:?}");
     }
 }

@@ -7,8 +7,19 @@ use std::path::{Path, PathBuf};
 use optimus_tests::harness::repo_root;
 
 fn pages_under(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    paths.flat_map(|path| if path.is_dir() { pages_under(&path) } else { vec![path] }).filter(|path| is_page(path)).collect()
+    let paths = fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    paths
+        .flat_map(|path| {
+            if path.is_dir() {
+                pages_under(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .filter(|path| is_page(path))
+        .collect()
 }
 
 fn is_page(path: &Path) -> bool {
@@ -33,8 +44,18 @@ fn link_targets(prose: &str) -> Vec<String> {
     // A code span can cross a line break, but not the end of a paragraph.
     for paragraph in prose.split("\n\n") {
         let text: String = paragraph.replace("\\`", "").split('`').step_by(2).collect();
-        let inline = text.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
-        let defined = text.lines().filter_map(|line| line.strip_prefix('[')?.split_once(']')?.1.strip_prefix(": ")?.split(' ').next());
+        let inline = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split([')', ' ']).next());
+        let defined = text.lines().filter_map(|line| {
+            line.strip_prefix('[')?
+                .split_once(']')?
+                .1
+                .strip_prefix(": ")?
+                .split(' ')
+                .next()
+        });
         targets.extend(inline.chain(defined).map(str::to_owned));
     }
     targets
@@ -43,8 +64,16 @@ fn link_targets(prose: &str) -> Vec<String> {
 /// Returns the anchors that GitHub generates for the headings. A repeated heading gets a number.
 fn anchors(prose: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
-    for heading in prose.lines().filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' ')) {
-        let slug = heading.trim().to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "");
+    for heading in prose.lines().filter_map(|line| {
+        line.strip_prefix('#')?
+            .trim_start_matches('#')
+            .strip_prefix(' ')
+    }) {
+        let slug = heading
+            .trim()
+            .to_lowercase()
+            .replace(' ', "-")
+            .replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "");
         let mut anchor = slug.clone();
         let mut repeats = 0;
         while !anchors.insert(anchor) {
@@ -58,11 +87,19 @@ fn anchors(prose: &str) -> BTreeSet<String> {
 fn broken_links(page: &Path) -> Vec<String> {
     let resolves = |link: &str| {
         let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-        let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
-        target.exists() && (anchor.is_empty() || !is_page(&target) || anchors(&prose(&target)).contains(anchor))
+        let target = if file.is_empty() {
+            page.to_owned()
+        } else {
+            page.with_file_name(file)
+        };
+        target.exists()
+            && (anchor.is_empty() || !is_page(&target) || anchors(&prose(&target)).contains(anchor))
     };
     let is_external = |link: &str| link.contains("://") || link.starts_with("mailto:");
-    link_targets(&prose(page)).into_iter().filter(|link| !is_external(link) && !resolves(link)).collect()
+    link_targets(&prose(page))
+        .into_iter()
+        .filter(|link| !is_external(link) && !resolves(link))
+        .collect()
 }
 
 #[test]
@@ -70,17 +107,36 @@ fn relative_links_in_the_docs_resolve() {
     let mut pages = pages_under(&repo_root().join("docs"));
     assert!(pages.len() > 40, "the pages were not found: {pages:?}");
     pages.extend(["README.md", "CONTRIBUTING.md"].map(|name| repo_root().join(name)));
-    let broken: Vec<String> =
-        pages.iter().flat_map(|page| broken_links(page).into_iter().map(move |link| format!("{}: {link}", page.display()))).collect();
+    let broken: Vec<String> = pages
+        .iter()
+        .flat_map(|page| {
+            broken_links(page)
+                .into_iter()
+                .map(move |link| format!("{}: {link}", page.display()))
+        })
+        .collect();
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
 #[test]
 fn link_check_finds_missing_files_and_anchors() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("b.md"), "# Roll back: `web`\n\n## Limits\n\n## Limits\n\n```sh\n# comment\n```\n").unwrap();
+    fs::write(
+        dir.path().join("b.md"),
+        "# Roll back: `web`\n\n## Limits\n\n## Limits\n\n```sh\n# comment\n```\n",
+    )
+    .unwrap();
     let good = "# Top\n\n[a](#top) [`b`](b.md#roll-back-web) [c](b.md#limits-1) [d](https://example.com/x) `[e](code.md)`\n\n";
     let bad = "[f](gone.md) [g](b.md#comment) ![h](gone.svg) [i](#limits)\n\n[j]: b.md#limits-2\n";
     fs::write(dir.path().join("a.md"), [good, bad].concat()).unwrap();
-    assert_eq!(broken_links(&dir.path().join("a.md")), ["gone.md", "b.md#comment", "gone.svg", "#limits", "b.md#limits-2"]);
+    assert_eq!(
+        broken_links(&dir.path().join("a.md")),
+        [
+            "gone.md",
+            "b.md#comment",
+            "gone.svg",
+            "#limits",
+            "b.md#limits-2"
+        ]
+    );
 }

@@ -14,23 +14,27 @@ use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest};
 use optimus_common::attach::AttachRequest;
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
 use optimus_common::codec::{self, FRAME_HEAD};
-use optimus_common::environment::{EnvironmentRules, FrozenUntil, ResourceDefaults, ResourceMaximum};
+use optimus_common::environment::{
+    EnvironmentRules, FrozenUntil, ResourceDefaults, ResourceMaximum,
+};
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
 use optimus_common::protocol::*;
 use optimus_common::reason::{Exit, InfeasibleNode, InfeasibleReason, Oom};
 use optimus_common::spec::{self, ParseContext, WorkloadSpec};
 use optimus_common::{
-    AllocId, BuildId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, RunId, Span, Timestamp, TokenId, UserName,
-    WorkloadKey,
+    AllocId, BuildId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, RunId,
+    Span, Timestamp, TokenId, UserName, WorkloadKey,
 };
 use optimus_core::state::access::PasswordHash;
 use optimus_core::state::command::*;
 use optimus_core::state::{
-    AccessChange, Actor, ArtifactChange, ArtifactProvenance, AuditEntry, AuditResult, BackupOutcome, BackupPhase, BackupStep, BackupTask,
-    BuildStep, ClusterMember, DrillRecord, ObjectRef, PlacementStrategy, Pool, Proposal, Quota, QuotaKey, RecoveryPoint,
-    ReleaseOriginRecord, RepositoryUsageRecord, Rewrap, RotationPhase, RunPhase, Sample, ScheduledTime, SecretKey, SecretScope,
-    SecretVersion, SkipReason, State, Trigger, Volume, VolumeKey, Webhook, WebhookChange, WrappedDataKey,
+    AccessChange, Actor, ArtifactChange, ArtifactProvenance, AuditEntry, AuditResult,
+    BackupOutcome, BackupPhase, BackupStep, BackupTask, BuildStep, ClusterMember, DrillRecord,
+    ObjectRef, PlacementStrategy, Pool, Proposal, Quota, QuotaKey, RecoveryPoint,
+    ReleaseOriginRecord, RepositoryUsageRecord, Rewrap, RotationPhase, RunPhase, Sample,
+    ScheduledTime, SecretKey, SecretScope, SecretVersion, SkipReason, State, Trigger, Volume,
+    VolumeKey, Webhook, WebhookChange, WrappedDataKey,
 };
 use optimus_core::state::{DeliveryResult, ReceiverChange, ReceiverProgress};
 use optimus_tests::harness::repo_root;
@@ -42,12 +46,26 @@ fn uuid(n: u128) -> Uuid {
 
 fn key() -> WorkloadKey {
     let name = |n: &str| Name::new(n).unwrap();
-    WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") }
+    WorkloadKey {
+        project: name("shop"),
+        environment: name("prod"),
+        workload: name("web"),
+    }
 }
 
 fn spec_of(text: &str) -> WorkloadSpec {
-    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
-    spec::parse_toml("optimus.toml", text, &context).unwrap().spec.workloads.into_values().next().unwrap()
+    let context = ParseContext {
+        default_project: Name::new("shop").ok(),
+        base_dir: "/srv/shop".into(),
+        environment: None,
+    };
+    spec::parse_toml("optimus.toml", text, &context)
+        .unwrap()
+        .spec
+        .workloads
+        .into_values()
+        .next()
+        .unwrap()
 }
 
 fn full_spec() -> WorkloadSpec {
@@ -59,19 +77,36 @@ fn full_spec() -> WorkloadSpec {
 }
 
 fn exit() -> Exit {
-    let oom = Some(Oom { limit: Bytes(64), peak: Bytes(63), kills: 2 });
-    Exit { code: None, signal: Some(9), oom, at: Timestamp(5), ran_for: Span(7) }
+    let oom = Some(Oom {
+        limit: Bytes(64),
+        peak: Bytes(63),
+        kills: 2,
+    });
+    Exit {
+        code: None,
+        signal: Some(9),
+        oom,
+        at: Timestamp(5),
+        ran_for: Span(7),
+    }
 }
 
 fn status() -> AllocStatus {
-    let last = Box::new(Reason::OutOfMemory { exit: exit(), oom: exit().oom.unwrap() });
+    let last = Box::new(Reason::OutOfMemory {
+        exit: exit(),
+        oom: exit().oom.unwrap(),
+    });
     AllocStatus {
         id: AllocId(uuid(7)),
         seq: 9,
         phase: Phase::Backoff,
         ready: false,
         ready_since: Some(Timestamp(3)),
-        reason: Some(Reason::CrashLoop { restarts: 3, next_start: Timestamp(9), last }),
+        reason: Some(Reason::CrashLoop {
+            restarts: 3,
+            next_start: Timestamp(9),
+            last,
+        }),
         restarts: 3,
         pid: Some(11),
         started_at: Some(Timestamp(4)),
@@ -107,26 +142,62 @@ fn commands() -> Vec<(&'static str, Command)> {
     let node = NodeId(uuid(1));
     let alloc = AllocId(uuid(7));
     let deployment = DeploymentId(uuid(3));
-    let nodes =
-        vec![InfeasibleNode { node: "host-1".into(), reason: InfeasibleReason::Cpu { requested: Millicores(500), free: Millicores(0) } }];
+    let nodes = vec![InfeasibleNode {
+        node: "host-1".into(),
+        reason: InfeasibleReason::Cpu {
+            requested: Millicores(500),
+            free: Millicores(0),
+        },
+    }];
     let plan = Plan {
-        place: vec![Placement { alloc, key: key(), index: 1, release: 2, node, ports: vec![("http".into(), 20_001)] }],
+        place: vec![Placement {
+            alloc,
+            key: key(),
+            index: 1,
+            release: 2,
+            node,
+            ports: vec![("http".into(), 20_001)],
+        }],
         stop: vec![(alloc, Reason::Replaced { release: 2 })],
         forget: vec![alloc],
         deployments: vec![
-            DeploymentStep::Progress { id: deployment, ready: 2 },
+            DeploymentStep::Progress {
+                id: deployment,
+                ready: 2,
+            },
             DeploymentStep::Succeed { id: deployment },
-            DeploymentStep::Fail { id: deployment, reason: Reason::NoNodeFits { nodes, counts: vec![] } },
+            DeploymentStep::Fail {
+                id: deployment,
+                reason: Reason::NoNodeFits {
+                    nodes,
+                    counts: vec![],
+                },
+            },
             DeploymentStep::RolledBack { id: deployment },
         ],
         remove: vec![key()],
         ..Plan::default()
     };
-    let item = DeployItem { key: key(), spec: Arc::new(full_spec()), source: Some("name = \"web\"".into()), file: None, deployment };
+    let item = DeployItem {
+        key: key(),
+        spec: Arc::new(full_spec()),
+        source: Some("name = \"web\"".into()),
+        file: None,
+        deployment,
+    };
     let key_fingerprint = vec![1, 2];
     let certificate_expires_at = Timestamp(99);
-    let password = PasswordHash { memory_kib: 19_456, passes: 2, lanes: 1, salt: vec![1], hash: vec![2] };
-    let user = AccessChange::AddUser { name: UserName::new("ana").unwrap(), password: Some(password) };
+    let password = PasswordHash {
+        memory_kib: 19_456,
+        passes: 2,
+        lanes: 1,
+        salt: vec![1],
+        hash: vec![2],
+    };
+    let user = AccessChange::AddUser {
+        name: UserName::new("ana").unwrap(),
+        password: Some(password),
+    };
     let text = |text: &str| text.to_owned();
     let actor = Actor {
         principal: text("user ana"),
@@ -138,48 +209,180 @@ fn commands() -> Vec<(&'static str, Command)> {
         trace: None,
     };
     vec![
-        ("create_cluster", Command::CreateCluster { id: ClusterId(uuid(2)), ca_certificate: vec![1], ca_key_sealed: vec![2, 3] }),
+        (
+            "create_cluster",
+            Command::CreateCluster {
+                id: ClusterId(uuid(2)),
+                ca_certificate: vec![1],
+                ca_key_sealed: vec![2, 3],
+            },
+        ),
         (
             "create_token",
-            Command::CreateToken { id: TokenId(uuid(4)), secret_hash: vec![9; 32], expires_at: Timestamp(100), uses: 2, role: Role::Agent },
+            Command::CreateToken {
+                id: TokenId(uuid(4)),
+                secret_hash: vec![9; 32],
+                expires_at: Timestamp(100),
+                uses: 2,
+                role: Role::Agent,
+            },
         ),
-        ("revoke_token", Command::RevokeToken { id: TokenId(uuid(4)) }),
+        (
+            "revoke_token",
+            Command::RevokeToken {
+                id: TokenId(uuid(4)),
+            },
+        ),
         (
             "admit_node",
-            Command::AdmitNode { token: TokenId(uuid(4)), node, name: "host-1".into(), key_fingerprint, certificate_expires_at },
+            Command::AdmitNode {
+                token: TokenId(uuid(4)),
+                node,
+                name: "host-1".into(),
+                key_fingerprint,
+                certificate_expires_at,
+            },
         ),
-        ("node_up", Command::NodeUp { node, facts: facts() }),
+        (
+            "node_up",
+            Command::NodeUp {
+                node,
+                facts: facts(),
+            },
+        ),
         ("node_down", Command::NodeDown { node }),
-        ("node_twice", Command::RecordDuplicateNode { node, name: "host-1".into(), address: "10.0.0.6".into() }),
-        ("node_certificate", Command::NodeCertificate { node, key_fingerprint: vec![1], expires_at: Timestamp(8) }),
-        ("deploy", Command::Deploy { items: vec![item.clone()] }),
-        ("restart", Command::Restart { key: key(), deployment }),
-        ("take_secrets", Command::RefreshSecrets { key: key(), deployment }),
-        ("scale", Command::Scale { key: key(), replicas: 5, deployment }),
+        (
+            "node_twice",
+            Command::RecordDuplicateNode {
+                node,
+                name: "host-1".into(),
+                address: "10.0.0.6".into(),
+            },
+        ),
+        (
+            "node_certificate",
+            Command::NodeCertificate {
+                node,
+                key_fingerprint: vec![1],
+                expires_at: Timestamp(8),
+            },
+        ),
+        (
+            "deploy",
+            Command::Deploy {
+                items: vec![item.clone()],
+            },
+        ),
+        (
+            "restart",
+            Command::Restart {
+                key: key(),
+                deployment,
+            },
+        ),
+        (
+            "take_secrets",
+            Command::RefreshSecrets {
+                key: key(),
+                deployment,
+            },
+        ),
+        (
+            "scale",
+            Command::Scale {
+                key: key(),
+                replicas: 5,
+                deployment,
+            },
+        ),
         ("stop_workload", Command::StopWorkload { key: key() }),
         ("remove_workload", Command::RemoveWorkload { key: key() }),
         ("plan", Command::Plan(plan)),
-        ("report", Command::Report { node, statuses: vec![status()], gone: vec![alloc] }),
-        ("admit_server", Command::AdmitServer { token: Some(TokenId(uuid(4))), server: server(), key_fingerprint: vec![1, 2] }),
-        ("server_up", Command::ServerUp { id: 7, server: server() }),
+        (
+            "report",
+            Command::Report {
+                node,
+                statuses: vec![status()],
+                gone: vec![alloc],
+            },
+        ),
+        (
+            "admit_server",
+            Command::AdmitServer {
+                token: Some(TokenId(uuid(4))),
+                server: server(),
+                key_fingerprint: vec![1, 2],
+            },
+        ),
+        (
+            "server_up",
+            Command::ServerUp {
+                id: 7,
+                server: server(),
+            },
+        ),
         ("raise_version", Command::RaiseVersion { to: 2 }),
         ("remove_server", Command::RemoveServer { id: 7 }),
         ("forget_server", Command::ForgetServer { id: 7 }),
         ("remove_node", Command::RemoveNode { node }),
-        ("rotate_ca", Command::RotateCa { number: 1, certificate: vec![1], key_sealed: vec![2], cross: vec![3], overlap: Span(4) }),
+        (
+            "rotate_ca",
+            Command::RotateCa {
+                number: 1,
+                certificate: vec![1],
+                key_sealed: vec![2],
+                cross: vec![3],
+                overlap: Span(4),
+            },
+        ),
         ("abort_rotation", Command::AbortRotation { number: 1 }),
-        ("rotation_waited", Command::RotationWaited { number: 1, phase: RotationPhase::Sign, waited: Span(60_000) }),
+        (
+            "rotation_waited",
+            Command::RotationWaited {
+                number: 1,
+                phase: RotationPhase::Sign,
+                waited: Span(60_000),
+            },
+        ),
         ("force_rotation", Command::ForceRotation),
         ("resume_cluster", Command::ResumeCluster),
-        ("step_rotation", Command::StepRotation { number: 1, from: RotationPhase::Announce }),
-        ("member_ca", Command::MemberCa { member: ClusterMember::Node(node), trusted: 1, signer: 0 }),
-        ("member_clock", Command::MemberClock { member: ClusterMember::Server(7), skew_ms: Some(-14_000) }),
-        ("deploy_if", Command::DeployIf { items: vec![item.clone()], revision: 41 }),
+        (
+            "step_rotation",
+            Command::StepRotation {
+                number: 1,
+                from: RotationPhase::Announce,
+            },
+        ),
+        (
+            "member_ca",
+            Command::MemberCa {
+                member: ClusterMember::Node(node),
+                trusted: 1,
+                signer: 0,
+            },
+        ),
+        (
+            "member_clock",
+            Command::MemberClock {
+                member: ClusterMember::Server(7),
+                skew_ms: Some(-14_000),
+            },
+        ),
+        (
+            "deploy_if",
+            Command::DeployIf {
+                items: vec![item.clone()],
+                revision: 41,
+            },
+        ),
         (
             "resize",
             Command::Resize {
                 key: key(),
-                limits: NewLimits { cpu: Some(Millicores(500)), ..NewLimits::default() },
+                limits: NewLimits {
+                    cpu: Some(Millicores(500)),
+                    ..NewLimits::default()
+                },
                 replicas: Some(4),
                 deployment,
             },
@@ -199,10 +402,23 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::CountTraffic {
                 router: "edge-1".into(),
                 generation: 300,
-                counts: vec![(alloc, Sample { requests: 9, errors: 1, latency: vec![3, 5] })],
+                counts: vec![(
+                    alloc,
+                    Sample {
+                        requests: 9,
+                        errors: 1,
+                        latency: vec![3, 5],
+                    },
+                )],
             },
         ),
-        ("ack_endpoints", Command::AckEndpoints { router: "edge-1".into(), generation: 300 }),
+        (
+            "ack_endpoints",
+            Command::AckEndpoints {
+                router: "edge-1".into(),
+                generation: 300,
+            },
+        ),
         ("access", Command::Access(user)),
         ("receiver", Command::Receiver(receiver())),
         (
@@ -210,7 +426,10 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::Receiver(ReceiverChange::Progress {
                 name: Name::new("ops").unwrap(),
                 revision: 7,
-                progress: ReceiverProgress { cursor: 9, is_synced: true },
+                progress: ReceiverProgress {
+                    cursor: 9,
+                    is_synced: true,
+                },
                 result: Some(DeliveryResult::Dropped("too large".into())),
             }),
         ),
@@ -225,7 +444,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         ("webhook", Command::Webhook(webhook())),
         ("otlp", Command::Otlp(otlp())),
-        ("otlp_remove", Command::Otlp(optimus_core::state::OtlpChange::Remove)),
+        (
+            "otlp_remove",
+            Command::Otlp(optimus_core::state::OtlpChange::Remove),
+        ),
         (
             "webhook_told",
             Command::Webhook(WebhookChange::Progress {
@@ -236,7 +458,13 @@ fn commands() -> Vec<(&'static str, Command)> {
                 attempted: true,
             }),
         ),
-        ("acted", Command::Audited { actor: Box::new(actor.clone()), command: Box::new(Command::StopWorkload { key: key() }) }),
+        (
+            "acted",
+            Command::Audited {
+                actor: Box::new(actor.clone()),
+                command: Box::new(Command::StopWorkload { key: key() }),
+            },
+        ),
         (
             "audit",
             Command::Audit(vec![AuditEntry {
@@ -257,43 +485,144 @@ fn commands() -> Vec<(&'static str, Command)> {
                 deployment,
             },
         ),
-        ("plan_migrate", Command::Plan(Plan { migrate: vec![alloc], ..Plan::default() })),
+        (
+            "plan_migrate",
+            Command::Plan(Plan {
+                migrate: vec![alloc],
+                ..Plan::default()
+            }),
+        ),
         ("start_run", Command::StartRun(job_run_request())),
-        ("cancel_run", Command::CancelRun { key: key(), number: 3 }),
+        (
+            "cancel_run",
+            Command::CancelRun {
+                key: key(),
+                number: 3,
+            },
+        ),
         ("run_steps", Command::RunSteps(run_steps(alloc))),
-        ("change_node", Command::ChangeNode { node, change: NodeChange::Labels(BTreeMap::from([("zone".into(), Some("b".into()))])) }),
-        ("drain_node", Command::ChangeNode { node, change: NodeChange::Drain { deadline: Some(Timestamp(9)), keep_daemons: true } }),
-        ("set_node", Command::ChangeNode { node, change: set_node() }),
+        (
+            "change_node",
+            Command::ChangeNode {
+                node,
+                change: NodeChange::Labels(BTreeMap::from([("zone".into(), Some("b".into()))])),
+            },
+        ),
+        (
+            "drain_node",
+            Command::ChangeNode {
+                node,
+                change: NodeChange::Drain {
+                    deadline: Some(Timestamp(9)),
+                    keep_daemons: true,
+                },
+            },
+        ),
+        (
+            "set_node",
+            Command::ChangeNode {
+                node,
+                change: set_node(),
+            },
+        ),
         ("node_drained", Command::NodeDrained { node }),
-        ("set_rebalance", Command::SetRebalance { automatic: true, moves: 3, every: Span::secs(600) }),
+        (
+            "set_rebalance",
+            Command::SetRebalance {
+                automatic: true,
+                moves: 3,
+                every: Span::secs(600),
+            },
+        ),
         ("rebalance", Command::Rebalance { moves: vec![alloc] }),
         (
             "set_quota",
-            Command::SetQuota { key: quota_key(), quota: Quota { cpu: Some(Millicores(5)), replicas: Some(7), ..Quota::default() } },
+            Command::SetQuota {
+                key: quota_key(),
+                quota: Quota {
+                    cpu: Some(Millicores(5)),
+                    replicas: Some(7),
+                    ..Quota::default()
+                },
+            },
         ),
         ("remove_quota", Command::RemoveQuota { key: quota_key() }),
-        ("set_pool", Command::SetPool { pool: Pool { name: Name::new("gpu").unwrap(), strategy: PlacementStrategy::BinPack } }),
-        ("remove_pool", Command::RemovePool { name: Name::new("gpu").unwrap() }),
-        ("set_volume", Command::SetVolume { volume: Volume { key: volume_key(), node } }),
+        (
+            "set_pool",
+            Command::SetPool {
+                pool: Pool {
+                    name: Name::new("gpu").unwrap(),
+                    strategy: PlacementStrategy::BinPack,
+                },
+            },
+        ),
+        (
+            "remove_pool",
+            Command::RemovePool {
+                name: Name::new("gpu").unwrap(),
+            },
+        ),
+        (
+            "set_volume",
+            Command::SetVolume {
+                volume: Volume {
+                    key: volume_key(),
+                    node,
+                },
+            },
+        ),
         ("remove_volume", Command::RemoveVolume { key: volume_key() }),
         ("move_volume", begin_volume_move(node)),
         (
             "council",
             Command::Council(optimus_core::state::CouncilChange::Apply {
-                key: (optimus_api_types::council::CouncilSubject::Workload(key()), 3),
+                key: (
+                    optimus_api_types::council::CouncilSubject::Workload(key()),
+                    3,
+                ),
                 revision: 41,
-                by: optimus_core::state::Applicant::User { override_reason: Some("incident".into()) },
+                by: optimus_core::state::Applicant::User {
+                    override_reason: Some("incident".into()),
+                },
                 deployment: DeploymentId(uuid(7)),
             }),
         ),
         ("set_alert_rule", set_alert_rule()),
         ("silence_alerts", silence_alerts()),
         ("alerts_evaluated", alerts_evaluated(node)),
-        ("drain_with_volumes", Command::ChangeNode { node, change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: true } }),
-        ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], data_key: vault() }),
+        (
+            "drain_with_volumes",
+            Command::ChangeNode {
+                node,
+                change: NodeChange::DrainWithVolumes {
+                    deadline: None,
+                    keep_daemons: true,
+                },
+            },
+        ),
+        (
+            "set_secret",
+            Command::SetSecret {
+                key: secret_key(),
+                sealed: vec![3; 60],
+                data_key: vault(),
+            },
+        ),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
-        ("if", Command::If { object: ObjectRef::Workload(key()), etag: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
-        ("flush_events", Command::FlushEvents { allocs: vec![AllocId(uuid(7))] }),
+        (
+            "if",
+            Command::If {
+                object: ObjectRef::Workload(key()),
+                etag: Some(41),
+                then: Box::new(Command::StopWorkload { key: key() }),
+            },
+        ),
+        (
+            "flush_events",
+            Command::FlushEvents {
+                allocs: vec![AllocId(uuid(7))],
+            },
+        ),
         (
             "autoscale",
             Command::Autoscale(optimus_core::state::AutoscaleChange {
@@ -311,8 +640,21 @@ fn commands() -> Vec<(&'static str, Command)> {
                 },
             }),
         ),
-        ("ack_events", Command::AckEvents { subscriber: "admin/ci-42".into(), seq: 300 }),
-        ("enter_copy", Command::RecordAttach { alloc, by: "admin".into(), action: "ran `sh`".into() }),
+        (
+            "ack_events",
+            Command::AckEvents {
+                subscriber: "admin/ci-42".into(),
+                seq: 300,
+            },
+        ),
+        (
+            "enter_copy",
+            Command::RecordAttach {
+                alloc,
+                by: "admin".into(),
+                action: "ran `sh`".into(),
+            },
+        ),
         (
             "artifact_held",
             Command::Artifact(ArtifactChange::Stored {
@@ -322,43 +664,163 @@ fn commands() -> Vec<(&'static str, Command)> {
                 provenance: Some(provenance()),
             }),
         ),
-        ("artifact_lost", Command::Artifact(ArtifactChange::Lost { digest: Digest([7; 32]), server: 1 })),
-        ("artifact_drop", Command::Artifact(ArtifactChange::Drop { digests: vec![Digest([7; 32])] })),
-        ("backup_arm", backup(BackupStep::Arm { release: 2, decided: Timestamp(5), next: Some(Timestamp(60_000)) })),
-        ("backup_due", backup(BackupStep::Due { at: Timestamp(60_000), id: RunId(uuid(15)), start: true, next: None })),
-        ("backup_ask", backup(BackupStep::Request { id: RunId(uuid(16)), task: restore_task(), trigger: Trigger::Request })),
-        ("backup_enter", backup(BackupStep::EnterPhase { number: 1, phase: BackupPhase::Working, node })),
-        ("backup_end", backup(BackupStep::End { number: 1, outcome: Ok(backup_outcome(node)), start: Some(deployment) })),
-        ("backup_cancel", backup(BackupStep::Cancel { number: 1, start: deployment })),
-        ("backup_late", backup(BackupStep::SetOverdue { overdue: true })),
+        (
+            "artifact_lost",
+            Command::Artifact(ArtifactChange::Lost {
+                digest: Digest([7; 32]),
+                server: 1,
+            }),
+        ),
+        (
+            "artifact_drop",
+            Command::Artifact(ArtifactChange::Drop {
+                digests: vec![Digest([7; 32])],
+            }),
+        ),
+        (
+            "backup_arm",
+            backup(BackupStep::Arm {
+                release: 2,
+                decided: Timestamp(5),
+                next: Some(Timestamp(60_000)),
+            }),
+        ),
+        (
+            "backup_due",
+            backup(BackupStep::Due {
+                at: Timestamp(60_000),
+                id: RunId(uuid(15)),
+                start: true,
+                next: None,
+            }),
+        ),
+        (
+            "backup_ask",
+            backup(BackupStep::Request {
+                id: RunId(uuid(16)),
+                task: restore_task(),
+                trigger: Trigger::Request,
+            }),
+        ),
+        (
+            "backup_enter",
+            backup(BackupStep::EnterPhase {
+                number: 1,
+                phase: BackupPhase::Working,
+                node,
+            }),
+        ),
+        (
+            "backup_end",
+            backup(BackupStep::End {
+                number: 1,
+                outcome: Ok(backup_outcome(node)),
+                start: Some(deployment),
+            }),
+        ),
+        (
+            "backup_cancel",
+            backup(BackupStep::Cancel {
+                number: 1,
+                start: deployment,
+            }),
+        ),
+        (
+            "backup_late",
+            backup(BackupStep::SetOverdue { overdue: true }),
+        ),
         ("backup_wal_status", {
-            let lag = Some(optimus_core::state::WalLag { complete_until: Timestamp(7), why: "the disk is full".into() });
-            backup(BackupStep::WalStatus { statuses: vec![optimus_core::state::WalStatus { to: Some("node:host-1".into()), lag }] })
+            let lag = Some(optimus_core::state::WalLag {
+                complete_until: Timestamp(7),
+                why: "the disk is full".into(),
+            });
+            backup(BackupStep::WalStatus {
+                statuses: vec![optimus_core::state::WalStatus {
+                    to: Some("node:host-1".into()),
+                    lag,
+                }],
+            })
         }),
         (
             "backup_log",
             backup(BackupStep::SetUnarchived {
-                unarchived: Some(UnarchivedChanges { since: Timestamp(7), why: "the disk is full".into() }),
+                unarchived: Some(UnarchivedChanges {
+                    since: Timestamp(7),
+                    why: "the disk is full".into(),
+                }),
             }),
         ),
-        ("backup_let_go", backup(BackupStep::Delete { snapshots: vec!["4f1a".into(), "77c0".into()] })),
-        ("backup_ask_until", backup(BackupStep::Request { id: RunId(uuid(17)), task: restore_until(), trigger: Trigger::Request })),
-        ("backup_ask_drill", backup(BackupStep::Request { id: RunId(uuid(18)), task: drill_task(), trigger: Trigger::Schedule })),
-        ("backup_end_drill", backup(BackupStep::End { number: 2, outcome: Ok(drill_outcome()), start: None })),
+        (
+            "backup_let_go",
+            backup(BackupStep::Delete {
+                snapshots: vec!["4f1a".into(), "77c0".into()],
+            }),
+        ),
+        (
+            "backup_ask_until",
+            backup(BackupStep::Request {
+                id: RunId(uuid(17)),
+                task: restore_until(),
+                trigger: Trigger::Request,
+            }),
+        ),
+        (
+            "backup_ask_drill",
+            backup(BackupStep::Request {
+                id: RunId(uuid(18)),
+                task: drill_task(),
+                trigger: Trigger::Schedule,
+            }),
+        ),
+        (
+            "backup_end_drill",
+            backup(BackupStep::End {
+                number: 2,
+                outcome: Ok(drill_outcome()),
+                start: None,
+            }),
+        ),
         (
             "set_backup_key",
-            Command::SetBackupKey { environment: Some(secret_key().scope), sealed: vec![3; 60], data_key: vault(), replace: false },
+            Command::SetBackupKey {
+                environment: Some(secret_key().scope),
+                sealed: vec![3; 60],
+                data_key: vault(),
+                replace: false,
+            },
         ),
-        ("backup_copied", backup(BackupStep::End { number: 2, outcome: Ok(copied_outcome(node)), start: None })),
-        ("set_environment", Command::SetEnvironment { key: secret_key().scope, rules: environment_rules(), if_revision: Some(4) }),
-        ("remove_environment", Command::RemoveEnvironment { key: secret_key().scope }),
+        (
+            "backup_copied",
+            backup(BackupStep::End {
+                number: 2,
+                outcome: Ok(copied_outcome(node)),
+                start: None,
+            }),
+        ),
+        (
+            "set_environment",
+            Command::SetEnvironment {
+                key: secret_key().scope,
+                rules: environment_rules(),
+                if_revision: Some(4),
+            },
+        ),
+        (
+            "remove_environment",
+            Command::RemoveEnvironment {
+                key: secret_key().scope,
+            },
+        ),
         (
             "promote",
             Command::Promote {
                 items: vec![item.clone()],
                 origins: BTreeMap::from([(
                     key().workload,
-                    ReleaseOriginRecord { environment: Name::new("staging").unwrap(), release: 12 },
+                    ReleaseOriginRecord {
+                        environment: Name::new("staging").unwrap(),
+                        release: 12,
+                    },
                 )]),
                 revision: 41,
             },
@@ -376,9 +838,19 @@ fn commands() -> Vec<(&'static str, Command)> {
             "plan_held",
             Command::Plan(Plan {
                 deployments: vec![
-                    DeploymentStep::Hold { id: deployment, reason: Reason::AwaitingApproval { until: Timestamp(9) } },
+                    DeploymentStep::Hold {
+                        id: deployment,
+                        reason: Reason::AwaitingApproval {
+                            until: Timestamp(9),
+                        },
+                    },
                     DeploymentStep::Admit { id: deployment },
-                    DeploymentStep::Expire { id: deployment, reason: Reason::NotApproved { within: Span::secs(60) } },
+                    DeploymentStep::Expire {
+                        id: deployment,
+                        reason: Reason::NotApproved {
+                            within: Span::secs(60),
+                        },
+                    },
                 ],
                 ..Plan::default()
             }),
@@ -388,32 +860,71 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::Plan(Plan {
                 deployments: vec![DeploymentStep::AwaitPrefetch {
                     id: deployment,
-                    reason: Reason::Fetching { done: Bytes(0), total: Bytes(0) },
+                    reason: Reason::Fetching {
+                        done: Bytes(0),
+                        total: Bytes(0),
+                    },
                 }],
                 ..Plan::default()
             }),
         ),
-        ("build_wait", build(BuildStep::Wait { reason: Reason::NoNodes })),
+        (
+            "build_wait",
+            build(BuildStep::Wait {
+                reason: Reason::NoNodes,
+            }),
+        ),
         ("build_begin", build(BuildStep::Begin { node })),
         ("build_reach", build(BuildStep::Progress { node, step: 2 })),
-        ("build_lose", build(BuildStep::Requeue { node, why: "the disk is full".into() })),
+        (
+            "build_lose",
+            build(BuildStep::Requeue {
+                node,
+                why: "the disk is full".into(),
+            }),
+        ),
         (
             "build_succeed",
-            build(BuildStep::Succeed { node, artifact: Digest([7; 32]), image: Some("optimus-build:1".into()), tools: Default::default() }),
+            build(BuildStep::Succeed {
+                node,
+                artifact: Digest([7; 32]),
+                image: Some("optimus-build:1".into()),
+                tools: Default::default(),
+            }),
         ),
-        ("build_fail", build(BuildStep::Fail { reason: Reason::BuildFailed { why: "exited".into(), last_lines: vec!["boom".into()] } })),
-        ("build_cancel", build(BuildStep::Cancel { reason: Reason::Aborted { why: None } })),
+        (
+            "build_fail",
+            build(BuildStep::Fail {
+                reason: Reason::BuildFailed {
+                    why: "exited".into(),
+                    last_lines: vec!["boom".into()],
+                },
+            }),
+        ),
+        (
+            "build_cancel",
+            build(BuildStep::Cancel {
+                reason: Reason::Aborted { why: None },
+            }),
+        ),
     ]
 }
 
 fn ingress_commands() -> Vec<(&'static str, Command)> {
     use optimus_api_types::v1::AcmeChallengeType;
-    use optimus_core::state::{AcmeAccount, AcmeSettings, IngressChange, IngressSettings, StoredCertificate, WrappedDataKey};
+    use optimus_core::state::{
+        AcmeAccount, AcmeSettings, IngressChange, IngressSettings, StoredCertificate,
+        WrappedDataKey,
+    };
     let host = || "shop.test".to_owned();
     let name = || optimus_common::Name::new("shop").unwrap();
     let directory = || "https://ca.test/directory".to_owned();
     let email = || Some("ops@shop.test".to_owned());
-    let vault = || WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![3] };
+    let vault = || WrappedDataKey {
+        id: vec![1],
+        key_sealed: vec![2],
+        root_key: vec![3],
+    };
     let certificate = |directory| StoredCertificate {
         chain: vec![vec![4], vec![5]],
         key_sealed: vec![6],
@@ -430,31 +941,98 @@ fn ingress_commands() -> Vec<(&'static str, Command)> {
         trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
         proxy_protocol: true,
         ingress_label: Some(("role".into(), "edge".into())),
-        acme: AcmeSettings { enabled: false, directory: directory(), email: email(), ca_pem: Some("pem".into()), challenge },
+        acme: AcmeSettings {
+            enabled: false,
+            directory: directory(),
+            email: email(),
+            ca_pem: Some("pem".into()),
+            challenge,
+        },
     };
-    let account = AcmeAccount { directory: directory(), url: "https://ca.test/account/1".into(), email: email(), key_sealed: vec![7] };
+    let account = AcmeAccount {
+        directory: directory(),
+        url: "https://ca.test/account/1".into(),
+        email: email(),
+        key_sealed: vec![7],
+    };
     let changes = [
         ("ingress_settings", IngressChange::SetSettings(settings)),
-        ("ingress_set_certificate", IngressChange::SetCertificate { name: name(), certificate: certificate(None), data_key: vault() }),
-        ("ingress_remove_certificate", IngressChange::RemoveCertificate { name: name() }),
+        (
+            "ingress_set_certificate",
+            IngressChange::SetCertificate {
+                name: name(),
+                certificate: certificate(None),
+                data_key: vault(),
+            },
+        ),
+        (
+            "ingress_remove_certificate",
+            IngressChange::RemoveCertificate { name: name() },
+        ),
         ("ingress_renew", IngressChange::Renew { host: host() }),
-        ("ingress_set_account", IngressChange::SetAccount { account, data_key: vault() }),
+        (
+            "ingress_set_account",
+            IngressChange::SetAccount {
+                account,
+                data_key: vault(),
+            },
+        ),
         ("ingress_clear_account", IngressChange::ClearAccount),
-        ("ingress_set_challenge", IngressChange::SetChallenge { host: host(), token: "t".into(), key_authorization: "t.k".into() }),
-        ("ingress_clear_challenge", IngressChange::ClearChallenge { host: host() }),
-        ("ingress_issued", IngressChange::Issued { host: host(), certificate: certificate(Some(directory())), data_key: vault() }),
-        ("ingress_order_failed", IngressChange::OrderFailed { host: host(), error: "refused".into(), next_attempt: Timestamp(3) }),
-        ("ingress_forget", IngressChange::Forget { orders: vec![host()], certificates: vec![host()] }),
+        (
+            "ingress_set_challenge",
+            IngressChange::SetChallenge {
+                host: host(),
+                token: "t".into(),
+                key_authorization: "t.k".into(),
+            },
+        ),
+        (
+            "ingress_clear_challenge",
+            IngressChange::ClearChallenge { host: host() },
+        ),
+        (
+            "ingress_issued",
+            IngressChange::Issued {
+                host: host(),
+                certificate: certificate(Some(directory())),
+                data_key: vault(),
+            },
+        ),
+        (
+            "ingress_order_failed",
+            IngressChange::OrderFailed {
+                host: host(),
+                error: "refused".into(),
+                next_attempt: Timestamp(3),
+            },
+        ),
+        (
+            "ingress_forget",
+            IngressChange::Forget {
+                orders: vec![host()],
+                certificates: vec![host()],
+            },
+        ),
     ];
-    changes.into_iter().map(|(name, change)| (name, Command::Ingress(change))).collect()
+    changes
+        .into_iter()
+        .map(|(name, change)| (name, Command::Ingress(change)))
+        .collect()
 }
 
 fn set_node() -> NodeChange {
-    NodeChange::Set { labels: BTreeMap::from([("zone".into(), "b".into())]), pool: Name::new("gpu").ok(), cordoned: true }
+    NodeChange::Set {
+        labels: BTreeMap::from([("zone".into(), "b".into())]),
+        pool: Name::new("gpu").ok(),
+        cordoned: true,
+    }
 }
 
 fn build(step: BuildStep) -> Command {
-    Command::Build { id: BuildId(uuid(3)), step }
+    Command::Build {
+        id: BuildId(uuid(3)),
+        step,
+    }
 }
 
 fn backup(step: BackupStep) -> Command {
@@ -462,23 +1040,48 @@ fn backup(step: BackupStep) -> Command {
 }
 
 fn restore_task() -> BackupTask {
-    BackupTask::Restore { snapshot: "4f1a".into(), paths: vec!["/data/a".into()], in_place: false, until: None, into: None, on: None }
+    BackupTask::Restore {
+        snapshot: "4f1a".into(),
+        paths: vec!["/data/a".into()],
+        in_place: false,
+        until: None,
+        into: None,
+        on: None,
+    }
 }
 
 fn restore_until() -> BackupTask {
     let into = Name::new("staging").ok();
     let on = Some(NodeId(uuid(3)));
-    BackupTask::Restore { snapshot: "4f1a".into(), paths: vec![], in_place: false, until: Some(Timestamp(70_000)), into, on }
+    BackupTask::Restore {
+        snapshot: "4f1a".into(),
+        paths: vec![],
+        in_place: false,
+        until: Some(Timestamp(70_000)),
+        into,
+        on,
+    }
 }
 
 fn drill_task() -> BackupTask {
-    BackupTask::Drill { snapshot: "4f1a".into() }
+    BackupTask::Drill {
+        snapshot: "4f1a".into(),
+    }
 }
 
 fn drill_outcome() -> BackupOutcome {
-    let drill =
-        DrillRecord { snapshot: "4f1a".into(), backup_at: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
-    BackupOutcome { message: "7 files".into(), drill: Some(drill), ..BackupOutcome::default() }
+    let drill = DrillRecord {
+        snapshot: "4f1a".into(),
+        backup_at: Timestamp(60_500),
+        at: Timestamp(80_000),
+        took: Span(900),
+        checked: true,
+    };
+    BackupOutcome {
+        message: "7 files".into(),
+        drill: Some(drill),
+        ..BackupOutcome::default()
+    }
 }
 
 fn backup_outcome(node: NodeId) -> BackupOutcome {
@@ -498,66 +1101,168 @@ fn backup_outcome(node: NodeId) -> BackupOutcome {
         copy_of: None,
         continuous: false,
     };
-    BackupOutcome { message: "7 files".into(), point: Some(point), ..BackupOutcome::default() }
+    BackupOutcome {
+        message: "7 files".into(),
+        point: Some(point),
+        ..BackupOutcome::default()
+    }
 }
 
 fn copied_outcome(node: NodeId) -> BackupOutcome {
     let original = backup_outcome(node).point.unwrap();
     let to = Some("s3://acme/optimus".to_owned());
-    let copy = RecoveryPoint { snapshot: "77ab".into(), to: to.clone(), copy_of: Some("4f1a".into()), ..original };
-    let usage = RepositoryUsage { stored_bytes: 300, snapshots: 1, restored_bytes: 70_000, unique_bytes: 900 };
-    let repository = Some(RepositoryUsageRecord { node, to, usage, at: Timestamp(0) });
-    BackupOutcome { message: "1 copied".into(), copies: vec![copy], repository, ..BackupOutcome::default() }
+    let copy = RecoveryPoint {
+        snapshot: "77ab".into(),
+        to: to.clone(),
+        copy_of: Some("4f1a".into()),
+        ..original
+    };
+    let usage = RepositoryUsage {
+        stored_bytes: 300,
+        snapshots: 1,
+        restored_bytes: 70_000,
+        unique_bytes: 900,
+    };
+    let repository = Some(RepositoryUsageRecord {
+        node,
+        to,
+        usage,
+        at: Timestamp(0),
+    });
+    BackupOutcome {
+        message: "1 copied".into(),
+        copies: vec![copy],
+        repository,
+        ..BackupOutcome::default()
+    }
 }
 
 fn job_run_request() -> JobRunRequest {
     let params = BTreeMap::from([("CUSTOMER".to_owned(), "7".to_owned())]);
-    JobRunRequest { key: key(), id: RunId(uuid(12)), params, payload: Some(Arc::new(vec![1, 2, 255])) }
+    JobRunRequest {
+        key: key(),
+        id: RunId(uuid(12)),
+        params,
+        payload: Some(Arc::new(vec![1, 2, 255])),
+    }
 }
 
 fn run_steps(alloc: AllocId) -> Vec<RunStep> {
-    let due =
-        ScheduledTime { at: Timestamp(60_000), local: "1970-01-01T01:01:00+01:00[Europe/Berlin]".into(), start_at: Timestamp(61_000) };
+    let due = ScheduledTime {
+        at: Timestamp(60_000),
+        local: "1970-01-01T01:01:00+01:00[Europe/Berlin]".into(),
+        start_at: Timestamp(61_000),
+    };
     let key = key();
     vec![
-        RunStep::Arm { key: key.clone(), release: 2, decided: Timestamp(5), next: Some(due.clone()) },
-        RunStep::Due { key: key.clone(), due: due.clone(), start: Ok(RunId(uuid(13))), next: None },
-        RunStep::Due { key: key.clone(), due: due.clone(), start: Err(SkipReason::Overlap { run: 4 }), next: Some(due) },
-        RunStep::Deploy { key: key.clone(), release: 2, id: RunId(uuid(14)) },
-        RunStep::Begin { key: key.clone(), number: 3 },
-        RunStep::Done { key: key.clone(), number: 3, alloc },
-        RunStep::AttemptFailed { key: key.clone(), number: 3, alloc, retry_at: Some(Timestamp(8)) },
-        RunStep::End { key, number: 3, phase: RunPhase::Failed, reason: Some(Reason::TimedOut { after: Span::secs(1) }) },
+        RunStep::Arm {
+            key: key.clone(),
+            release: 2,
+            decided: Timestamp(5),
+            next: Some(due.clone()),
+        },
+        RunStep::Due {
+            key: key.clone(),
+            due: due.clone(),
+            start: Ok(RunId(uuid(13))),
+            next: None,
+        },
+        RunStep::Due {
+            key: key.clone(),
+            due: due.clone(),
+            start: Err(SkipReason::Overlap { run: 4 }),
+            next: Some(due),
+        },
+        RunStep::Deploy {
+            key: key.clone(),
+            release: 2,
+            id: RunId(uuid(14)),
+        },
+        RunStep::Begin {
+            key: key.clone(),
+            number: 3,
+        },
+        RunStep::Done {
+            key: key.clone(),
+            number: 3,
+            alloc,
+        },
+        RunStep::AttemptFailed {
+            key: key.clone(),
+            number: 3,
+            alloc,
+            retry_at: Some(Timestamp(8)),
+        },
+        RunStep::End {
+            key,
+            number: 3,
+            phase: RunPhase::Failed,
+            reason: Some(Reason::TimedOut {
+                after: Span::secs(1),
+            }),
+        },
     ]
 }
 
 fn provenance() -> ArtifactProvenance {
-    ArtifactProvenance { source: Digest([8; 32]), plan: Digest([9; 32]), tools: BTreeMap::from([("python".into(), "3.11.2".into())]) }
+    ArtifactProvenance {
+        source: Digest([8; 32]),
+        plan: Digest([9; 32]),
+        tools: BTreeMap::from([("python".into(), "3.11.2".into())]),
+    }
 }
 
 fn quota_key() -> QuotaKey {
-    QuotaKey { project: key().project, environment: Some(key().environment) }
+    QuotaKey {
+        project: key().project,
+        environment: Some(key().environment),
+    }
 }
 
 fn environment_rules() -> EnvironmentRules {
     EnvironmentRules {
         description: "what customers see".into(),
-        defaults: ResourceDefaults { cpu: Some(Millicores(100)), memory_request: None, memory_limit: Some(Bytes::mib(64)) },
-        maximum: ResourceMaximum { cpu: None, memory: Some(Bytes::mib(4096)), replicas: Some(9) },
+        defaults: ResourceDefaults {
+            cpu: Some(Millicores(100)),
+            memory_request: None,
+            memory_limit: Some(Bytes::mib(64)),
+        },
+        maximum: ResourceMaximum {
+            cpu: None,
+            memory: Some(Bytes::mib(4096)),
+            replicas: Some(9),
+        },
         protected: true,
         approve_within: Span::secs(3600),
         windows: vec!["0 18 * * 5 for 62h in Europe/Berlin".parse().unwrap()],
-        frozen: Some(FrozenUntil { until: Timestamp(99), why: Some("holidays".into()) }),
+        frozen: Some(FrozenUntil {
+            until: Timestamp(99),
+            why: Some("holidays".into()),
+        }),
     }
 }
 
 fn secret_key() -> SecretKey {
-    let VolumeKey { project, environment, .. } = volume_key();
-    SecretKey { scope: SecretScope { project, environment }, name: "DATABASE_URL".into() }
+    let VolumeKey {
+        project,
+        environment,
+        ..
+    } = volume_key();
+    SecretKey {
+        scope: SecretScope {
+            project,
+            environment,
+        },
+        name: "DATABASE_URL".into(),
+    }
 }
 
 fn vault() -> WrappedDataKey {
-    WrappedDataKey { id: vec![5; 16], key_sealed: vec![6; 73], root_key: vec![] }
+    WrappedDataKey {
+        id: vec![5; 16],
+        key_sealed: vec![6; 73],
+        root_key: vec![],
+    }
 }
 
 fn begin_volume_move(from: NodeId) -> Command {
@@ -577,14 +1282,22 @@ fn begin_volume_move(from: NodeId) -> Command {
         deadline: Timestamp(9),
         result: String::new(),
     };
-    Command::MoveVolume { key: volume_key(), id, step: optimus_core::state::VolumeMoveStep::Begin(Box::new(row)) }
+    Command::MoveVolume {
+        key: volume_key(),
+        id,
+        step: optimus_core::state::VolumeMoveStep::Begin(Box::new(row)),
+    }
 }
 
 fn set_alert_rule() -> Command {
     let spec = serde_json::json!({"metric": "latency_p95", "above": 500, "for": "5m", "severity": "critical", "next_step": "call"});
     let scope = optimus_api_types::alerts::AlertScope::of_workload(&key());
     let spec = serde_json::from_value(spec).unwrap();
-    Command::Alerts(optimus_core::state::AlertChange::SetRule { scope, name: Name::new("slow").unwrap(), spec })
+    Command::Alerts(optimus_core::state::AlertChange::SetRule {
+        scope,
+        name: Name::new("slow").unwrap(),
+        spec,
+    })
 }
 
 fn silence_alerts() -> Command {
@@ -592,7 +1305,9 @@ fn silence_alerts() -> Command {
         "id": "0a1b", "rule": "node-down", "scope": {"nodes": true}, "node": "host-1", "comment": "new disk", "created_by": "user ana",
         "created_at": Timestamp(1), "ends_at": Timestamp(9),
     });
-    Command::Alerts(optimus_core::state::AlertChange::Silence(serde_json::from_value(silence).unwrap()))
+    Command::Alerts(optimus_core::state::AlertChange::Silence(
+        serde_json::from_value(silence).unwrap(),
+    ))
 }
 
 fn alerts_evaluated(node: NodeId) -> Command {
@@ -602,9 +1317,15 @@ fn alerts_evaluated(node: NodeId) -> Command {
         "environment": "prod", "workload": "web", "node": "host-1", "group": "node/host-1", "summary": "slow", "next_step": "call",
         "console_path": "/alerts?id=2c3d", "started_at": Timestamp(1), "fired_at": Timestamp(5),
     });
-    let alert_key = |subject| AlertKey { subject, rule: Name::new("slow").unwrap() };
+    let alert_key = |subject| AlertKey {
+        subject,
+        rule: Name::new("slow").unwrap(),
+    };
     let steps = vec![
-        AlertStep::Set(alert_key(AlertSubject::Workload(key())), serde_json::from_value(alert).unwrap()),
+        AlertStep::Set(
+            alert_key(AlertSubject::Workload(key())),
+            serde_json::from_value(alert).unwrap(),
+        ),
         AlertStep::End(alert_key(AlertSubject::Node(node))),
         AlertStep::End(alert_key(AlertSubject::Cluster)),
     ];
@@ -612,17 +1333,30 @@ fn alerts_evaluated(node: NodeId) -> Command {
 }
 
 fn volume_key() -> VolumeKey {
-    VolumeKey { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }
+    VolumeKey {
+        project: key().project,
+        environment: key().environment,
+        name: Name::new("data").unwrap(),
+    }
 }
 
 fn server() -> ServerFacts {
-    ServerFacts { name: "host-1".into(), address: "10.0.0.1:7444".into(), api: "10.0.0.1:7443".into(), version: "0.1.0".into(), level: 2 }
+    ServerFacts {
+        name: "host-1".into(),
+        address: "10.0.0.1:7444".into(),
+        api: "10.0.0.1:7443".into(),
+        version: "0.1.0".into(),
+        level: 2,
+    }
 }
 
 fn receiver() -> ReceiverChange {
     let settings = ReceiverSettings {
         kind: ReceiverKind::Email,
-        route: ReceiverRoute { projects: vec![Name::new("shop").unwrap()], ..ReceiverRoute::default() },
+        route: ReceiverRoute {
+            projects: vec![Name::new("shop").unwrap()],
+            ..ReceiverRoute::default()
+        },
         group_wait: Some(Span::secs(10)),
         from: Some("optimus@example.com".into()),
         to: vec!["ops@example.com".into()],
@@ -631,10 +1365,18 @@ fn receiver() -> ReceiverChange {
     };
     ReceiverChange::Set {
         name: Name::new("ops").unwrap(),
-        sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
+        sealed: Arc::new(SecretVersion {
+            number: 1,
+            sealed: vec![1, 2],
+            created_at: Timestamp(5),
+        }),
         host: "mail.example.com".into(),
         settings: Box::new(settings),
-        data_key: WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] },
+        data_key: WrappedDataKey {
+            id: vec![3],
+            key_sealed: vec![4],
+            root_key: vec![],
+        },
     }
 }
 
@@ -648,17 +1390,29 @@ fn otlp() -> optimus_core::state::OtlpChange {
         only: vec!["shop/prod".parse().unwrap()],
         changed_at: Timestamp(5),
     };
-    let headers = Some(Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }));
+    let headers = Some(Arc::new(SecretVersion {
+        number: 1,
+        sealed: vec![1, 2],
+        created_at: Timestamp(5),
+    }));
     optimus_core::state::OtlpChange::Set {
         export,
         headers,
-        data_key: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+        data_key: Some(WrappedDataKey {
+            id: vec![3],
+            key_sealed: vec![4],
+            root_key: vec![],
+        }),
     }
 }
 
 fn webhook() -> WebhookChange {
     let hook = Webhook {
-        sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
+        sealed: Arc::new(SecretVersion {
+            number: 1,
+            sealed: vec![1, 2],
+            created_at: Timestamp(5),
+        }),
         host: "hooks.example.com".into(),
         format: WebhookFormat::Text,
         filter: "kind = node_down".into(),
@@ -672,7 +1426,11 @@ fn webhook() -> WebhookChange {
     WebhookChange::Set {
         name: Name::new("chat").unwrap(),
         hook,
-        data_key: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+        data_key: Some(WrappedDataKey {
+            id: vec![3],
+            key_sealed: vec![4],
+            root_key: vec![],
+        }),
     }
 }
 
@@ -698,7 +1456,14 @@ fn name_of(command: &Command) -> &'static str {
         Command::StopWorkload { .. } => "stop_workload",
         Command::RemoveWorkload { .. } => "remove_workload",
         Command::Plan(plan) if !plan.migrate.is_empty() => "plan_migrate",
-        Command::Plan(plan) if plan.deployments.iter().any(|step| matches!(step, DeploymentStep::AwaitPrefetch { .. })) => "plan_lacks",
+        Command::Plan(plan)
+            if plan
+                .deployments
+                .iter()
+                .any(|step| matches!(step, DeploymentStep::AwaitPrefetch { .. })) =>
+        {
+            "plan_lacks"
+        }
         Command::Plan(plan) if plan.level() == 4 => "plan_held",
         Command::Plan(_) => "plan",
         Command::Report { .. } => "report",
@@ -716,7 +1481,10 @@ fn name_of(command: &Command) -> &'static str {
         Command::StepRotation { .. } => "step_rotation",
         Command::MemberCa { .. } => "member_ca",
         Command::MemberClock { .. } => "member_clock",
-        Command::ControlDeployment { action: DeploymentAction::Approve { .. }, .. } => "approve",
+        Command::ControlDeployment {
+            action: DeploymentAction::Approve { .. },
+            ..
+        } => "approve",
         Command::ControlDeployment { .. } => "steer",
         Command::SetEnvironment { .. } => "set_environment",
         Command::RemoveEnvironment { .. } => "remove_environment",
@@ -730,9 +1498,18 @@ fn name_of(command: &Command) -> &'static str {
         Command::StartRun(_) => "start_run",
         Command::CancelRun { .. } => "cancel_run",
         Command::RunSteps(_) => "run_steps",
-        Command::ChangeNode { change: NodeChange::Drain { .. }, .. } => "drain_node",
-        Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => "drain_with_volumes",
-        Command::ChangeNode { change: NodeChange::Set { .. }, .. } => "set_node",
+        Command::ChangeNode {
+            change: NodeChange::Drain { .. },
+            ..
+        } => "drain_node",
+        Command::ChangeNode {
+            change: NodeChange::DrainWithVolumes { .. },
+            ..
+        } => "drain_with_volumes",
+        Command::ChangeNode {
+            change: NodeChange::Set { .. },
+            ..
+        } => "set_node",
         Command::ChangeNode { .. } => "change_node",
         Command::NodeDrained { .. } => "node_drained",
         Command::SetRebalance { .. } => "set_rebalance",
@@ -762,7 +1539,10 @@ fn name_of(command: &Command) -> &'static str {
             BackupStep::Due { .. } => "backup_due",
             BackupStep::Request { .. } => "backup_ask",
             BackupStep::EnterPhase { .. } => "backup_enter",
-            BackupStep::End { outcome: Ok(outcome), .. } if !outcome.copies.is_empty() => "backup_copied",
+            BackupStep::End {
+                outcome: Ok(outcome),
+                ..
+            } if !outcome.copies.is_empty() => "backup_copied",
             BackupStep::End { .. } => "backup_end",
             BackupStep::Cancel { .. } => "backup_cancel",
             BackupStep::SetOverdue { .. } => "backup_late",
@@ -801,64 +1581,328 @@ fn messages() -> Vec<(&'static str, Message)> {
         spec: Blob::encode(&full_spec()),
     };
     vec![
-        ("hello", Hello { versions: (1, 1), node: NodeId(uuid(1)), generation: 5, facts: Blob::encode(&facts()) }.into()),
-        ("welcome", Welcome { version: 1, cluster: ClusterId(uuid(2)), heartbeat: Span::secs(1) }.into()),
-        ("refused", PeerRejection { code: "OPT-1201".into(), message: "used up".into() }.into()),
-        ("desired", DesiredSetFrame { generation: 300, allocs: vec![alloc.clone()] }.into()),
-        ("desired_change", DesiredSetDelta { generation: 301, allocs: vec![alloc], gone: vec![AllocId(uuid(8))] }.into()),
-        ("report", Report { generation: 300, statuses: vec![Blob::encode(&status())], gone: vec![AllocId(uuid(8))] }.into()),
+        (
+            "hello",
+            Hello {
+                versions: (1, 1),
+                node: NodeId(uuid(1)),
+                generation: 5,
+                facts: Blob::encode(&facts()),
+            }
+            .into(),
+        ),
+        (
+            "welcome",
+            Welcome {
+                version: 1,
+                cluster: ClusterId(uuid(2)),
+                heartbeat: Span::secs(1),
+            }
+            .into(),
+        ),
+        (
+            "refused",
+            PeerRejection {
+                code: "OPT-1201".into(),
+                message: "used up".into(),
+            }
+            .into(),
+        ),
+        (
+            "desired",
+            DesiredSetFrame {
+                generation: 300,
+                allocs: vec![alloc.clone()],
+            }
+            .into(),
+        ),
+        (
+            "desired_change",
+            DesiredSetDelta {
+                generation: 301,
+                allocs: vec![alloc],
+                gone: vec![AllocId(uuid(8))],
+            }
+            .into(),
+        ),
+        (
+            "report",
+            Report {
+                generation: 300,
+                statuses: vec![Blob::encode(&status())],
+                gone: vec![AllocId(uuid(8))],
+            }
+            .into(),
+        ),
         ("ping", Ping { n: 300 }.into()),
         ("pong", Pong { n: 70_000 }.into()),
         (
             "join_request",
-            JoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], name: "host-1".into() }.into(),
+            JoinRequest {
+                versions: (1, 1),
+                token_id: "t".into(),
+                secret: "s".into(),
+                csr: vec![1],
+                name: "host-1".into(),
+            }
+            .into(),
         ),
-        ("join_answer", JoinResponse { cluster: ClusterId(uuid(2)), node: NodeId(uuid(1)), certificate: vec![1], ca: vec![2] }.into()),
-        ("log_request", LogRequest { alloc: AllocId(uuid(7)), since: Some(Timestamp(5)), tail: Some(10), follow: true, grep: None }.into()),
-        ("log_chunk", LogChunk { lines: vec![LogLine { at: Timestamp(5), stderr: true, text: "boom".into() }] }.into()),
-        ("attach", Attach { alloc: AllocId(uuid(7)), request: Blob::encode(&AttachRequest::Forward { port: 80 }) }.into()),
-        ("piece", StreamChunk { channel: 1, bytes: vec![1, 2, 255] }.into()),
-        ("fetch", PrefetchRequestFrame { spec: Blob::encode(&full_spec()) }.into()),
-        ("fetched", PrefetchResponseFrame { error: Some("no such image".into()) }.into()),
-        ("facts_now", FingerprintUpdate { facts: Blob::encode(&facts()) }.into()),
+        (
+            "join_answer",
+            JoinResponse {
+                cluster: ClusterId(uuid(2)),
+                node: NodeId(uuid(1)),
+                certificate: vec![1],
+                ca: vec![2],
+            }
+            .into(),
+        ),
+        (
+            "log_request",
+            LogRequest {
+                alloc: AllocId(uuid(7)),
+                since: Some(Timestamp(5)),
+                tail: Some(10),
+                follow: true,
+                grep: None,
+            }
+            .into(),
+        ),
+        (
+            "log_chunk",
+            LogChunk {
+                lines: vec![LogLine {
+                    at: Timestamp(5),
+                    stderr: true,
+                    text: "boom".into(),
+                }],
+            }
+            .into(),
+        ),
+        (
+            "attach",
+            Attach {
+                alloc: AllocId(uuid(7)),
+                request: Blob::encode(&AttachRequest::Forward { port: 80 }),
+            }
+            .into(),
+        ),
+        (
+            "piece",
+            StreamChunk {
+                channel: 1,
+                bytes: vec![1, 2, 255],
+            }
+            .into(),
+        ),
+        (
+            "fetch",
+            PrefetchRequestFrame {
+                spec: Blob::encode(&full_spec()),
+            }
+            .into(),
+        ),
+        (
+            "fetched",
+            PrefetchResponseFrame {
+                error: Some("no such image".into()),
+            }
+            .into(),
+        ),
+        (
+            "facts_now",
+            FingerprintUpdate {
+                facts: Blob::encode(&facts()),
+            }
+            .into(),
+        ),
         ("renew_request", RenewRequest { csr: vec![1] }.into()),
-        ("servers", ServerList { addresses: vec!["10.0.0.1:7443".into(), "b.example:7443".into()] }.into()),
-        ("trust", TrustBundle { progress: 5, roots: vec![vec![1], vec![2, 3]] }.into()),
-        ("trusting", TrustBundleAck { roots: vec![[1; 32]], signer: [1; 32] }.into()),
-        ("artifact_request", ArtifactRequest { digest: Digest([7; 32]), offset: 70_000 }.into()),
-        ("artifact_head", ArtifactHead { size: Bytes(70_000), built: true }.into()),
-        ("clock_pong", ClockPong { n: 300, at: Timestamp(70_000) }.into()),
-        ("backup_order", BackupRequestFrame { request: Blob::encode(&7) }.into()),
-        ("backup_word", BackupEventFrame { event: Blob::encode(&7) }.into()),
-        ("repository_open", RepositoryOpen { workload: key(), run: RunId(uuid(16)), to: "node:backup-1".into() }.into()),
-        ("repository_serve", RepositoryServe { project: key().project, environment: key().environment }.into()),
+        (
+            "servers",
+            ServerList {
+                addresses: vec!["10.0.0.1:7443".into(), "b.example:7443".into()],
+            }
+            .into(),
+        ),
+        (
+            "trust",
+            TrustBundle {
+                progress: 5,
+                roots: vec![vec![1], vec![2, 3]],
+            }
+            .into(),
+        ),
+        (
+            "trusting",
+            TrustBundleAck {
+                roots: vec![[1; 32]],
+                signer: [1; 32],
+            }
+            .into(),
+        ),
+        (
+            "artifact_request",
+            ArtifactRequest {
+                digest: Digest([7; 32]),
+                offset: 70_000,
+            }
+            .into(),
+        ),
+        (
+            "artifact_head",
+            ArtifactHead {
+                size: Bytes(70_000),
+                built: true,
+            }
+            .into(),
+        ),
+        (
+            "clock_pong",
+            ClockPong {
+                n: 300,
+                at: Timestamp(70_000),
+            }
+            .into(),
+        ),
+        (
+            "backup_order",
+            BackupRequestFrame {
+                request: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "backup_word",
+            BackupEventFrame {
+                event: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "repository_open",
+            RepositoryOpen {
+                workload: key(),
+                run: RunId(uuid(16)),
+                to: "node:backup-1".into(),
+            }
+            .into(),
+        ),
+        (
+            "repository_serve",
+            RepositoryServe {
+                project: key().project,
+                environment: key().environment,
+            }
+            .into(),
+        ),
         ("repository_ready", RepositoryReady {}.into()),
         (
             "volume_erase",
-            VolumeDeleteRequest { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }.into(),
+            VolumeDeleteRequest {
+                project: key().project,
+                environment: key().environment,
+                name: Name::new("data").unwrap(),
+            }
+            .into(),
         ),
-        ("volume_erased", VolumeDeleteResponse { error: Some("another run has it".into()) }.into()),
-        ("services", ServiceList { services: Blob::encode(&7) }.into()),
-        ("otlp_settings", OtlpSettingsFrame { index: 300, settings: Some(Blob::encode(&7)) }.into()),
+        (
+            "volume_erased",
+            VolumeDeleteResponse {
+                error: Some("another run has it".into()),
+            }
+            .into(),
+        ),
+        (
+            "services",
+            ServiceList {
+                services: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "otlp_settings",
+            OtlpSettingsFrame {
+                index: 300,
+                settings: Some(Blob::encode(&7)),
+            }
+            .into(),
+        ),
         ("otlp_status_request", OtlpStatusRequest {}.into()),
-        ("otlp_status_response", OtlpStatusResponse { progress: Blob::encode(&7) }.into()),
+        (
+            "otlp_status_response",
+            OtlpStatusResponse {
+                progress: Blob::encode(&7),
+            }
+            .into(),
+        ),
         ("lease_ask", LeaseRequest { at: 70_000 }.into()),
         ("lease_grant", LeaseGrant { at: 70_000 }.into()),
         ("log_search", {
-            let request = LogRequest { alloc: AllocId(uuid(7)), since: None, tail: Some(10), follow: false, grep: None };
-            LogSearch { request, grep: "time(d )?out".into() }.into()
+            let request = LogRequest {
+                alloc: AllocId(uuid(7)),
+                since: None,
+                tail: Some(10),
+                follow: false,
+                grep: None,
+            };
+            LogSearch {
+                request,
+                grep: "time(d )?out".into(),
+            }
+            .into()
         }),
-        ("build_order", BuildRequestFrame { request: Blob::encode(&7) }.into()),
-        ("build_word", BuildUpdateFrame { update: Blob::encode(&7) }.into()),
-        ("build_log_request", BuildLogRequest { build: BuildId(uuid(7)), tail: Some(10), follow: true }.into()),
-        ("artifact_offer", ArtifactOffer { build: BuildId(uuid(7)), digest: Digest([7; 32]), size: Bytes(70_000) }.into()),
+        (
+            "build_order",
+            BuildRequestFrame {
+                request: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "build_word",
+            BuildUpdateFrame {
+                update: Blob::encode(&7),
+            }
+            .into(),
+        ),
+        (
+            "build_log_request",
+            BuildLogRequest {
+                build: BuildId(uuid(7)),
+                tail: Some(10),
+                follow: true,
+            }
+            .into(),
+        ),
+        (
+            "artifact_offer",
+            ArtifactOffer {
+                build: BuildId(uuid(7)),
+                digest: Digest([7; 32]),
+                size: Bytes(70_000),
+            }
+            .into(),
+        ),
         ("artifact_wanted", ArtifactAccept { offset: 70_000 }.into()),
         ("artifact_taken", ArtifactAck {}.into()),
-        ("renew_answer", RenewResponse { certificate: vec![1], ca: vec![2] }.into()),
+        (
+            "renew_answer",
+            RenewResponse {
+                certificate: vec![1],
+                ca: vec![2],
+            }
+            .into(),
+        ),
         (
             "server_join_request",
-            ServerJoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], server: Blob::encode(&server()) }
-                .into(),
+            ServerJoinRequest {
+                versions: (1, 1),
+                token_id: "t".into(),
+                secret: "s".into(),
+                csr: vec![1],
+                server: Blob::encode(&server()),
+            }
+            .into(),
         ),
         (
             "server_join_answer",
@@ -887,12 +1931,28 @@ fn golden(dir: &Path, name: &str, fresh: &[u8]) -> Vec<u8> {
 #[test]
 fn every_command_of_v1_still_decodes() {
     let dir = repo_root().join("tests/golden/commands-v1");
-    for (name, command) in commands().into_iter().chain(ingress_commands()).chain(crate::golden_pipelines::commands()) {
+    for (name, command) in commands()
+        .into_iter()
+        .chain(ingress_commands())
+        .chain(crate::golden_pipelines::commands())
+    {
         // Some commands have several forms, such as `backup_ask_until`.
-        assert!(name.starts_with(name_of(&command)), "{name} is a {}", name_of(&command));
-        let proposal = Proposal { at: Timestamp(1_000), request: Some((RequestId(uuid(6)), vec![1, 2, 3])), command };
+        assert!(
+            name.starts_with(name_of(&command)),
+            "{name} is a {}",
+            name_of(&command)
+        );
+        let proposal = Proposal {
+            at: Timestamp(1_000),
+            request: Some((RequestId(uuid(6)), vec![1, 2, 3])),
+            command,
+        };
         let bytes = golden(&dir, name, &codec::to_msgpack(&proposal));
-        assert_eq!(codec::from_msgpack::<Proposal>(&bytes).unwrap(), proposal, "{name}");
+        assert_eq!(
+            codec::from_msgpack::<Proposal>(&bytes).unwrap(),
+            proposal,
+            "{name}"
+        );
     }
 }
 
@@ -901,21 +1961,53 @@ fn every_frame_of_v1_still_decodes() {
     let dir = repo_root().join("tests/golden/frames-v1");
     for (name, message) in messages() {
         let bytes = golden(&dir, name, &message.encode());
-        let (kind, version, length) = codec::frame_head(bytes[..FRAME_HEAD].try_into().unwrap()).unwrap();
+        let (kind, version, length) =
+            codec::frame_head(bytes[..FRAME_HEAD].try_into().unwrap()).unwrap();
         assert_eq!(length, bytes.len() - FRAME_HEAD, "{name}");
-        assert_eq!(Message::decode(kind, version, &bytes[FRAME_HEAD..]).unwrap(), message, "{name}");
+        assert_eq!(
+            Message::decode(kind, version, &bytes[FRAME_HEAD..]).unwrap(),
+            message,
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn a_snapshot_of_v1_still_opens() {
     let mut state = State::default();
-    let kept = commands().into_iter().filter(|(name, _)| !["revoke_token", "node_down", "stop_workload", "remove_workload"].contains(name));
+    let kept = commands().into_iter().filter(|(name, _)| {
+        ![
+            "revoke_token",
+            "node_down",
+            "stop_workload",
+            "remove_workload",
+        ]
+        .contains(name)
+    });
     for (n, (_, command)) in kept.enumerate() {
-        state.apply(n as u64 + 1, Proposal { at: Timestamp(n as u64), request: None, command });
+        state.apply(
+            n as u64 + 1,
+            Proposal {
+                at: Timestamp(n as u64),
+                request: None,
+                command,
+            },
+        );
     }
-    let bytes = golden(&repo_root().join("tests/golden/snapshots-v1"), "state", &state.to_bytes());
+    let bytes = golden(
+        &repo_root().join("tests/golden/snapshots-v1"),
+        "state",
+        &state.to_bytes(),
+    );
     let opened = State::from_bytes(&bytes).unwrap();
-    assert_eq!((opened.nodes.len(), opened.workloads.len(), opened.allocs.len(), opened.deployments.len()), (1, 1, 1, 1));
+    assert_eq!(
+        (
+            opened.nodes.len(),
+            opened.workloads.len(),
+            opened.allocs.len(),
+            opened.deployments.len()
+        ),
+        (1, 1, 1, 1)
+    );
     assert!(opened.cluster.is_some() && !opened.events.is_empty());
 }

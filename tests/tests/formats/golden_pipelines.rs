@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_api_types::pipelines::{
-    CommitInfo, GitHostKind, GitRef, PipelineTrigger, PreviewSettings, PullRequestInfo, RepositorySettings, StageBuild, StageJob,
-    StageKind, StageRelease, StageSpec,
+    CommitInfo, GitHostKind, GitRef, PipelineTrigger, PreviewSettings, PullRequestInfo,
+    RepositorySettings, StageBuild, StageJob, StageKind, StageRelease, StageSpec,
 };
 use optimus_api_types::v1::QuotaLimits;
 use optimus_common::artifact::Digest;
 use optimus_common::{BuildId, DeploymentId, Name, Span, Timestamp, WorkloadKey};
 use optimus_core::state::{
-    Command, NewPipelineRun, PipelineChange, RepositoryCredentials, SecretVersion, StageRecord, StageStep, WrappedDataKey,
+    Command, NewPipelineRun, PipelineChange, RepositoryCredentials, SecretVersion, StageRecord,
+    StageStep, WrappedDataKey,
 };
 use uuid::Uuid;
 
@@ -20,12 +21,23 @@ fn name(text: &str) -> Name {
 }
 
 fn commit() -> CommitInfo {
-    CommitInfo { sha: "a".repeat(40), author: "Ana".into(), message: "Add search".into() }
+    CommitInfo {
+        sha: "a".repeat(40),
+        author: "Ana".into(),
+        message: "Add search".into(),
+    }
 }
 
 fn connect() -> PipelineChange {
-    let sealed = Some(Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }));
-    let quota = QuotaLimits { copies: Some(4), ..QuotaLimits::default() };
+    let sealed = Some(Arc::new(SecretVersion {
+        number: 1,
+        sealed: vec![1, 2],
+        created_at: Timestamp(5),
+    }));
+    let quota = QuotaLimits {
+        copies: Some(4),
+        ..QuotaLimits::default()
+    };
     PipelineChange::Connect {
         settings: RepositorySettings {
             url: "https://git.example.com/acme/shop.git".into(),
@@ -37,7 +49,12 @@ fn connect() -> PipelineChange {
             poll_interval: Some(Span::secs(60)),
             role: name("developer"),
             environments: vec![name("prod")],
-            previews: PreviewSettings { enabled: true, expiry: Span::secs(3600), max: 3, quota },
+            previews: PreviewSettings {
+                enabled: true,
+                expiry: Span::secs(3600),
+                max: 3,
+                quota,
+            },
             cluster_url: Some("https://optimus.example.com".into()),
         },
         credentials: RepositoryCredentials {
@@ -47,7 +64,11 @@ fn connect() -> PipelineChange {
             webhook_secret: sealed,
             known_hosts: Some("git.example.com ssh-ed25519 BBBB".into()),
         },
-        data_key: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+        data_key: Some(WrappedDataKey {
+            id: vec![3],
+            key_sealed: vec![4],
+            root_key: vec![],
+        }),
         hook_id: Some(9),
         by: "user ana".into(),
     }
@@ -58,9 +79,26 @@ fn record() -> StageRecord {
     let deployment = Some(DeploymentId(Uuid::from_u128(2)));
     StageRecord {
         notes: vec!["deploying".into()],
-        builds: vec![StageBuild { workload: name("web"), id: BuildId(Uuid::from_u128(1)), artifact }],
-        jobs: vec![StageJob { key: WorkloadKey { project: name("shop"), environment: name("ci"), workload: name("test") }, run: Some(1) }],
-        releases: vec![StageRelease { workload: name("web"), release: 2, previous: Some(1), deployment, artifact }],
+        builds: vec![StageBuild {
+            workload: name("web"),
+            id: BuildId(Uuid::from_u128(1)),
+            artifact,
+        }],
+        jobs: vec![StageJob {
+            key: WorkloadKey {
+                project: name("shop"),
+                environment: name("ci"),
+                workload: name("test"),
+            },
+            run: Some(1),
+        }],
+        releases: vec![StageRelease {
+            workload: name("web"),
+            release: 2,
+            previous: Some(1),
+            deployment,
+            artifact,
+        }],
         url: Some("https://shop.example.com".into()),
         checkpoints: BTreeMap::from([("rollback".into(), "started".into())]),
         commit: Some(commit()),
@@ -68,7 +106,12 @@ fn record() -> StageRecord {
 }
 
 pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
-    let stage = |step| PipelineChange::Stage { run: 7, attempt: 2, stage: 1, step };
+    let stage = |step| PipelineChange::Stage {
+        run: 7,
+        attempt: 2,
+        stage: 1,
+        step,
+    };
     let run = 7;
     let number = 5;
     let by = || "user ana".to_owned();
@@ -97,29 +140,119 @@ pub fn commands() -> impl Iterator<Item = (&'static str, Command)> {
     let changes = [
         ("pipeline_connect", connect()),
         ("pipeline_disconnect", PipelineChange::Disconnect),
-        ("pipeline_hook_registered", PipelineChange::HookRegistered { hook_id: 9 }),
-        ("pipeline_pin_host_keys", PipelineChange::PinHostKeys { revision: 3, known_hosts: "host key".into() }),
-        ("pipeline_polled", PipelineChange::Polled { revision: 3, heads: BTreeMap::from([("refs/heads/main".into(), commit().sha)]) }),
-        ("pipeline_poll_failed", PipelineChange::PollFailed { revision: 3, error: "connection refused".into() }),
+        (
+            "pipeline_hook_registered",
+            PipelineChange::HookRegistered { hook_id: 9 },
+        ),
+        (
+            "pipeline_pin_host_keys",
+            PipelineChange::PinHostKeys {
+                revision: 3,
+                known_hosts: "host key".into(),
+            },
+        ),
+        (
+            "pipeline_polled",
+            PipelineChange::Polled {
+                revision: 3,
+                heads: BTreeMap::from([("refs/heads/main".into(), commit().sha)]),
+            },
+        ),
+        (
+            "pipeline_poll_failed",
+            PipelineChange::PollFailed {
+                revision: 3,
+                error: "connection refused".into(),
+            },
+        ),
         ("pipeline_start", PipelineChange::Start(start)),
         ("pipeline_begin", stage(StageStep::Begin)),
         ("pipeline_record", stage(StageStep::Record(record()))),
-        ("pipeline_hold", stage(StageStep::Hold { reason: Some("frozen".into()) })),
-        ("pipeline_fetched", stage(StageStep::Fetched { commit: commit(), source: Digest([8; 32]), stages: vec![check] })),
-        ("pipeline_skip", stage(StageStep::Skip { commit: Some(commit()), reason: "no trigger".into() })),
+        (
+            "pipeline_hold",
+            stage(StageStep::Hold {
+                reason: Some("frozen".into()),
+            }),
+        ),
+        (
+            "pipeline_fetched",
+            stage(StageStep::Fetched {
+                commit: commit(),
+                source: Digest([8; 32]),
+                stages: vec![check],
+            }),
+        ),
+        (
+            "pipeline_skip",
+            stage(StageStep::Skip {
+                commit: Some(commit()),
+                reason: "no trigger".into(),
+            }),
+        ),
         ("pipeline_succeed", stage(StageStep::Succeed)),
-        ("pipeline_fail", stage(StageStep::Fail { reason: "exit status 1".into() })),
+        (
+            "pipeline_fail",
+            stage(StageStep::Fail {
+                reason: "exit status 1".into(),
+            }),
+        ),
         ("pipeline_time_out", stage(StageStep::TimeOut)),
         ("pipeline_aborted", stage(StageStep::Aborted)),
-        ("pipeline_cancel", PipelineChange::Cancel { run, by: by(), reason: Some("wrong commit".into()) }),
-        ("pipeline_retry", PipelineChange::Retry { run, stage: Some("test".into()), by: by() }),
-        ("pipeline_approve", PipelineChange::Approve { run, stage: Some("approve".into()), by: by(), reason: None }),
+        (
+            "pipeline_cancel",
+            PipelineChange::Cancel {
+                run,
+                by: by(),
+                reason: Some("wrong commit".into()),
+            },
+        ),
+        (
+            "pipeline_retry",
+            PipelineChange::Retry {
+                run,
+                stage: Some("test".into()),
+                by: by(),
+            },
+        ),
+        (
+            "pipeline_approve",
+            PipelineChange::Approve {
+                run,
+                stage: Some("approve".into()),
+                by: by(),
+                reason: None,
+            },
+        ),
         ("pipeline_jobs_removed", PipelineChange::JobsRemoved { run }),
-        ("pipeline_reported", PipelineChange::Reported { run, version: 4, error: Some("status 500".into()) }),
+        (
+            "pipeline_reported",
+            PipelineChange::Reported {
+                run,
+                version: 4,
+                error: Some("status 500".into()),
+            },
+        ),
         ("pipeline_open_preview", PipelineChange::OpenPreview { run }),
-        ("pipeline_close_pull_request", PipelineChange::ClosePullRequest { number }),
-        ("pipeline_expire_preview", PipelineChange::ExpirePreview { number }),
-        ("pipeline_forget_preview", PipelineChange::ForgetPreview { number }),
+        (
+            "pipeline_close_pull_request",
+            PipelineChange::ClosePullRequest { number },
+        ),
+        (
+            "pipeline_expire_preview",
+            PipelineChange::ExpirePreview { number },
+        ),
+        (
+            "pipeline_forget_preview",
+            PipelineChange::ForgetPreview { number },
+        ),
     ];
-    changes.into_iter().map(|(sample, change)| (sample, Command::Pipeline { project: name("shop"), change }))
+    changes.into_iter().map(|(sample, change)| {
+        (
+            sample,
+            Command::Pipeline {
+                project: name("shop"),
+                change,
+            },
+        )
+    })
 }

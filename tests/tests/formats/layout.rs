@@ -14,29 +14,72 @@ fn dependency_tree(package: &str) -> Vec<String> {
 
 fn dependency_tree_with(package: &str, options: &[&str]) -> Vec<String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
-    let args = ["tree", "--offline", "--package", package, "--edges", "normal", "--prefix", "none", "--format", "{p}"];
-    let output = Command::new(cargo).args(args).args(options).current_dir(repo_root()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let args = [
+        "tree",
+        "--offline",
+        "--package",
+        package,
+        "--edges",
+        "normal",
+        "--prefix",
+        "none",
+        "--format",
+        "{p}",
+    ];
+    let output = Command::new(cargo)
+        .args(args)
+        .args(options)
+        .current_dir(repo_root())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let text = String::from_utf8(output.stdout).unwrap();
-    let names: Vec<String> = text.lines().filter_map(|l| l.split(' ').next()).map(str::to_owned).collect();
+    let names: Vec<String> = text
+        .lines()
+        .filter_map(|l| l.split(' ').next())
+        .map(str::to_owned)
+        .collect();
     assert!(names.len() > 1, "no dependencies were found for {package}");
     names
 }
 
 fn assert_no_dependency_on(package: &str, banned: &[&str]) {
     let names = dependency_tree(package);
-    let found: Vec<&&str> = banned.iter().filter(|b| names.iter().any(|n| n == **b)).collect();
+    let found: Vec<&&str> = banned
+        .iter()
+        .filter(|b| names.iter().any(|n| n == **b))
+        .collect();
     assert!(found.is_empty(), "{package} must not depend on {found:?}");
 }
 
 #[test]
 fn core_has_no_io_dependencies() {
-    assert_no_dependency_on("optimus-core", &["tokio", "quinn", "rustls", "redb", "sled", "openraft", "axum", "rustix", "optimus-host"]);
+    assert_no_dependency_on(
+        "optimus-core",
+        &[
+            "tokio",
+            "quinn",
+            "rustls",
+            "redb",
+            "sled",
+            "openraft",
+            "axum",
+            "rustix",
+            "optimus-host",
+        ],
+    );
 }
 
 #[test]
 fn agent_does_not_depend_on_the_control_plane() {
-    assert_no_dependency_on("optimus-agent", &["optimus-core", "optimus-control-plane", "openraft", "axum"]);
+    assert_no_dependency_on(
+        "optimus-agent",
+        &["optimus-core", "optimus-control-plane", "openraft", "axum"],
+    );
 }
 
 #[test]
@@ -46,21 +89,44 @@ fn agent_does_not_link_the_backup_engine() {
 
 #[test]
 fn proxy_does_not_depend_on_the_agent_or_the_control_plane() {
-    assert_no_dependency_on("optimus-proxy", &["optimus-agent", "optimus-core", "optimus-control-plane", "openraft", "axum"]);
+    assert_no_dependency_on(
+        "optimus-proxy",
+        &[
+            "optimus-agent",
+            "optimus-core",
+            "optimus-control-plane",
+            "openraft",
+            "axum",
+        ],
+    );
 }
 
 #[test]
 fn importers_depend_only_on_common_and_detect() {
-    let own: BTreeSet<String> = dependency_tree("optimus-import").into_iter().filter(|name| name.starts_with("optimus")).collect();
-    assert_eq!(Vec::from_iter(own), ["optimus-common", "optimus-detect", "optimus-import"]);
+    let own: BTreeSet<String> = dependency_tree("optimus-import")
+        .into_iter()
+        .filter(|name| name.starts_with("optimus"))
+        .collect();
+    assert_eq!(
+        Vec::from_iter(own),
+        ["optimus-common", "optimus-detect", "optimus-import"]
+    );
 }
 
 /// Editing a REST type must not recompile these crates or their tests.
 #[test]
 fn raft_and_the_node_crates_do_not_depend_on_rest_types() {
-    for package in ["optimus-raft", "optimus-agent", "optimus-proxy", "optimus-backup-engine"] {
+    for package in [
+        "optimus-raft",
+        "optimus-agent",
+        "optimus-proxy",
+        "optimus-backup-engine",
+    ] {
         let names = dependency_tree_with(package, &["--edges", "dev,build"]);
-        assert!(!names.contains(&"optimus-api-types".into()), "{package} depends on the REST types");
+        assert!(
+            !names.contains(&"optimus-api-types".into()),
+            "{package} depends on the REST types"
+        );
     }
 }
 
@@ -68,15 +134,34 @@ fn raft_and_the_node_crates_do_not_depend_on_rest_types() {
 #[test]
 fn replicated_state_imports_no_rest_type() {
     let src = repo_root().join("control-plane/core/src");
-    let imported = module_dependencies(&src).into_iter().filter(|(from, _)| from == "state").map(|(_, to)| to);
-    let guarded: Vec<String> = imported.chain(["lib", "state", "apply"].map(String::from)).collect();
-    assert!(guarded.contains(&"access".into()), "the state's imports were not found");
+    let imported = module_dependencies(&src)
+        .into_iter()
+        .filter(|(from, _)| from == "state")
+        .map(|(_, to)| to);
+    let guarded: Vec<String> = imported
+        .chain(["lib", "state", "apply"].map(String::from))
+        .collect();
+    assert!(
+        guarded.contains(&"access".into()),
+        "the state's imports were not found"
+    );
 
     let mut importers = production_code(&src, &src);
     importers.retain(|_, code| code.contains("optimus_api_types"));
-    assert!(importers.contains_key("view/workloads.rs"), "the views' imports were not found");
-    importers.retain(|path, _| guarded.iter().any(|module| identifiers(path).next() == Some(module)));
-    assert!(importers.is_empty(), "these files import REST types: {:?}", importers.keys());
+    assert!(
+        importers.contains_key("view/workloads.rs"),
+        "the views' imports were not found"
+    );
+    importers.retain(|path, _| {
+        guarded
+            .iter()
+            .any(|module| identifiers(path).next() == Some(module))
+    });
+    assert!(
+        importers.is_empty(),
+        "these files import REST types: {:?}",
+        importers.keys()
+    );
 }
 
 #[test]
@@ -87,36 +172,60 @@ fn pipelines_do_not_depend_on_the_http_server() {
 #[test]
 fn client_build_has_no_server_agent_or_proxy() {
     let names = dependency_tree_with("optimus", &["--no-default-features"]);
-    let own: BTreeSet<&str> = names.iter().filter_map(|name| name.strip_prefix("optimus-")).collect();
-    assert_eq!(Vec::from_iter(own), ["api-types", "common", "detect", "host", "import"]);
+    let own: BTreeSet<&str> = names
+        .iter()
+        .filter_map(|name| name.strip_prefix("optimus-"))
+        .collect();
+    assert_eq!(
+        Vec::from_iter(own),
+        ["api-types", "common", "detect", "host", "import"]
+    );
 }
 
 #[test]
 fn runner_depends_only_on_libc() {
-    assert_eq!(dependency_tree("optimus-runner"), ["optimus-runner", "libc"]);
+    assert_eq!(
+        dependency_tree("optimus-runner"),
+        ["optimus-runner", "libc"]
+    );
 }
 
 /// Returns the non-test files under `dir` by their path relative to `src`, without comments and inline test modules.
 fn production_code(src: &Path, dir: &Path) -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
         let name = path.strip_prefix(src).unwrap().to_str().unwrap();
         if path.is_dir() && !name.ends_with("tests") && name != "bin" {
             files.extend(production_code(src, &path));
         } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
             let text = fs::read_to_string(&path).unwrap();
-            let lines: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap().trim()).collect();
+            let lines: Vec<&str> = text
+                .lines()
+                .map(|line| line.split("//").next().unwrap().trim())
+                .collect();
             let opens_module = |line: &&str| line.contains("mod ") && line.ends_with('{');
-            let opens_tests =
-                |&n: &usize| lines[n] == "#[cfg(test)]" && lines[n..].iter().find(|l| !l.starts_with('#')).is_some_and(opens_module);
-            files.insert(name.to_owned(), lines[..(0..lines.len()).find(opens_tests).unwrap_or(lines.len())].join("\n"));
+            let opens_tests = |&n: &usize| {
+                lines[n] == "#[cfg(test)]"
+                    && lines[n..]
+                        .iter()
+                        .find(|l| !l.starts_with('#'))
+                        .is_some_and(opens_module)
+            };
+            files.insert(
+                name.to_owned(),
+                lines[..(0..lines.len()).find(opens_tests).unwrap_or(lines.len())].join("\n"),
+            );
         }
     }
     files
 }
 
 fn identifiers(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+    text.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .filter(|word| !word.is_empty())
 }
 
 /// Returns the first segment of the path that `text` starts with, or of each path in a group such as `{a::b, c}`.
@@ -131,16 +240,30 @@ fn first_segments(text: &str) -> Vec<&str> {
             _ => {}
         }
     }
-    starts.into_iter().filter_map(|start| identifiers(start).next()).collect()
+    starts
+        .into_iter()
+        .filter_map(|start| identifiers(start).next())
+        .collect()
 }
 
 /// Returns each pair of top-level modules of which the first depends on the second, directly or indirectly.
 fn module_dependencies(src: &Path) -> Vec<(String, String)> {
     let mut files = production_code(src, src);
-    let root: String = ["main.rs", "lib.rs"].into_iter().filter_map(|name| files.remove(name)).collect();
+    let root: String = ["main.rs", "lib.rs"]
+        .into_iter()
+        .filter_map(|name| files.remove(name))
+        .collect();
     // Maps each name in the crate root to its module: the modules themselves, and the items imported from them.
-    let mut owners: BTreeMap<&str, &str> = files.keys().filter_map(|path| identifiers(path).next()).map(|name| (name, name)).collect();
-    for import in root.split("use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+    let mut owners: BTreeMap<&str, &str> = files
+        .keys()
+        .filter_map(|path| identifiers(path).next())
+        .map(|name| (name, name))
+        .collect();
+    for import in root
+        .split("use ")
+        .skip(1)
+        .filter_map(|rest| rest.split(';').next())
+    {
         let mut names = identifiers(import).skip_while(|name| ["crate", "self"].contains(name));
         if let Some(module) = names.next().and_then(|name| owners.get(name).copied()) {
             names.for_each(|name| _ = owners.entry(name).or_insert(module));
@@ -149,34 +272,75 @@ fn module_dependencies(src: &Path) -> Vec<(String, String)> {
     let mut edges = BTreeSet::new();
     for (path, code) in &files {
         let from = identifiers(path).next().unwrap();
-        let to_root = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("/mod.rs")));
-        let paths = code.match_indices("crate::").chain(code.match_indices(to_root.as_str()));
+        let to_root =
+            "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("/mod.rs")));
+        let paths = code
+            .match_indices("crate::")
+            .chain(code.match_indices(to_root.as_str()));
         let names = paths.flat_map(|(at, prefix)| first_segments(&code[at + prefix.len()..]));
-        edges.extend(names.filter_map(|name| owners.get(name)).filter(|to| **to != from).map(|to| (from, *to)));
+        edges.extend(
+            names
+                .filter_map(|name| owners.get(name))
+                .filter(|to| **to != from)
+                .map(|to| (from, *to)),
+        );
     }
     // Warshall's algorithm adds an edge for every indirect dependency.
     for via in owners.values() {
-        let targets: Vec<&str> = edges.iter().filter(|(from, _)| from == via).map(|(_, to)| *to).collect();
-        let sources: Vec<&str> = edges.iter().filter(|(_, to)| to == via).map(|(from, _)| *from).collect();
-        edges.extend(sources.iter().flat_map(|from| targets.iter().map(move |to| (*from, *to))));
+        let targets: Vec<&str> = edges
+            .iter()
+            .filter(|(from, _)| from == via)
+            .map(|(_, to)| *to)
+            .collect();
+        let sources: Vec<&str> = edges
+            .iter()
+            .filter(|(_, to)| to == via)
+            .map(|(from, _)| *from)
+            .collect();
+        edges.extend(
+            sources
+                .iter()
+                .flat_map(|from| targets.iter().map(move |to| (*from, *to))),
+        );
     }
-    edges.into_iter().map(|(from, to)| (from.to_owned(), to.to_owned())).collect()
+    edges
+        .into_iter()
+        .map(|(from, to)| (from.to_owned(), to.to_owned()))
+        .collect()
 }
 
 /// Returns the top-level modules that depend on themselves through other modules.
 fn modules_in_cycles(src: &Path) -> Vec<String> {
-    module_dependencies(src).into_iter().filter(|(from, to)| from == to).map(|(module, _)| module).collect()
+    module_dependencies(src)
+        .into_iter()
+        .filter(|(from, to)| from == to)
+        .map(|(module, _)| module)
+        .collect()
 }
 
 #[test]
 fn no_crate_has_a_cycle_between_its_top_level_modules() {
     let manifest = fs::read_to_string(repo_root().join("Cargo.toml")).unwrap();
-    let members = manifest.split("\nmembers = [").nth(1).and_then(|rest| rest.split(']').next()).unwrap();
-    let mut cycles: BTreeMap<_, _> =
-        members.split('"').skip(1).step_by(2).map(|dir| (dir, modules_in_cycles(&repo_root().join(dir).join("src")))).collect();
-    assert!(cycles.contains_key("agent"), "the workspace members were not found: {members}");
+    let members = manifest
+        .split("\nmembers = [")
+        .nth(1)
+        .and_then(|rest| rest.split(']').next())
+        .unwrap();
+    let mut cycles: BTreeMap<_, _> = members
+        .split('"')
+        .skip(1)
+        .step_by(2)
+        .map(|dir| (dir, modules_in_cycles(&repo_root().join(dir).join("src"))))
+        .collect();
+    assert!(
+        cycles.contains_key("agent"),
+        "the workspace members were not found: {members}"
+    );
     cycles.retain(|_, modules| !modules.is_empty());
-    assert!(cycles.is_empty(), "these modules depend on each other: {cycles:?}");
+    assert!(
+        cycles.is_empty(),
+        "these modules depend on each other: {cycles:?}"
+    );
 }
 
 #[test]
@@ -187,7 +351,10 @@ fn cycle_check_follows_imports_and_ignores_comments_and_tests() {
     write("lib.rs", "pub use a::Item;");
     write("a.rs", "use crate::{d::{X, Y}, b::Z};");
     write("b/inner.rs", "use super::super::c::X;");
-    write("c.rs", "// crate::a\n#[cfg(test)]\nmod tests {\nuse crate::a;\n}");
+    write(
+        "c.rs",
+        "// crate::a\n#[cfg(test)]\nmod tests {\nuse crate::a;\n}",
+    );
     write("d.rs", "");
     assert!(modules_in_cycles(src.path()).is_empty());
     write("c.rs", "use crate::Item;");
@@ -197,21 +364,33 @@ fn cycle_check_follows_imports_and_ignores_comments_and_tests() {
 /// The build script that embeds the console has no dependencies, so the tests compile it on its own.
 /// Returns a command that runs it with `root` as the repository and `root/out` as its output directory.
 fn console_build_script(root: &Path) -> Command {
-    let [script, manifest_dir, out] = ["script", "control-plane/api", "out"].map(|name| root.join(name));
+    let [script, manifest_dir, out] =
+        ["script", "control-plane/api", "out"].map(|name| root.join(name));
     let source = repo_root().join("control-plane/api/build.rs");
-    let compiled = Command::new("rustc").args(["--edition", "2024", "-o"]).arg(&script).arg(source).status().unwrap();
+    let compiled = Command::new("rustc")
+        .args(["--edition", "2024", "-o"])
+        .arg(&script)
+        .arg(source)
+        .status()
+        .unwrap();
     assert!(compiled.success());
     for made in [&manifest_dir, &out] {
         fs::create_dir_all(made).unwrap();
     }
     let mut run = Command::new(script);
-    run.env_clear().env("CARGO_MANIFEST_DIR", manifest_dir).env("OUT_DIR", out);
+    run.env_clear()
+        .env("CARGO_MANIFEST_DIR", manifest_dir)
+        .env("OUT_DIR", out);
     run
 }
 
 fn stdout_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -219,13 +398,20 @@ fn stdout_of(command: &mut Command) -> String {
 fn cargo_install_without_npm_fails_unless_the_console_is_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let mut script = console_build_script(dir.path());
-    for name in [".cargo-ok", "web/package.json", "docs/reference/openapi-v1.json"] {
+    for name in [
+        ".cargo-ok",
+        "web/package.json",
+        "docs/reference/openapi-v1.json",
+    ] {
         let file = dir.path().join(name);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "").unwrap();
     }
     let refusal = stdout_of(script.env("PATH", dir.path()));
-    assert!(refusal.contains("cargo::error=cannot build the console: cannot run npm"), "{refusal}");
+    assert!(
+        refusal.contains("cargo::error=cannot build the console: cannot run npm"),
+        "{refusal}"
+    );
     assert!(refusal.contains("OPTIMUS_SKIP_CONSOLE=1"), "{refusal}");
     assert!(!stdout_of(script.env("OPTIMUS_SKIP_CONSOLE", "1")).contains("cargo::error"));
     assert!(dir.path().join("out/console_files.rs").exists());
@@ -236,28 +422,54 @@ fn build_fails_if_the_console_is_required_but_missing() {
     let dir = tempfile::tempdir().unwrap();
     let [out, site] = ["out", "web/dist/site"].map(|name| dir.path().join(name));
     let mut script = console_build_script(dir.path());
-    let mut refuses =
-        |required: &str| stdout_of(script.env("OPTIMUS_REQUIRE_CONSOLE", required)).contains("cargo::error=the console is not built");
+    let mut refuses = |required: &str| {
+        stdout_of(script.env("OPTIMUS_REQUIRE_CONSOLE", required))
+            .contains("cargo::error=the console is not built")
+    };
     assert!(refuses("1") && !refuses(""));
     fs::create_dir_all(&site).unwrap();
     fs::write(site.join("index.html"), "<!doctype html>").unwrap();
     assert!(!refuses("1"));
-    assert!(fs::read_to_string(out.join("console_files.rs")).unwrap().contains("index.html"));
+    assert!(
+        fs::read_to_string(out.join("console_files.rs"))
+            .unwrap()
+            .contains("index.html")
+    );
 }
 
 /// On that page, any snake_case name in backticks with four or more parts is taken to be a test name.
 #[test]
 fn tests_named_in_the_reliability_doc_exist() {
-    let git = Command::new("git").args(["grep", "-hoE", "fn [a-z0-9_]+", "--", "*.rs"]).current_dir(repo_root()).output().unwrap();
+    let git = Command::new("git")
+        .args(["grep", "-hoE", "fn [a-z0-9_]+", "--", "*.rs"])
+        .current_dir(repo_root())
+        .output()
+        .unwrap();
     let functions = String::from_utf8(git.stdout).unwrap();
-    let functions: BTreeSet<&str> = functions.lines().filter_map(|line| line.strip_prefix("fn ")).collect();
+    let functions: BTreeSet<&str> = functions
+        .lines()
+        .filter_map(|line| line.strip_prefix("fn "))
+        .collect();
     let page = fs::read_to_string(repo_root().join("docs/reliability.md")).unwrap();
-    let is_part = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
+    };
     let is_name = |word: &&str| word.split('_').count() > 3 && word.split('_').all(is_part);
     let words = || page.split('`').skip(1).step_by(2);
     let names: Vec<&str> = words().filter(is_name).collect();
     assert!(names.len() > 40);
-    let missing: Vec<&&str> = names.iter().filter(|name| !functions.contains(**name)).collect();
-    let gone: Vec<&str> = words().filter(|word| word.starts_with("tests/scenarios/") && !repo_root().join(word).exists()).collect();
-    assert!(missing.is_empty() && gone.is_empty(), "{missing:?} {gone:?}");
+    let missing: Vec<&&str> = names
+        .iter()
+        .filter(|name| !functions.contains(**name))
+        .collect();
+    let gone: Vec<&str> = words()
+        .filter(|word| word.starts_with("tests/scenarios/") && !repo_root().join(word).exists())
+        .collect();
+    assert!(
+        missing.is_empty() && gone.is_empty(),
+        "{missing:?} {gone:?}"
+    );
 }

@@ -42,7 +42,10 @@ pub fn create(dir: &Path, n: u64) -> anyhow::Result<()> {
     fs::write(dir.join("ca"), ca.certificate())?;
     for id in 1..=n {
         let key = Key::generate()?;
-        fs::write(dir.join(format!("{id}.crt")), ca.issue_server(&key, id, &[], &env)?.certificate)?;
+        fs::write(
+            dir.join(format!("{id}.crt")),
+            ca.issue_server(&key, id, &[], &env)?.certificate,
+        )?;
         fs::write(dir.join(format!("{id}.key")), &*key.to_pkcs8())?;
     }
     Ok(())
@@ -50,16 +53,31 @@ pub fn create(dir: &Path, n: u64) -> anyhow::Result<()> {
 
 /// Loads the certificate and trust settings of server `id` in a cluster of `n`.
 pub fn load(dir: &Path, id: u64, n: u64) -> anyhow::Result<(PeerSettings, Arc<FixedCert>)> {
-    let read = |name: String| fs::read(dir.join(&name)).with_context(|| format!("failed to read {name}"));
+    let read =
+        |name: String| fs::read(dir.join(&name)).with_context(|| format!("failed to read {name}"));
     let cluster = ClusterId(String::from_utf8(read("cluster".to_owned())?)?.parse()?);
     let roots = TrustRoots::new(&[read("ca".to_owned())?])?;
     let pins = PinTable::new([]);
     for server in 1..=n {
-        pins.set(server, Key::from_pkcs8(&read(format!("{server}.key"))?)?.fingerprint());
+        pins.set(
+            server,
+            Key::from_pkcs8(&read(format!("{server}.key"))?)?.fingerprint(),
+        );
     }
     let key = Key::from_pkcs8(&read(format!("{id}.key"))?)?;
     let certificate = read(format!("{id}.crt"))?.into();
-    let resolver = Arc::new(FixedCert(Arc::new(CertifiedKey::from_der(vec![certificate], key.private_der(), &tls::provider())?)));
-    let settings = PeerSettings { cluster, server: id, roots, certificate: resolver.clone(), pins, env: HostEnv::new() };
+    let resolver = Arc::new(FixedCert(Arc::new(CertifiedKey::from_der(
+        vec![certificate],
+        key.private_der(),
+        &tls::provider(),
+    )?)));
+    let settings = PeerSettings {
+        cluster,
+        server: id,
+        roots,
+        certificate: resolver.clone(),
+        pins,
+        env: HostEnv::new(),
+    };
     Ok((settings, resolver))
 }

@@ -17,12 +17,19 @@ const PREALLOCATED: usize = 256 << 20;
 /// grows), `fallocate` (space reserved) or `written` (filled with zeros).
 pub fn probe(dir: &str, seconds: f64, mode: &str) -> anyhow::Result<()> {
     let path = Path::new(dir).join(format!("fdatasync-{}", std::process::id()));
-    let file = File::options().create_new(true).write(true).open(&path).with_context(|| format!("failed to create {}", path.display()))?;
+    let file = File::options()
+        .create_new(true)
+        .write(true)
+        .open(&path)
+        .with_context(|| format!("failed to create {}", path.display()))?;
     std::fs::remove_file(&path)?; // unlink now so that the file is never left behind
     match mode {
         "append" => {}
         // SAFETY: the file descriptor is open and ours, and the call accesses no memory.
-        "fallocate" => anyhow::ensure!(unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, PREALLOCATED as i64) } == 0, "no room"),
+        "fallocate" => anyhow::ensure!(
+            unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, PREALLOCATED as i64) } == 0,
+            "no room"
+        ),
         "written" => {
             let zeros = vec![0; 1 << 20];
             for n in 0..PREALLOCATED / zeros.len() {
@@ -37,14 +44,23 @@ pub fn probe(dir: &str, seconds: f64, mode: &str) -> anyhow::Result<()> {
     let mut latencies = Vec::new();
     while start.elapsed() < Duration::from_secs_f64(seconds) {
         let before = Instant::now();
-        let at = latencies.len() * WRITE_SIZE % if mode == "append" { usize::MAX } else { PREALLOCATED };
+        let at = latencies.len() * WRITE_SIZE
+            % if mode == "append" {
+                usize::MAX
+            } else {
+                PREALLOCATED
+            };
         file.write_all_at(&data, at as u64)?;
         file.sync_data()?;
         latencies.push(before.elapsed().as_micros() as u32);
     }
     let per_second = latencies.len() as f64 / start.elapsed().as_secs_f64();
     latencies.sort_unstable();
-    let quantile = |q: f64| latencies[((latencies.len() as f64 * q) as usize).min(latencies.len() - 1)];
-    println!("{}", serde_json::json!({ "how": mode, "per_second": per_second, "p50_us": quantile(0.5), "p99_us": quantile(0.99) }));
+    let quantile =
+        |q: f64| latencies[((latencies.len() as f64 * q) as usize).min(latencies.len() - 1)];
+    println!(
+        "{}",
+        serde_json::json!({ "how": mode, "per_second": per_second, "p50_us": quantile(0.5), "p99_us": quantile(0.99) })
+    );
     Ok(())
 }

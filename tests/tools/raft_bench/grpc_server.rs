@@ -27,8 +27,13 @@ pub async fn serve(at: SocketAddr, consensus: Arc<RaftConsensus>) -> anyhow::Res
         let consensus = consensus.clone();
         tokio::spawn(async move {
             let mut builder = h2::server::Builder::new();
-            builder.max_concurrent_streams(STREAMS).initial_window_size(1 << 20).initial_connection_window_size(1 << 24);
-            let Ok(mut connection) = builder.handshake::<_, Bytes>(socket).await else { return };
+            builder
+                .max_concurrent_streams(STREAMS)
+                .initial_window_size(1 << 20)
+                .initial_connection_window_size(1 << 24);
+            let Ok(mut connection) = builder.handshake::<_, Bytes>(socket).await else {
+                return;
+            };
             while let Some(Ok((request, respond))) = connection.accept().await {
                 let consensus = consensus.clone();
                 tokio::spawn(async move {
@@ -50,7 +55,10 @@ async fn handle_request(
     while let Some(chunk) = body.data().await {
         let chunk = chunk?;
         body.flow_control().release_capacity(chunk.len())?;
-        anyhow::ensure!(message.len() + chunk.len() <= MESSAGE_MAX, "the message is too long");
+        anyhow::ensure!(
+            message.len() + chunk.len() <= MESSAGE_MAX,
+            "the message is too long"
+        );
         message = match message.is_empty() {
             true => chunk,
             false => {
@@ -65,7 +73,9 @@ async fn handle_request(
         Some((key, value)) => put(consensus, key, value).await,
     };
     let mut response = Response::new(());
-    response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
+    response
+        .headers_mut()
+        .insert("content-type", HeaderValue::from_static("application/grpc"));
     let mut send = respond.send_response(response, false)?;
     // An empty PutResponse.
     send.send_data(Bytes::from_static(&[0; 5]), false)?;
@@ -83,8 +93,18 @@ async fn put(consensus: &RaftConsensus, key: &[u8], value: &[u8]) -> &'static st
         let _ = write!(text, "{byte:02x}"); // writing to a string cannot fail
     }
     text.push_str(&String::from_utf8_lossy(value));
-    let command = Command::ServerUp { id: 1, server: facts(text) };
-    match consensus.propose(Proposal { at: HostTime::now(), request: None, command }).await {
+    let command = Command::ServerUp {
+        id: 1,
+        server: facts(text),
+    };
+    match consensus
+        .propose(Proposal {
+            at: HostTime::now(),
+            request: None,
+            command,
+        })
+        .await
+    {
         Ok(ApplyResult::Done { .. } | ApplyResult::Unchanged { .. }) => "0",
         Ok(_) => "9",
         Err(_) => "14",

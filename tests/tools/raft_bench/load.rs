@@ -34,7 +34,9 @@ async fn connect(endpoint: &str) -> anyhow::Result<Client> {
     let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await??;
     socket.set_nodelay(true)?;
     let mut builder = h2::client::Builder::new();
-    builder.initial_window_size(1 << 20).initial_connection_window_size(1 << 24);
+    builder
+        .initial_window_size(1 << 20)
+        .initial_connection_window_size(1 << 24);
     let (client, connection) = builder.handshake(socket).await?;
     tokio::spawn(connection);
     Ok(client)
@@ -67,7 +69,10 @@ async fn put(client: &Client, endpoint: &str, body: Bytes) -> anyhow::Result<()>
 }
 
 fn quantile(sorted: &[u32], q: f64) -> u32 {
-    sorted.get(((sorted.len() as f64 * q) as usize).min(sorted.len().saturating_sub(1))).copied().unwrap_or(0)
+    sorted
+        .get(((sorted.len() as f64 * q) as usize).min(sorted.len().saturating_sub(1)))
+        .copied()
+        .unwrap_or(0)
 }
 
 /// Total CPU time used by the processes, in clock ticks.
@@ -81,41 +86,80 @@ fn cpu_ticks(pids: &[u32]) -> u64 {
 }
 
 /// One operation. The arguments are the writer's number and a unique sequence number.
-type Operation = Arc<dyn Fn(usize, u64) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>> + Send + Sync>;
+type Operation = Arc<
+    dyn Fn(usize, u64) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>> + Send + Sync,
+>;
 
 /// Sends puts to the first endpoint. The reported CPU time is the total of `pids`.
-pub async fn load(endpoints: &str, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
+pub async fn load(
+    endpoints: &str,
+    in_flight: usize,
+    seconds: f64,
+    pids: &[u32],
+) -> anyhow::Result<()> {
     let endpoint: Arc<str> = endpoints.split(',').next().unwrap_or_default().into();
     let mut clients = Vec::new();
     for _ in 0..CONNECTIONS.min(in_flight.max(1)) {
-        clients.push(connect(&endpoint).await.with_context(|| format!("failed to connect to {endpoint}"))?);
+        clients.push(
+            connect(&endpoint)
+                .await
+                .with_context(|| format!("failed to connect to {endpoint}"))?,
+        );
     }
     let operation: Operation = Arc::new(move |writer, number| {
         let client = clients[writer % clients.len()].clone();
         let endpoint = endpoint.clone();
-        Box::pin(async move { put(&client, &endpoint, etcd_wire::encode(&number.to_be_bytes(), &[b'x'; VALUE_SIZE])).await })
+        Box::pin(async move {
+            put(
+                &client,
+                &endpoint,
+                etcd_wire::encode(&number.to_be_bytes(), &[b'x'; VALUE_SIZE]),
+            )
+            .await
+        })
     });
     measure(operation, in_flight, seconds, pids).await
 }
 
 /// Scales workloads through a server's REST API over keep-alive connections. Each writer scales its own workload.
-pub async fn api(workloads: &str, credentials: &str, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
+pub async fn api(
+    workloads: &str,
+    credentials: &str,
+    in_flight: usize,
+    seconds: f64,
+    pids: &[u32],
+) -> anyhow::Result<()> {
     let context: serde_json::Value = serde_json::from_slice(&std::fs::read(credentials)?)?;
-    let field = |name: &str| context[name].as_str().map(str::to_owned).with_context(|| format!("no `{name}` in {credentials}"));
+    let field = |name: &str| {
+        context[name]
+            .as_str()
+            .map(str::to_owned)
+            .with_context(|| format!("no `{name}` in {credentials}"))
+    };
     let _ = rustls::crypto::ring::default_provider().install_default(); // fails harmlessly if already installed
     let certificates = reqwest::Certificate::from_pem_bundle(field("ca_pem")?.as_bytes())?;
     // HTTP/1.1: one request at a time on a connection, as most clients do.
-    let http = reqwest::Client::builder().tls_certs_only(certificates).http1_only().build()?;
+    let http = reqwest::Client::builder()
+        .tls_certs_only(certificates)
+        .http1_only()
+        .build()?;
     let token: Arc<str> = field("token")?.into();
     let workloads: Arc<str> = workloads.into();
     let operation: Operation = Arc::new(move |writer, number| {
         let url = format!("{workloads}/w{writer}:scale");
-        let request = http.post(url).bearer_auth(&token).json(&json!({ "copies": number % 2 + 1 }));
+        let request = http
+            .post(url)
+            .bearer_auth(&token)
+            .json(&json!({ "copies": number % 2 + 1 }));
         Box::pin(async move {
             let response = request.send().await?;
             let status = response.status();
             let body = response.bytes().await?;
-            anyhow::ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
+            anyhow::ensure!(
+                status.is_success(),
+                "{status}: {}",
+                String::from_utf8_lossy(&body)
+            );
             Ok(())
         })
     });
@@ -123,7 +167,12 @@ pub async fn api(workloads: &str, credentials: &str, in_flight: usize, seconds: 
 }
 
 /// Runs the writers and prints the results.
-async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
+async fn measure(
+    operation: Operation,
+    in_flight: usize,
+    seconds: f64,
+    pids: &[u32],
+) -> anyhow::Result<()> {
     let begin = Instant::now() + Duration::from_secs_f64(seconds * WARM_UP);
     let end = begin + Duration::from_secs_f64(seconds);
     let sequence = Arc::new(AtomicU64::new(0));
@@ -138,7 +187,9 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
             while Instant::now() < end && errors < ERRORS_MAX {
                 let before = Instant::now();
                 match operation(writer, sequence.fetch_add(1, Ordering::Relaxed)).await {
-                    Ok(()) if before >= begin => latencies.push(before.elapsed().as_micros() as u32),
+                    Ok(()) if before >= begin => {
+                        latencies.push(before.elapsed().as_micros() as u32)
+                    }
                     Ok(()) => {}
                     Err(e) => {
                         errors += 1;
@@ -212,7 +263,10 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
                     Ok(connected) => {
                         let key = sequence.fetch_add(1, Ordering::Relaxed).to_be_bytes();
                         let sent = put(&connected, endpoint, etcd_wire::encode(&key, &value));
-                        let done = tokio::time::timeout(ATTEMPT_TIMEOUT, sent).await.map_err(anyhow::Error::from).and_then(|done| done);
+                        let done = tokio::time::timeout(ATTEMPT_TIMEOUT, sent)
+                            .await
+                            .map_err(anyhow::Error::from)
+                            .and_then(|done| done);
                         done.map(|()| client = Some(connected))
                     }
                 };
@@ -245,6 +299,9 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
     // The time since the last acknowledgement also counts as a gap.
     let silent = (start.elapsed().as_micros() as u64).saturating_sub(last.load(Ordering::Relaxed));
     let longest = longest.load(Ordering::Relaxed).max(silent);
-    println!("{}", json!({ "puts": puts, "errors": errors, "gap_ms": longest as f64 / 1000.0 }));
+    println!(
+        "{}",
+        json!({ "puts": puts, "errors": errors, "gap_ms": longest as f64 / 1000.0 })
+    );
     Ok(())
 }

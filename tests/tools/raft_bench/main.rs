@@ -25,19 +25,53 @@ use anyhow::bail;
 fn main() -> anyhow::Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?;
     match args[..] {
         ["certs", dir, n] => certs::create(Path::new(dir), n.parse()?),
-        ["node", dir, certs, id, peers, grpc_addrs] => runtime.block_on(node::run(dir, Path::new(certs), id.parse()?, peers, grpc_addrs)),
+        ["node", dir, certs, id, peers, grpc_addrs] => runtime.block_on(node::run(
+            dir,
+            Path::new(certs),
+            id.parse()?,
+            peers,
+            grpc_addrs,
+        )),
         ["load", endpoints, in_flight, seconds, ref pids @ ..] => {
-            let pids = pids.iter().map(|pid| pid.parse()).collect::<Result<Vec<u32>, _>>()?;
-            runtime.block_on(load::load(endpoints, in_flight.parse()?, seconds.parse()?, &pids))
+            let pids = pids
+                .iter()
+                .map(|pid| pid.parse())
+                .collect::<Result<Vec<u32>, _>>()?;
+            runtime.block_on(load::load(
+                endpoints,
+                in_flight.parse()?,
+                seconds.parse()?,
+                &pids,
+            ))
         }
-        ["api", workloads, credentials, in_flight, seconds, ref pids @ ..] => {
-            let pids = pids.iter().map(|pid| pid.parse()).collect::<Result<Vec<u32>, _>>()?;
-            runtime.block_on(load::api(workloads, credentials, in_flight.parse()?, seconds.parse()?, &pids))
+        [
+            "api",
+            workloads,
+            credentials,
+            in_flight,
+            seconds,
+            ref pids @ ..,
+        ] => {
+            let pids = pids
+                .iter()
+                .map(|pid| pid.parse())
+                .collect::<Result<Vec<u32>, _>>()?;
+            runtime.block_on(load::api(
+                workloads,
+                credentials,
+                in_flight.parse()?,
+                seconds.parse()?,
+                &pids,
+            ))
         }
-        ["gap", endpoints, in_flight, seconds] => runtime.block_on(load::gap(endpoints, in_flight.parse()?, seconds.parse()?)),
+        ["gap", endpoints, in_flight, seconds] => {
+            runtime.block_on(load::gap(endpoints, in_flight.parse()?, seconds.parse()?))
+        }
         ["disk", dir, seconds, mode] => disk::probe(dir, seconds.parse()?, mode),
         _ => bail!(
             "usage: certs DIR N | node DIR CERTS ID PEERS DOORS | load ENDPOINTS IN_FLIGHT SECONDS [PID...] | gap ENDPOINTS IN_FLIGHT SECONDS | disk DIR SECONDS HOW"

@@ -24,10 +24,23 @@ use crate::{certs, grpc_server};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves until killed and prints each change of leadership. SIGUSR1 triggers a leadership transfer.
-pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, grpc_addrs: &str) -> anyhow::Result<()> {
+pub async fn run(
+    dir: &str,
+    certs: &Path,
+    id: u64,
+    peers: &str,
+    grpc_addrs: &str,
+) -> anyhow::Result<()> {
     let addresses: Vec<SocketAddr> = peers.split(',').map(str::parse).collect::<Result<_, _>>()?;
-    let grpc_addrs: Vec<SocketAddr> = grpc_addrs.split(',').map(str::parse).collect::<Result<_, _>>()?;
-    let own = |list: &[SocketAddr]| list.get(id as usize - 1).copied().context("no address for this server");
+    let grpc_addrs: Vec<SocketAddr> = grpc_addrs
+        .split(',')
+        .map(str::parse)
+        .collect::<Result<_, _>>()?;
+    let own = |list: &[SocketAddr]| {
+        list.get(id as usize - 1)
+            .copied()
+            .context("no address for this server")
+    };
     let (settings, resolver) = certs::load(certs, id, addresses.len() as u64)?;
     // As in production, consensus and QUIC get a dedicated runtime, and the client API uses the main one.
     let consensus_runtime = DedicatedRuntime::new("consensus")?;
@@ -36,18 +49,41 @@ pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, grpc_addrs: &str
         QuicPeers::new(settings.clone())?
     };
     let is_single_server = addresses.len() == 1;
-    let network: Arc<dyn PeerTransport> = if is_single_server { Arc::new(NoPeers) } else { quic_peers.clone() };
+    let network: Arc<dyn PeerTransport> = if is_single_server {
+        Arc::new(NoPeers)
+    } else {
+        quic_peers.clone()
+    };
     let (machine, consensus) = RaftConsensus::machine();
     let disk = Arc::new(HostDisk::open(dir)?);
-    let starting = RaftNode::start(RaftConfig { node_id: id, disk, machine, tuning: Tuning::default(), network });
+    let starting = RaftNode::start(RaftConfig {
+        node_id: id,
+        disk,
+        machine,
+        tuning: Tuning::default(),
+        network,
+    });
     let node = Box::pin(consensus_runtime.run(starting)).await?;
     let consensus = consensus(node.clone());
 
-    let tls = tls::machine_server(&settings.roots, resolver, settings.pins.clone(), &[ALPN_RAFT], &settings.env.clock)?;
+    let tls = tls::machine_server(
+        &settings.roots,
+        resolver,
+        settings.pins.clone(),
+        &[ALPN_RAFT],
+        &settings.env.clock,
+    )?;
     let (endpoint, server) = {
         let _runtime_guard = consensus_runtime.enter();
-        let endpoint = transport::server_endpoint(transport::server_config(tls)?, own(&addresses)?, &[id as u8; 32])?;
-        (endpoint, PeerServer::new(&settings, Arc::new(node.clone()), Some(quic_peers)))
+        let endpoint = transport::server_endpoint(
+            transport::server_config(tls)?,
+            own(&addresses)?,
+            &[id as u8; 32],
+        )?;
+        (
+            endpoint,
+            PeerServer::new(&settings, Arc::new(node.clone()), Some(quic_peers)),
+        )
     };
     tokio::spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
@@ -60,7 +96,9 @@ pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, grpc_addrs: &str
         }
     });
     if id == 1 {
-        let members: BTreeMap<u64, String> = (1..).zip(addresses.iter().map(ToString::to_string)).collect();
+        let members: BTreeMap<u64, String> = (1..)
+            .zip(addresses.iter().map(ToString::to_string))
+            .collect();
         node.initialize(members).await?;
         admit(&node).await?;
     }
@@ -81,8 +119,19 @@ async fn tick() {
 async fn admit(node: &RaftNode<CoreMachine>) -> anyhow::Result<()> {
     let end = Instant::now() + LEADER_TIMEOUT;
     loop {
-        let command = Command::AdmitServer { token: None, server: facts(String::new()), key_fingerprint: vec![1] };
-        match node.propose(Proposal { at: HostTime::now(), request: None, command }).await {
+        let command = Command::AdmitServer {
+            token: None,
+            server: facts(String::new()),
+            key_fingerprint: vec![1],
+        };
+        match node
+            .propose(Proposal {
+                at: HostTime::now(),
+                request: None,
+                command,
+            })
+            .await
+        {
             Ok((_, ApplyResult::Done { .. } | ApplyResult::Unchanged { .. })) => return Ok(()),
             other => anyhow::ensure!(Instant::now() < end, "no first write: {other:?}"),
         }
@@ -91,7 +140,13 @@ async fn admit(node: &RaftNode<CoreMachine>) -> anyhow::Result<()> {
 }
 
 pub fn facts(value: String) -> ServerFacts {
-    ServerFacts { name: String::new(), address: String::new(), api: String::new(), version: value, level: u32::MAX }
+    ServerFacts {
+        name: String::new(),
+        address: String::new(),
+        api: String::new(),
+        version: value,
+        level: u32::MAX,
+    }
 }
 
 /// The wall clock that production proposals are stamped with.

@@ -20,12 +20,19 @@ impl BufferPool {
     /// Creates a pool that drops buffers larger than `max_buffer_size` bytes. Otherwise a few large chunks would grow
     /// every buffer in turn.
     pub fn new(max_buffer_size: usize) -> Self {
-        BufferPool { buffers: Arc::default(), max_capacity: max_buffer_size }
+        BufferPool {
+            buffers: Arc::default(),
+            max_capacity: max_buffer_size,
+        }
     }
 
     /// Returns a buffer with a capacity of at least `wanted` bytes. It may hold old contents.
     pub fn take(&self, wanted: usize) -> Vec<u8> {
-        let pooled = if wanted < POOLED_MIN { None } else { self.buffers.lock().pop() };
+        let pooled = if wanted < POOLED_MIN {
+            None
+        } else {
+            self.buffers.lock().pop()
+        };
         let mut buffer = pooled.unwrap_or_default();
         if buffer.capacity() < wanted {
             buffer.clear(); // avoid copying the old contents
@@ -52,13 +59,21 @@ mod tests {
         let address = first.as_ptr();
         pool.release(first);
         let small = pool.take(100);
-        assert_ne!(small.as_ptr(), address, "a small request must not take a pooled buffer");
+        assert_ne!(
+            small.as_ptr(),
+            address,
+            "a small request must not take a pooled buffer"
+        );
         let reused = pool.take(POOLED_MIN);
         assert_eq!((reused.as_ptr(), reused.len()), (address, POOLED_MIN));
         pool.release(reused);
         assert!(pool.take(3 * POOLED_MIN).capacity() >= 3 * POOLED_MIN);
         pool.release(vec![7; 100]);
         pool.release(vec![7; 5 * POOLED_MIN]);
-        assert_eq!(pool.take(POOLED_MIN).len(), 0, "buffers that are too small or too large must not be pooled");
+        assert_eq!(
+            pool.take(POOLED_MIN).len(),
+            0,
+            "buffers that are too small or too large must not be pooled"
+        );
     }
 }

@@ -27,7 +27,10 @@ const fn high_bits_mask(bits: u32) -> u64 {
 }
 
 /// The hash bits that must be 0 at a boundary, and the chunk size up to which each mask applies.
-const BOUNDARY_MASKS: [(u64, usize); 2] = [(high_bits_mask(22), SIZE_TARGET), (high_bits_mask(18), SIZE_MAX)];
+const BOUNDARY_MASKS: [(u64, usize); 2] = [
+    (high_bits_mask(22), SIZE_TARGET),
+    (high_bits_mask(18), SIZE_MAX),
+];
 
 pub struct Chunker([u64; 256]);
 
@@ -54,7 +57,14 @@ impl Chunker {
     /// may return each chunk's buffer to `buffer_pool`.
     pub fn chunks<R: Read>(&self, source: R, size: u64, buffer_pool: &BufferPool) -> Chunks<'_, R> {
         let size_hint = usize::try_from(size).unwrap_or(usize::MAX);
-        Chunks { chunker: self, reader: source, remaining: size_hint, rest: None, at_eof: false, pool: buffer_pool.clone() }
+        Chunks {
+            chunker: self,
+            reader: source,
+            remaining: size_hint,
+            rest: None,
+            at_eof: false,
+            pool: buffer_pool.clone(),
+        }
     }
 
     fn roll(&self, rolling_hash: u64, byte: u8) -> u64 {
@@ -68,10 +78,17 @@ impl Chunker {
         }
         if scan.offset == 0 {
             let window = &content[SIZE_MIN - WINDOW..SIZE_MIN];
-            *scan = ScanState { offset: SIZE_MIN, hash: window.iter().fold(0, |rolling_hash, byte| self.roll(rolling_hash, *byte)) };
+            *scan = ScanState {
+                offset: SIZE_MIN,
+                hash: window
+                    .iter()
+                    .fold(0, |rolling_hash, byte| self.roll(rolling_hash, *byte)),
+            };
         }
         for (mask, max_size) in BOUNDARY_MASKS {
-            let ahead = content.get(scan.offset..content.len().min(max_size)).unwrap_or_default();
+            let ahead = content
+                .get(scan.offset..content.len().min(max_size))
+                .unwrap_or_default();
             let mut rolling_hash = scan.hash;
             let cut = ahead.iter().position(|byte| {
                 rolling_hash = self.roll(rolling_hash, *byte);
@@ -80,7 +97,10 @@ impl Chunker {
             if let Some(index) = cut {
                 return Some(scan.offset + index + 1);
             }
-            *scan = ScanState { offset: scan.offset + ahead.len(), hash: rolling_hash };
+            *scan = ScanState {
+                offset: scan.offset + ahead.len(),
+                hash: rolling_hash,
+            };
         }
         (scan.offset >= SIZE_MAX).then_some(SIZE_MAX)
     }
@@ -101,7 +121,9 @@ impl<R> Chunks<'_, R> {
     /// Returns a buffer for a new chunk that starts with `prefix`.
     fn new_buffer(&self, prefix: &[u8]) -> Vec<u8> {
         // Reserve one extra byte, so that end of file is detected without growing the buffer.
-        let mut chunk = self.pool.take(SIZE_TYPICAL.min(self.remaining.saturating_add(prefix.len() + 1)));
+        let mut chunk = self
+            .pool
+            .take(SIZE_TYPICAL.min(self.remaining.saturating_add(prefix.len() + 1)));
         chunk.clear();
         chunk.extend_from_slice(prefix);
         chunk
@@ -129,7 +151,12 @@ impl<R: Read> Iterator for Chunks<'_, R> {
             }
             // There is no boundary before the minimum size.
             let wanted = SIZE_MIN.saturating_sub(chunk.len()) + READ_SIZE;
-            match self.reader.by_ref().take(wanted as u64).read_to_end(&mut chunk) {
+            match self
+                .reader
+                .by_ref()
+                .take(wanted as u64)
+                .read_to_end(&mut chunk)
+            {
                 Ok(read) => {
                     self.at_eof = read < wanted;
                     self.remaining = self.remaining.saturating_sub(read);
@@ -153,18 +180,31 @@ mod tests {
     fn noise(length: usize) -> Vec<u8> {
         let mut state = 1u64;
         let next = |_| {
-            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            state = state
+                .wrapping_mul(6364136223846793005)
+                .wrapping_add(1442695040888963407);
             (state >> 56) as u8
         };
         (0..length).map(next).collect()
     }
 
     fn split_into_chunks(seed: u64, content: &[u8]) -> Vec<Vec<u8>> {
-        let all_chunks: Vec<Vec<u8>> =
-            Chunker::new(seed).chunks(content, content.len() as u64, &BufferPool::new(usize::MAX)).map(Result::unwrap).collect();
-        assert!(all_chunks.concat() == content, "the chunks must concatenate to the input");
+        let all_chunks: Vec<Vec<u8>> = Chunker::new(seed)
+            .chunks(content, content.len() as u64, &BufferPool::new(usize::MAX))
+            .map(Result::unwrap)
+            .collect();
+        assert!(
+            all_chunks.concat() == content,
+            "the chunks must concatenate to the input"
+        );
         let (last, before) = all_chunks.split_last().unwrap();
-        assert!(before.iter().all(|chunk| (SIZE_MIN..=SIZE_MAX).contains(&chunk.len())) && !last.is_empty() && last.len() <= SIZE_MAX);
+        assert!(
+            before
+                .iter()
+                .all(|chunk| (SIZE_MIN..=SIZE_MAX).contains(&chunk.len()))
+                && !last.is_empty()
+                && last.len() <= SIZE_MAX
+        );
         all_chunks
     }
 
@@ -172,14 +212,25 @@ mod tests {
     fn most_chunks_are_near_target_size_and_an_insertion_changes_few() {
         let before = noise(12 << 20);
         let chunks = split_into_chunks(7, &before);
-        assert!((7..=14).contains(&chunks.len()), "got {} chunks, expected about 10", chunks.len());
+        assert!(
+            (7..=14).contains(&chunks.len()),
+            "got {} chunks, expected about 10",
+            chunks.len()
+        );
         let middle = before.len() / 2;
         let after = [&before[..middle], &[7; 777], &before[middle..]].concat();
         let original_chunks: BTreeSet<Vec<u8>> = chunks.into_iter().collect();
-        let new = split_into_chunks(7, &after).into_iter().filter(|chunk| !original_chunks.contains(chunk)).count();
+        let new = split_into_chunks(7, &after)
+            .into_iter()
+            .filter(|chunk| !original_chunks.contains(chunk))
+            .count();
         assert!((1..=3).contains(&new), "the insertion changed {new} chunks");
         assert!(
-            split_into_chunks(8, &before).iter().filter(|chunk| original_chunks.contains(*chunk)).count() <= 1,
+            split_into_chunks(8, &before)
+                .iter()
+                .filter(|chunk| original_chunks.contains(*chunk))
+                .count()
+                <= 1,
             "a different seed must give different boundaries"
         );
     }
@@ -190,9 +241,17 @@ mod tests {
             assert_eq!(split_into_chunks(7, &noise(size)).len(), 1, "{size}");
         }
         assert_eq!(
-            split_into_chunks(7, &vec![0; 3 * SIZE_MAX + 5]).iter().map(Vec::len).collect::<Vec<_>>(),
+            split_into_chunks(7, &vec![0; 3 * SIZE_MAX + 5])
+                .iter()
+                .map(Vec::len)
+                .collect::<Vec<_>>(),
             [SIZE_MAX, SIZE_MAX, SIZE_MAX, 5]
         );
-        assert_eq!(Chunker::new(7).chunks(io::empty(), 0, &BufferPool::new(usize::MAX)).count(), 0);
+        assert_eq!(
+            Chunker::new(7)
+                .chunks(io::empty(), 0, &BufferPool::new(usize::MAX))
+                .count(),
+            0
+        );
     }
 }

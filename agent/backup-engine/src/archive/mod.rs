@@ -172,7 +172,10 @@ impl PassContext<'_> {
         if (self.should_continue)() {
             Ok(())
         } else {
-            Err(BackupFailure::new(FailureKind::Incomplete, "timed out before all files were read"))
+            Err(BackupFailure::new(
+                FailureKind::Incomplete,
+                "timed out before all files were read",
+            ))
         }
     }
 }
@@ -191,7 +194,12 @@ fn sort_and_dedup(mut entries: Vec<Entry>) -> Vec<Entry> {
 
 impl Archiver {
     /// Creates an archiver that trusts the timestamps of files last changed before `settled_before`.
-    pub fn new(store: BlobStore, request: &BackupParams, counters: Arc<Counters>, settled_before: Timestamp) -> Self {
+    pub fn new(
+        store: BlobStore,
+        request: &BackupParams,
+        counters: Arc<Counters>,
+        settled_before: Timestamp,
+    ) -> Self {
         let mut sources = request.sources.clone();
         sources.sort_by(|a, b| a.name.cmp(&b.name));
         Archiver {
@@ -214,17 +222,33 @@ impl Archiver {
         packer: &mut Packer,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<PassResult, BackupFailure> {
-        let mut context = PassContext { pass: PassResult::default(), packer, should_continue: keep_going };
-        let before = before.and_then(|tree| self.store.load_tree(&tree).ok()).unwrap_or_default();
+        let mut context = PassContext {
+            pass: PassResult::default(),
+            packer,
+            should_continue: keep_going,
+        };
+        let before = before
+            .and_then(|tree| self.store.load_tree(&tree).ok())
+            .unwrap_or_default();
         let mut root_nodes = Vec::new();
         for source in self.sources.clone() {
-            let before = before.iter().find(|node| *node.name() == *source.name).cloned();
+            let before = before
+                .iter()
+                .find(|node| *node.name() == *source.name)
+                .cloned();
             let opened = SourceRoot::for_source(&source).and_then(|root| {
-                let root_dir = self.enter(&root, PathBuf::new(), Path::new("/").join(&source.name), Some(before))?;
+                let root_dir = self.enter(
+                    &root,
+                    PathBuf::new(),
+                    Path::new("/").join(&source.name),
+                    Some(before),
+                )?;
                 Ok((root, root_dir))
             });
             match opened {
-                Ok((root, root_dir)) => root_nodes.extend(self.walk(&source, &root, root_dir, &mut context)?),
+                Ok((root, root_dir)) => {
+                    root_nodes.extend(self.walk(&source, &root, root_dir, &mut context)?)
+                }
                 Err(error) => context.pass.skipped.problems.add(&source.path, error),
             }
         }
@@ -246,7 +270,9 @@ impl Archiver {
             context.check(&self.counters)?;
             let Some((name, stat)) = current.entries.next() else {
                 let node = self.leave(current, ancestors.last_mut(), context)?;
-                let Some(next) = ancestors.pop() else { return Ok(node) };
+                let Some(next) = ancestors.pop() else {
+                    return Ok(node);
+                };
                 current = next;
                 continue;
             };
@@ -254,9 +280,16 @@ impl Archiver {
                 Ok(stat) if has_type(FileType::Directory, &stat) => {
                     let previous_node = match &mut current.content {
                         DirContent::Unchanged(_) => None,
-                        DirContent::Read(_, previous) => Some(previous.as_mut().and_then(|previous| previous.take(&name))),
+                        DirContent::Read(_, previous) => {
+                            Some(previous.as_mut().and_then(|previous| previous.take(&name)))
+                        }
                     };
-                    match self.enter(root, current.relative_path.join(&name), current.snapshot_path.join(&name), previous_node) {
+                    match self.enter(
+                        root,
+                        current.relative_path.join(&name),
+                        current.snapshot_path.join(&name),
+                        previous_node,
+                    ) {
                         Ok(next) => {
                             ancestors.push(std::mem::replace(&mut current, next));
                             continue;
@@ -276,8 +309,15 @@ impl Archiver {
             current.state.fingerprint = None;
             current.mark_changed();
             let snapshot_path = current.snapshot_path.join(&name);
-            let is_tolerated = self.tolerated.iter().any(|path| snapshot_path.starts_with(path));
-            context.pass.skipped.add(&source.path.join(&current.relative_path).join(&name), is_tolerated, &error);
+            let is_tolerated = self
+                .tolerated
+                .iter()
+                .any(|path| snapshot_path.starts_with(path));
+            context.pass.skipped.add(
+                &source.path.join(&current.relative_path).join(&name),
+                is_tolerated,
+                &error,
+            );
         }
     }
 
@@ -290,29 +330,59 @@ impl Archiver {
         path_in_snapshot: PathBuf,
         previous_node: Option<Option<Node>>,
     ) -> io::Result<OpenDir> {
-        let path = if path_in_source.as_os_str().is_empty() { Path::new(".") } else { &path_in_source };
+        let path = if path_in_source.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            &path_in_source
+        };
         let handle = root.open(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
         let mut entries = self.list(&handle, &path_in_snapshot)?;
         let node = match previous_node {
-            Some(previous) => Some((source::describe(&handle, path_in_snapshot.file_name().unwrap_or_default(), true)?, previous)),
+            Some(previous) => Some((
+                source::describe(
+                    &handle,
+                    path_in_snapshot.file_name().unwrap_or_default(),
+                    true,
+                )?,
+                previous,
+            )),
             None => None,
         };
         let current_fingerprint = self.fingerprint(&entries);
         let previous_state = self.dir_states.get(&path_in_snapshot).copied();
         let (content, dir_state) = match previous_state {
-            Some(previous_state) if current_fingerprint.is_some() && current_fingerprint == previous_state.fingerprint => {
-                entries.retain(|(_, stat)| stat.as_ref().is_ok_and(|stat| has_type(FileType::Directory, stat)));
+            Some(previous_state)
+                if current_fingerprint.is_some()
+                    && current_fingerprint == previous_state.fingerprint =>
+            {
+                entries.retain(|(_, stat)| {
+                    stat.as_ref()
+                        .is_ok_and(|stat| has_type(FileType::Directory, stat))
+                });
                 (DirContent::Unchanged(BTreeMap::new()), previous_state)
             }
             previous_state => {
-                let tree = previous_state.map(|previous_state| previous_state.tree).or_else(|| node.as_ref()?.1.as_ref()?.subtree);
+                let tree = previous_state
+                    .map(|previous_state| previous_state.tree)
+                    .or_else(|| node.as_ref()?.1.as_ref()?.subtree);
                 // If the previous tree is unreadable, the directory is read again from the source.
-                let previous = tree.and_then(|tree| Some((tree, self.store.load_tree(&tree).ok()?)));
                 let previous =
-                    previous.map(|(tree, nodes)| Box::new(PreviousTree { tree, nodes: nodes.into_iter().peekable(), is_same: true }));
+                    tree.and_then(|tree| Some((tree, self.store.load_tree(&tree).ok()?)));
+                let previous = previous.map(|(tree, nodes)| {
+                    Box::new(PreviousTree {
+                        tree,
+                        nodes: nodes.into_iter().peekable(),
+                        is_same: true,
+                    })
+                });
                 (
                     DirContent::Read(vec![], previous),
-                    DirState { fingerprint: current_fingerprint, tree: TreeId::default(), files: 0, bytes: 0 },
+                    DirState {
+                        fingerprint: current_fingerprint,
+                        tree: TreeId::default(),
+                        files: 0,
+                        bytes: 0,
+                    },
                 )
             }
         };
@@ -333,8 +403,12 @@ impl Archiver {
         if self.excluded.contains(snapshot_path) {
             return Ok(entries);
         }
-        let excluded: Vec<&OsStr> =
-            self.excluded.iter().filter(|path| path.parent() == Some(snapshot_path)).filter_map(|path| path.file_name()).collect();
+        let excluded: Vec<&OsStr> = self
+            .excluded
+            .iter()
+            .filter(|path| path.parent() == Some(snapshot_path))
+            .filter_map(|path| path.file_name())
+            .collect();
         for entry in Dir::read_from(dir)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -343,7 +417,11 @@ impl Archiver {
             }
             let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from);
             let name = OsString::from_vec(name.to_bytes().to_vec());
-            if !excluded.contains(&&*name) || stat.as_ref().is_ok_and(|stat| has_type(FileType::Directory, stat)) {
+            if !excluded.contains(&&*name)
+                || stat
+                    .as_ref()
+                    .is_ok_and(|stat| has_type(FileType::Directory, stat))
+            {
                 entries.push((name, stat));
             }
         }
@@ -362,20 +440,54 @@ impl Archiver {
             if !has_type(FileType::Directory, stat) && !self.is_settled(source::changed_at(stat)) {
                 return None;
             }
-            let Stat { st_ino, st_mode, st_size, st_mtime, st_mtime_nsec, st_ctime, st_ctime_nsec, .. } = stat;
-            (name, st_ino, st_mode, st_size, st_mtime, st_mtime_nsec, st_ctime, st_ctime_nsec).hash(&mut hash);
+            let Stat {
+                st_ino,
+                st_mode,
+                st_size,
+                st_mtime,
+                st_mtime_nsec,
+                st_ctime,
+                st_ctime_nsec,
+                ..
+            } = stat;
+            (
+                name,
+                st_ino,
+                st_mode,
+                st_size,
+                st_mtime,
+                st_mtime_nsec,
+                st_ctime,
+                st_ctime_nsec,
+            )
+                .hash(&mut hash);
         }
         Some(hash.finish())
     }
 
     /// Stores a finished directory and records it in its parent. Returns its node if there is no parent.
-    fn leave(&mut self, dir: OpenDir, parent: Option<&mut OpenDir>, context: &mut PassContext<'_>) -> Result<Option<Node>, BackupFailure> {
-        let OpenDir { snapshot_path: path, state: mut dir_state, node, content, .. } = dir;
+    fn leave(
+        &mut self,
+        dir: OpenDir,
+        parent: Option<&mut OpenDir>,
+        context: &mut PassContext<'_>,
+    ) -> Result<Option<Node>, BackupFailure> {
+        let OpenDir {
+            snapshot_path: path,
+            state: mut dir_state,
+            node,
+            content,
+            ..
+        } = dir;
         dir_state.tree = match content {
-            DirContent::Unchanged(changed_subtrees) if changed_subtrees.is_empty() => dir_state.tree,
+            DirContent::Unchanged(changed_subtrees) if changed_subtrees.is_empty() => {
+                dir_state.tree
+            }
             DirContent::Unchanged(changed_subtrees) => {
                 let nodes = self.store.load_tree(&dir_state.tree);
-                let mut nodes = nodes.map_err(|error| BackupFailure::new(FailureKind::Storage, format!("{}: {error}", path.display())))?;
+                let mut nodes = nodes.map_err(|error| {
+                    BackupFailure::new(FailureKind::Storage, format!("{}: {error}", path.display()))
+                })?;
                 for node in &mut nodes {
                     let changed_subtree = changed_subtrees.get(&*node.name()).copied();
                     node.subtree = changed_subtree.or(node.subtree);
@@ -383,21 +495,35 @@ impl Archiver {
                 self.store.put_tree(nodes, context.packer)?
             }
             DirContent::Read(nodes, previous) => {
-                let unchanged_tree =
-                    previous.and_then(|mut previous| (previous.is_same && previous.nodes.next().is_none()).then_some(previous.tree));
+                let unchanged_tree = previous.and_then(|mut previous| {
+                    (previous.is_same && previous.nodes.next().is_none()).then_some(previous.tree)
+                });
                 match unchanged_tree {
                     Some(tree) => tree,
                     None => self.store.put_tree(nodes, context.packer)?,
                 }
             }
         };
-        let PassResult { files, dirs, bytes, .. } = &mut context.pass;
+        let PassResult {
+            files, dirs, bytes, ..
+        } = &mut context.pass;
         *files += dir_state.files;
         *dirs += 1;
         *bytes += dir_state.bytes;
         let name = path.file_name().unwrap_or_default().to_owned();
-        let previous_tree = self.dir_states.insert(path, dir_state).map(|previous_tree| previous_tree.tree);
-        let node = node.map(|(node, previous)| (Node { subtree: Some(dir_state.tree), ..node }, previous));
+        let previous_tree = self
+            .dir_states
+            .insert(path, dir_state)
+            .map(|previous_tree| previous_tree.tree);
+        let node = node.map(|(node, previous)| {
+            (
+                Node {
+                    subtree: Some(dir_state.tree),
+                    ..node
+                },
+                previous,
+            )
+        });
         match (parent, node) {
             (Some(parent), Some((node, previous))) => {
                 if previous.as_ref() != Some(&node) {
@@ -408,7 +534,13 @@ impl Archiver {
                 }
                 Ok(None)
             }
-            (Some(OpenDir { content: DirContent::Unchanged(changed_subtrees), .. }), None) if previous_tree != Some(dir_state.tree) => {
+            (
+                Some(OpenDir {
+                    content: DirContent::Unchanged(changed_subtrees),
+                    ..
+                }),
+                None,
+            ) if previous_tree != Some(dir_state.tree) => {
                 changed_subtrees.insert(name, dir_state.tree);
                 Ok(None)
             }
@@ -417,14 +549,32 @@ impl Archiver {
     }
 
     /// Archives one non-directory entry, reusing its previous node if it is unchanged.
-    fn archive_file(&mut self, dir: &mut OpenDir, name: &OsStr, stat: &Stat, context: &mut PassContext<'_>) -> Result<(), ArchiveError> {
+    fn archive_file(
+        &mut self,
+        dir: &mut OpenDir,
+        name: &OsStr,
+        stat: &Stat,
+        context: &mut PassContext<'_>,
+    ) -> Result<(), ArchiveError> {
         self.counters.files.fetch_add(1, Ordering::Relaxed);
-        let DirContent::Read(nodes, previous) = &mut dir.content else { return Ok(()) };
+        let DirContent::Read(nodes, previous) = &mut dir.content else {
+            return Ok(());
+        };
         let is_file = has_type(FileType::RegularFile, stat);
-        let reusable = previous.as_mut().and_then(|previous| previous.take(name)).filter(|node| {
-            let has_all_chunks = || node.content.iter().flatten().all(|chunk_id| self.store.contains_blob(chunk_id));
-            self.is_settled(source::changed_at(stat)) && source::is_unchanged(node, stat) && has_all_chunks()
-        });
+        let reusable = previous
+            .as_mut()
+            .and_then(|previous| previous.take(name))
+            .filter(|node| {
+                let has_all_chunks = || {
+                    node.content
+                        .iter()
+                        .flatten()
+                        .all(|chunk_id| self.store.contains_blob(chunk_id))
+                };
+                self.is_settled(source::changed_at(stat))
+                    && source::is_unchanged(node, stat)
+                    && has_all_chunks()
+            });
         let node = match reusable {
             Some(node) => node,
             None if dir.relative_path.as_os_str().len() + name.len() + 2 > PATH_MAX => {
@@ -443,7 +593,13 @@ impl Archiver {
         Ok(())
     }
 
-    fn store_file(&mut self, dir: &File, name: &OsStr, is_file: bool, context: &mut PassContext<'_>) -> Result<Node, ArchiveError> {
+    fn store_file(
+        &mut self,
+        dir: &File,
+        name: &OsStr,
+        is_file: bool,
+        context: &mut PassContext<'_>,
+    ) -> Result<Node, ArchiveError> {
         let (file, mut node) = source::open(dir, name, is_file)?;
         if !self.is_settled(node.meta.ctime) {
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
@@ -454,10 +610,15 @@ impl Archiver {
         // Read only up to the size at open time. Data appended since belongs to the next backup.
         let mut content = Vec::new();
         let mut remaining = node.meta.size;
-        for chunk in self.chunker.chunks(file.take(remaining), remaining, &context.packer.pool) {
+        for chunk in self
+            .chunker
+            .chunks(file.take(remaining), remaining, &context.packer.pool)
+        {
             let chunk = chunk?;
             remaining -= chunk.len() as u64;
-            self.counters.bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+            self.counters
+                .bytes
+                .fetch_add(chunk.len() as u64, Ordering::Relaxed);
             let checksum = sha256(&chunk);
             content.push(DataId::from(Id::new(checksum)));
             if self.store.insert_blob(Id::new(checksum)) {
@@ -468,7 +629,11 @@ impl Archiver {
             context.check(&self.counters)?;
         }
         if remaining > 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated while it was being read").into());
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the file was truncated while it was being read",
+            )
+            .into());
         }
         node.content = Some(content);
         Ok(node)
@@ -482,8 +647,16 @@ mod tests {
     #[test]
     fn entries_are_sorted_by_name_bytes_and_deduplicated() {
         let listed = [&b"b"[..], b"a", b"\xff", b"b", b"B", "\u{e9}".as_bytes()];
-        let entry = |name: &[u8]| -> Entry { (OsString::from_vec(name.to_vec()), Err(io::ErrorKind::NotFound.into())) };
-        let names: Vec<Vec<u8>> = sort_and_dedup(listed.map(entry).into()).into_iter().map(|(name, _)| name.into_vec()).collect();
+        let entry = |name: &[u8]| -> Entry {
+            (
+                OsString::from_vec(name.to_vec()),
+                Err(io::ErrorKind::NotFound.into()),
+            )
+        };
+        let names: Vec<Vec<u8>> = sort_and_dedup(listed.map(entry).into())
+            .into_iter()
+            .map(|(name, _)| name.into_vec())
+            .collect();
         assert_eq!(names, [&b"B"[..], b"a", b"b", "\u{e9}".as_bytes(), b"\xff"]);
     }
 }

@@ -71,13 +71,17 @@ pub struct PackSizes {
 impl PackSizes {
     /// `stored` holds the bytes of data blobs and of tree blobs already in the repository.
     pub fn new(config: &ConfigFile, stored: [u64; 2]) -> Self {
-        let [data_size, trees] = [(BlobType::Data, stored[0]), (BlobType::Tree, stored[1])].map(|(kind, stored)| {
-            // Same formula as rustic_core, which accepts packs of a third of this size.
-            let (min_size, growth, max_size) = config.packsize(kind);
-            let size = u64::from(min_size) + stored.isqrt() * u64::from(growth);
-            (size.min(u64::from(max_size)) / 2).min(PACK_MAX) as usize
-        });
-        PackSizes { data: data_size, trees }
+        let [data_size, trees] =
+            [(BlobType::Data, stored[0]), (BlobType::Tree, stored[1])].map(|(kind, stored)| {
+                // Same formula as rustic_core, which accepts packs of a third of this size.
+                let (min_size, growth, max_size) = config.packsize(kind);
+                let size = u64::from(min_size) + stored.isqrt() * u64::from(growth);
+                (size.min(u64::from(max_size)) / 2).min(PACK_MAX) as usize
+            });
+        PackSizes {
+            data: data_size,
+            trees,
+        }
     }
 }
 
@@ -153,12 +157,27 @@ impl Pack {
         // The last blob may exceed the target size. Pages that are never written cost no memory.
         let mut content = buffer_pool.take(size + SIZE_MAX + OVERHEAD);
         content.clear();
-        let pooled = PooledBuffer { content, pool: buffer_pool.clone() };
-        Pack { kind, size, buffer: pooled, hash: Context::new(&SHA256), header: vec![], entries: vec![] }
+        let pooled = PooledBuffer {
+            content,
+            pool: buffer_pool.clone(),
+        };
+        Pack {
+            kind,
+            size,
+            buffer: pooled,
+            hash: Context::new(&SHA256),
+            header: vec![],
+            entries: vec![],
+        }
     }
 
     fn add(&mut self, checksum: &Checksum, blob: &SealedBlob) -> Result<(), BackupFailure> {
-        let too_large = |_| BackupFailure::new(FailureKind::Refused, "a directory has too many files to back up");
+        let too_large = |_| {
+            BackupFailure::new(
+                FailureKind::Refused,
+                "a directory has too many files to back up",
+            )
+        };
         let offset = self.buffer.content.len();
         let length = u32::try_from(blob.bytes.len()).map_err(too_large)?;
         let offset = u32::try_from(offset + blob.bytes.len()).map_err(too_large)? - length;
@@ -166,9 +185,19 @@ impl Pack {
             BlobType::Data => 0,
             BlobType::Tree => 1,
         };
-        self.header.push(kind | if blob.uncompressed_length.is_some() { 2 } else { 0 });
+        self.header.push(
+            kind | if blob.uncompressed_length.is_some() {
+                2
+            } else {
+                0
+            },
+        );
         self.header.extend_from_slice(&length.to_le_bytes());
-        self.header.extend(blob.uncompressed_length.iter().flat_map(|length| length.get().to_le_bytes()));
+        self.header.extend(
+            blob.uncompressed_length
+                .iter()
+                .flat_map(|length| length.get().to_le_bytes()),
+        );
         self.header.extend_from_slice(checksum);
         self.hash.update(&blob.bytes);
         self.buffer.content.extend_from_slice(&blob.bytes);
@@ -187,14 +216,29 @@ impl Pack {
     }
 
     fn close(self, cipher: &Cipher) -> FinishedPack {
-        let Pack { buffer: mut pooled, mut hash, header: plain_header, entries, .. } = self;
+        let Pack {
+            buffer: mut pooled,
+            mut hash,
+            header: plain_header,
+            entries,
+            ..
+        } = self;
         let mut trailer = cipher.seal(&plain_header);
         let length = u32::try_from(trailer.len()).expect("a pack has a bounded number of blobs");
         trailer.extend_from_slice(&length.to_le_bytes());
         hash.update(&trailer);
         pooled.content.extend_from_slice(&trailer);
-        let id = Id::new(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
-        FinishedPack { id, content: Bytes::from_owner(pooled), entries }
+        let id = Id::new(
+            hash.finish()
+                .as_ref()
+                .try_into()
+                .expect("SHA-256 has 32 bytes"),
+        );
+        FinishedPack {
+            id,
+            content: Bytes::from_owner(pooled),
+            entries,
+        }
     }
 }
 
@@ -218,11 +262,19 @@ fn thread_failure() -> BackupFailure {
 }
 
 fn storage_failed(error: io::Error) -> BackupFailure {
-    BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"))
+    BackupFailure::new(
+        FailureKind::Storage,
+        format!("repository storage error: {error}"),
+    )
 }
 
 /// Compresses, encrypts and writes a file other than a pack: an index or a snapshot.
-pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Serialize) -> Result<Id, BackupFailure> {
+pub fn save(
+    storage: &dyn Storage,
+    cipher: &Cipher,
+    kind: Kind,
+    value: &impl Serialize,
+) -> Result<Id, BackupFailure> {
     let compress = || {
         // A leading 2 marks the rest as compressed. Compress as a stream, because an index may be large.
         let mut encoder = BufWriter::new(zstd::Encoder::new(vec![2u8], COMPRESSION_LEVEL)?);
@@ -231,7 +283,9 @@ pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Ser
     };
     let sealed = cipher.seal(&compress().map_err(storage_failed)?);
     let id = id_of(&sealed);
-    storage.write(kind, &id, vec![sealed.into()]).map_err(storage_failed)?;
+    storage
+        .write(kind, &id, vec![sealed.into()])
+        .map_err(storage_failed)?;
     Ok(id)
 }
 
@@ -259,15 +313,45 @@ impl Shared {
         save(&*self.storage, &self.cipher, Kind::Index, &Index { packs }).map(drop)
     }
 
-    fn write(&self, FinishedPack { id, content, entries }: FinishedPack) -> Result<(), BackupFailure> {
-        self.storage.write(Kind::Pack, &id, vec![content]).map_err(storage_failed)?;
+    fn write(
+        &self,
+        FinishedPack {
+            id,
+            content,
+            entries,
+        }: FinishedPack,
+    ) -> Result<(), BackupFailure> {
+        self.storage
+            .write(Kind::Pack, &id, vec![content])
+            .map_err(storage_failed)?;
         let mut written = self.written.lock();
-        for IndexedBlob { id: blob, kind, offset, length, uncompressed_length: plain_length } in &entries {
-            let AddedBlobs { trees, bytes, stored_bytes } = &mut written.added;
+        for IndexedBlob {
+            id: blob,
+            kind,
+            offset,
+            length,
+            uncompressed_length: plain_length,
+        } in &entries
+        {
+            let AddedBlobs {
+                trees,
+                bytes,
+                stored_bytes,
+            } = &mut written.added;
             if *kind == BlobType::Tree {
-                trees.push((*blob, BlobLocation { pack: id, offset: *offset, length: *length, uncompressed_length: *plain_length }));
+                trees.push((
+                    *blob,
+                    BlobLocation {
+                        pack: id,
+                        offset: *offset,
+                        length: *length,
+                        uncompressed_length: *plain_length,
+                    },
+                ));
             }
-            *bytes += plain_length.map_or(u64::from(*length) - OVERHEAD as u64, |length| u64::from(length.get()));
+            *bytes += plain_length.map_or(u64::from(*length) - OVERHEAD as u64, |length| {
+                u64::from(length.get())
+            });
             *stored_bytes += u64::from(*length);
         }
         if written.packs.is_empty() {
@@ -276,7 +360,11 @@ impl Shared {
         written.packs.push(IndexedPack { id, blobs: entries });
         let blob_count: usize = written.packs.iter().map(|pack| pack.blobs.len()).sum();
         let due = blob_count >= INDEX_MAX || written.since.elapsed() >= INDEX_INTERVAL;
-        let packs = if due { std::mem::take(&mut written.packs) } else { vec![] };
+        let packs = if due {
+            std::mem::take(&mut written.packs)
+        } else {
+            vec![]
+        };
         drop(written);
         self.write_index(packs)
     }
@@ -318,14 +406,30 @@ impl Packer {
         sizes: PackSizes,
         workload_frozen: bool,
     ) -> Result<Packer, BackupFailure> {
-        let written = WriteState { added: AddedBlobs::default(), packs: vec![], since: Instant::now() };
-        let shared = Arc::new(Shared { storage, cipher, cancelled, failed: Mutex::default(), written: Mutex::new(written) });
-        let (batches, batch_receiver) = sync_channel::<Batch>(if workload_frozen { QUEUE_DEPTH_FROZEN } else { QUEUE_DEPTH });
+        let written = WriteState {
+            added: AddedBlobs::default(),
+            packs: vec![],
+            since: Instant::now(),
+        };
+        let shared = Arc::new(Shared {
+            storage,
+            cipher,
+            cancelled,
+            failed: Mutex::default(),
+            written: Mutex::new(written),
+        });
+        let (batches, batch_receiver) = sync_channel::<Batch>(if workload_frozen {
+            QUEUE_DEPTH_FROZEN
+        } else {
+            QUEUE_DEPTH
+        });
         let (sealed_sender, sealed) = sync_channel::<Vec<(Checksum, SealedBlob)>>(QUEUE_DEPTH);
         let (packs, pack_receiver) = sync_channel::<FinishedPack>(0);
         let batch_receiver = Arc::new(Mutex::new(batch_receiver));
         let pack_receiver = Arc::new(Mutex::new(pack_receiver));
-        let new_sealer = |buffer_pool: &BufferPool| Sealer::new(shared.cipher.clone(), buffer_pool.clone()).map_err(storage_failed);
+        let new_sealer = |buffer_pool: &BufferPool| {
+            Sealer::new(shared.cipher.clone(), buffer_pool.clone()).map_err(storage_failed)
+        };
         let buffer_pool = BufferPool::new(POOLED_BUFFER_MAX);
         let sealed_pool = BufferPool::new(POOLED_BUFFER_MAX);
         let mut threads = Vec::new();
@@ -348,7 +452,9 @@ impl Packer {
                     match sealed.collect::<io::Result<Vec<_>>>() {
                         // If the collector is gone, joining it reports the failure.
                         Ok(sealed) => drop(sealed_sender.send(sealed)),
-                        Err(error) => shared.fail(BackupFailure::new(FailureKind::Storage, error.to_string())),
+                        Err(error) => {
+                            shared.fail(BackupFailure::new(FailureKind::Storage, error.to_string()))
+                        }
                     }
                 }
             }));
@@ -411,19 +517,35 @@ impl Packer {
     pub fn add(&mut self, checksum: Checksum, blob: Vec<u8>) -> Result<(), BackupFailure> {
         self.batch_bytes += blob.len();
         self.batch.push((checksum, blob));
-        if self.batch_bytes >= BATCH_BYTES { self.send_batch() } else { Ok(()) }
+        if self.batch_bytes >= BATCH_BYTES {
+            self.send_batch()
+        } else {
+            Ok(())
+        }
     }
 
     fn send_batch(&mut self) -> Result<(), BackupFailure> {
         self.batch_bytes = 0;
         let batch = std::mem::take(&mut self.batch);
-        let sent = self.batches.as_ref().is_some_and(|batches| batches.send(batch).is_ok());
-        self.shared.check().and(if sent { Ok(()) } else { Err(thread_failure()) })
+        let sent = self
+            .batches
+            .as_ref()
+            .is_some_and(|batches| batches.send(batch).is_ok());
+        self.shared
+            .check()
+            .and(if sent { Ok(()) } else { Err(thread_failure()) })
     }
 
     /// Adds a tree blob and returns it in sealed form.
-    pub fn add_tree(&mut self, checksum: &Checksum, json: &[u8]) -> Result<SealedBlob, BackupFailure> {
-        let sealed = self.sealer.seal(json, true).map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
+    pub fn add_tree(
+        &mut self,
+        checksum: &Checksum,
+        json: &[u8],
+    ) -> Result<SealedBlob, BackupFailure> {
+        let sealed = self
+            .sealer
+            .seal(json, true)
+            .map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
         self.trees.add(checksum, &sealed)?;
         if self.trees.is_full() {
             self.close_trees();
@@ -436,13 +558,19 @@ impl Packer {
 
     fn close_trees(&mut self) {
         let next = Pack::new(BlobType::Tree, self.trees.size, &self.trees.buffer.pool);
-        self.finished_tree_packs.push(std::mem::replace(&mut self.trees, next).close(&self.shared.cipher));
+        self.finished_tree_packs
+            .push(std::mem::replace(&mut self.trees, next).close(&self.shared.cipher));
     }
 
     fn send_trees(&mut self) -> Result<(), BackupFailure> {
         for pack in self.finished_tree_packs.drain(..) {
-            let sent = self.packs.as_ref().is_some_and(|packs| packs.send(pack).is_ok());
-            self.shared.check().and(if sent { Ok(()) } else { Err(thread_failure()) })?;
+            let sent = self
+                .packs
+                .as_ref()
+                .is_some_and(|packs| packs.send(pack).is_ok());
+            self.shared
+                .check()
+                .and(if sent { Ok(()) } else { Err(thread_failure()) })?;
         }
         Ok(())
     }
@@ -460,7 +588,10 @@ impl Packer {
         self.shared.check()?;
         let (packs, added) = {
             let mut written = self.shared.written.lock();
-            (std::mem::take(&mut written.packs), std::mem::take(&mut written.added))
+            (
+                std::mem::take(&mut written.packs),
+                std::mem::take(&mut written.added),
+            )
         };
         self.shared.write_index(packs)?;
         Ok(added)
@@ -478,7 +609,10 @@ impl Packer {
 
 impl Drop for Packer {
     fn drop(&mut self) {
-        self.shared.fail(BackupFailure::new(FailureKind::Cancelled, "the backup was aborted"));
+        self.shared.fail(BackupFailure::new(
+            FailureKind::Cancelled,
+            "the backup was aborted",
+        ));
         self.join();
     }
 }
@@ -503,7 +637,14 @@ mod tests {
         });
         storage.create().unwrap();
         let sizes = PackSizes { data: 1, trees: 1 };
-        let mut packer = Packer::start(storage, Arc::new(Cipher::new([7; 64])), Arc::default(), sizes, true).unwrap();
+        let mut packer = Packer::start(
+            storage,
+            Arc::new(Cipher::new([7; 64])),
+            Arc::default(),
+            sizes,
+            true,
+        )
+        .unwrap();
         let (done_sender, done_receiver) = mpsc::channel();
         let reader = spawn(move || {
             for n in 0..40u8 {
@@ -519,7 +660,10 @@ mod tests {
         drop(unblock);
         let added = reader.join().unwrap();
         assert!(has_read.is_ok(), "the reader must not block on storage");
-        assert_eq!((added.trees.len(), added.bytes), (40, 40 * (BATCH_BYTES as u64 + 1)));
+        assert_eq!(
+            (added.trees.len(), added.bytes),
+            (40, 40 * (BATCH_BYTES as u64 + 1))
+        );
     }
 
     #[test]
@@ -529,7 +673,11 @@ mod tests {
         let first = new().close(&Cipher::new([7; 64]));
         let second = new();
         let address = first.content.as_ptr();
-        assert_ne!(second.buffer.content.as_ptr(), address, "a buffer that is still in use must not be reused");
+        assert_ne!(
+            second.buffer.content.as_ptr(),
+            address,
+            "a buffer that is still in use must not be reused"
+        );
         drop(first);
         assert_eq!(new().buffer.content.as_ptr(), address);
     }
@@ -539,14 +687,42 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
-        let written = Mutex::new(WriteState { added: AddedBlobs::default(), packs: vec![], since: Instant::now() });
+        let written = Mutex::new(WriteState {
+            added: AddedBlobs::default(),
+            packs: vec![],
+            since: Instant::now(),
+        });
         let cipher = Arc::new(Cipher::new([7; 64]));
-        let shared = Shared { storage: storage.clone(), cipher, cancelled: Arc::default(), failed: Mutex::default(), written };
-        let entry = |offset| IndexedBlob { id: Id::default(), kind: BlobType::Data, offset, length: 40, uncompressed_length: None };
+        let shared = Shared {
+            storage: storage.clone(),
+            cipher,
+            cancelled: Arc::default(),
+            failed: Mutex::default(),
+            written,
+        };
+        let entry = |offset| IndexedBlob {
+            id: Id::default(),
+            kind: BlobType::Data,
+            offset,
+            length: 40,
+            uncompressed_length: None,
+        };
         for n in 0..12u8 {
             let entries = (0..10_000).map(entry).collect();
-            shared.write(FinishedPack { id: id_of(&[n]), content: vec![n].into(), entries }).unwrap();
+            shared
+                .write(FinishedPack {
+                    id: id_of(&[n]),
+                    content: vec![n].into(),
+                    entries,
+                })
+                .unwrap();
         }
-        assert_eq!((storage.list(Kind::Index).unwrap().len(), shared.written.lock().packs.len()), (2, 2));
+        assert_eq!(
+            (
+                storage.list(Kind::Index).unwrap().len(),
+                shared.written.lock().packs.len()
+            ),
+            (2, 2)
+        );
     }
 }

@@ -35,18 +35,40 @@ pub struct BlobOpener {
 
 impl BlobOpener {
     pub fn new(cipher: Arc<Cipher>) -> io::Result<Self> {
-        Ok(BlobOpener { cipher, decompressor: Decompressor::new()?, compressed: vec![] })
+        Ok(BlobOpener {
+            cipher,
+            decompressor: Decompressor::new()?,
+            compressed: vec![],
+        })
     }
 
     /// Decodes a sealed blob into `plain`, replacing its contents. `plain_length` is its uncompressed length, or `None`
     /// if it is not compressed.
-    pub fn open(&mut self, bytes: &[u8], plain_length: Option<NonZeroU32>, plain: &mut Vec<u8>) -> io::Result<()> {
-        let corrupt_error = || io::Error::new(io::ErrorKind::InvalidData, "a blob in the repository is corrupt");
-        let Some(length) = plain_length else { return self.cipher.open_into(bytes, plain).ok_or_else(corrupt_error) };
-        self.cipher.open_into(bytes, &mut self.compressed).ok_or_else(corrupt_error)?;
+    pub fn open(
+        &mut self,
+        bytes: &[u8],
+        plain_length: Option<NonZeroU32>,
+        plain: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let corrupt_error = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a blob in the repository is corrupt",
+            )
+        };
+        let Some(length) = plain_length else {
+            return self
+                .cipher
+                .open_into(bytes, plain)
+                .ok_or_else(corrupt_error);
+        };
+        self.cipher
+            .open_into(bytes, &mut self.compressed)
+            .ok_or_else(corrupt_error)?;
         plain.clear();
         plain.reserve(length.get() as usize);
-        self.decompressor.decompress_to_buffer(&self.compressed, plain)?;
+        self.decompressor
+            .decompress_to_buffer(&self.compressed, plain)?;
         Ok(())
     }
 }
@@ -79,15 +101,26 @@ impl Sealer {
         compressed.clear();
         compressed.reserve(compress_bound(plain.len()));
         self.compressor.compress_to_buffer(plain, compressed)?;
-        let plain_length = NonZeroU32::new(length).filter(|_| is_tree || compressed.len() + MIN_BYTES_SAVED < plain.len());
-        let content: &[u8] = if plain_length.is_some() { compressed } else { plain };
+        let plain_length = NonZeroU32::new(length)
+            .filter(|_| is_tree || compressed.len() + MIN_BYTES_SAVED < plain.len());
+        let content: &[u8] = if plain_length.is_some() {
+            compressed
+        } else {
+            plain
+        };
         let mut bytes = self.pool.take(content.len() + OVERHEAD);
         self.opener.cipher.seal_into(content, &mut bytes);
-        self.opener.open(&bytes, plain_length, &mut self.verify_buffer)?;
+        self.opener
+            .open(&bytes, plain_length, &mut self.verify_buffer)?;
         if self.verify_buffer != plain {
-            return Err(io::Error::other("verification failed after compressing and encrypting a blob; this node's memory may be faulty"));
+            return Err(io::Error::other(
+                "verification failed after compressing and encrypting a blob; this node's memory may be faulty",
+            ));
         }
-        Ok(SealedBlob { bytes, uncompressed_length: plain_length })
+        Ok(SealedBlob {
+            bytes,
+            uncompressed_length: plain_length,
+        })
     }
 }
 
@@ -103,7 +136,9 @@ mod tests {
         let mut opener = BlobOpener::new(cipher).unwrap();
         let mut state = 1u64;
         let next = |_| {
-            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            state = state
+                .wrapping_mul(6364136223846793005)
+                .wrapping_add(1442695040888963407);
             (state >> 56) as u8
         };
         let noise: Vec<u8> = (0..20_000).map(next).collect();
@@ -117,8 +152,14 @@ mod tests {
             (&repetitive[..], false, true),
             (&noise[..], false, false),
         ] {
-            let SealedBlob { bytes, uncompressed_length: plain_length } = sealer.seal(plain, is_tree).unwrap();
-            assert_eq!(plain_length.map(|length| length.get() as usize), is_compressed.then_some(plain.len()));
+            let SealedBlob {
+                bytes,
+                uncompressed_length: plain_length,
+            } = sealer.seal(plain, is_tree).unwrap();
+            assert_eq!(
+                plain_length.map(|length| length.get() as usize),
+                is_compressed.then_some(plain.len())
+            );
             opener.open(&bytes, plain_length, &mut decoded).unwrap();
             assert!(decoded == plain);
             let mut tampered = bytes;

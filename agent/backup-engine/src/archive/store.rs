@@ -58,12 +58,17 @@ impl BlobStore {
         config: &ConfigFile,
     ) -> Result<Self, BackupFailure> {
         if config.version != 2 {
-            let message =
-                format!("the repository uses restic format version {}; upgrade it with `restic migrate upgrade_repo_v2`", config.version);
+            let message = format!(
+                "the repository uses restic format version {}; upgrade it with `restic migrate upgrade_repo_v2`",
+                config.version
+            );
             return Err(BackupFailure::new(FailureKind::Refused, message));
         }
-        let polynomial = config.poly().map_err(|error| BackupFailure::new(FailureKind::Damaged, error.display_log()))?;
-        let opener = BlobOpener::new(cipher.clone()).map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
+        let polynomial = config
+            .poly()
+            .map_err(|error| BackupFailure::new(FailureKind::Damaged, error.display_log()))?;
+        let opener = BlobOpener::new(cipher.clone())
+            .map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
         Ok(BlobStore {
             guard: storage_guard,
             storage,
@@ -118,13 +123,24 @@ impl BlobStore {
     /// Starts a packer for new blobs. With `workload_frozen`, it does not wait for storage while its queue has space.
     pub fn packer(&self, workload_frozen: bool) -> Result<Packer, BackupFailure> {
         let sizes = PackSizes::new(&self.config, self.stored_bytes);
-        Packer::start(self.storage.clone(), self.cipher.clone(), self.cancelled.clone(), sizes, workload_frozen)
+        Packer::start(
+            self.storage.clone(),
+            self.cipher.clone(),
+            self.cancelled.clone(),
+            sizes,
+            workload_frozen,
+        )
     }
 
     /// Waits until `packer` has written all of its blobs.
     pub fn finish(&mut self, packer: Packer) -> Result<AddedBlobs, BackupFailure> {
         let added = packer.finish()?;
-        self.trees.extend(added.trees.iter().map(|(id, location)| (*id, Some(*location))));
+        self.trees.extend(
+            added
+                .trees
+                .iter()
+                .map(|(id, location)| (*id, Some(*location))),
+        );
         self.unique_bytes += added.bytes;
         Ok(added)
     }
@@ -144,8 +160,13 @@ impl BlobStore {
     }
 
     /// Stores a tree unless the repository already has it.
-    pub fn put_tree(&mut self, nodes: Vec<Node>, packer: &mut Packer) -> Result<TreeId, BackupFailure> {
-        let mut json = serde_json::to_vec(&Tree { nodes }).map_err(|error| BackupFailure::new(FailureKind::Refused, error.to_string()))?;
+    pub fn put_tree(
+        &mut self,
+        nodes: Vec<Node>,
+        packer: &mut Packer,
+    ) -> Result<TreeId, BackupFailure> {
+        let mut json = serde_json::to_vec(&Tree { nodes })
+            .map_err(|error| BackupFailure::new(FailureKind::Refused, error.to_string()))?;
         json.push(b'\n'); // restic does the same
         let checksum = sha256(&json);
         let id = Id::new(checksum);
@@ -174,22 +195,47 @@ impl BlobStore {
             }
             None => {
                 let location = self.trees.get(&id).copied().flatten();
-                let Some(BlobLocation { pack, offset, length, uncompressed_length: plain_length }) = location else {
-                    return Err(io::Error::new(io::ErrorKind::NotFound, "a directory is missing from the repository index"));
+                let Some(BlobLocation {
+                    pack,
+                    offset,
+                    length,
+                    uncompressed_length: plain_length,
+                }) = location
+                else {
+                    return Err(io::Error::new(
+                        io::ErrorKind::NotFound,
+                        "a directory is missing from the repository index",
+                    ));
                 };
                 if self.is_unreachable {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
-                let bytes = self.guard.read_tree(&pack, offset, length).inspect_err(|error| {
-                    self.is_unreachable = !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
-                })?;
-                SealedBlob { bytes: bytes.into(), uncompressed_length: plain_length }
+                let bytes = self
+                    .guard
+                    .read_tree(&pack, offset, length)
+                    .inspect_err(|error| {
+                        self.is_unreachable = !matches!(
+                            error.kind(),
+                            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
+                        );
+                    })?;
+                SealedBlob {
+                    bytes: bytes.into(),
+                    uncompressed_length: plain_length,
+                }
             }
         };
-        self.opener.open(&sealed.bytes, sealed.uncompressed_length, &mut self.decode_buffer)?;
+        self.opener.open(
+            &sealed.bytes,
+            sealed.uncompressed_length,
+            &mut self.decode_buffer,
+        )?;
         // The storage host cannot forge a tree, but could return a different tree of the same repository.
         if id_of(&self.decode_buffer) != id {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a directory in the repository does not match its hash"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a directory in the repository does not match its hash",
+            ));
         }
         let tree: Tree = serde_json::from_slice(&self.decode_buffer)?;
         self.cache_tree(id, sealed);
@@ -212,7 +258,14 @@ mod tests {
         storage.create().unwrap();
         let guard = StorageGuard::new(storage.clone(), Arc::default());
         let cipher = Arc::new(Cipher::new([7; 64]));
-        let mut store = BlobStore::new(guard, storage, cipher, Arc::default(), &ConfigFile::new(2, Default::default(), 7)).unwrap();
+        let mut store = BlobStore::new(
+            guard,
+            storage,
+            cipher,
+            Arc::default(),
+            &ConfigFile::new(2, Default::default(), 7),
+        )
+        .unwrap();
         let mut packer = store.packer(false).unwrap();
         let [one, two] = ["one", "two"].map(|name| {
             let node = Node::new_node(name.as_ref(), NodeType::Dir, Metadata::default());
@@ -224,6 +277,9 @@ mod tests {
         store.tree_cache.clear();
         let location = store.trees[&*two];
         store.trees.insert(*one, location);
-        assert_eq!(store.load_tree(&one).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            store.load_tree(&one).unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }

@@ -13,16 +13,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use optimus_common::backup::{
-    BackupFailure, BackupParams, BackupTaskOutput, CopiedSnapshot, CopyParams, CreatedSnapshot, DataSubset, ENTRIES_MAX, FailureKind,
-    RepositoryConfig as At, RepositoryUsage, RestoreParams, RestoreSummary, SnapshotEntry, SnapshotInfo,
+    BackupFailure, BackupParams, BackupTaskOutput, CopiedSnapshot, CopyParams, CreatedSnapshot,
+    DataSubset, ENTRIES_MAX, FailureKind, RepositoryConfig as At, RepositoryUsage, RestoreParams,
+    RestoreSummary, SnapshotEntry, SnapshotInfo,
 };
 use optimus_common::secret::SecretValue;
 use optimus_common::time::{Span, Timestamp};
 use rustic_core::jiff::{self, Zoned};
-use rustic_core::repofile::{KeyFile, MasterKey, SnapshotFile, SnapshotId, SnapshotSummary, StringList};
+use rustic_core::repofile::{
+    KeyFile, MasterKey, SnapshotFile, SnapshotId, SnapshotSummary, StringList,
+};
 use rustic_core::{
-    CheckOptions, CheckResults, ConfigOptions, Credentials, Id, KeyOptions, LimitOption, OpenStatus, PruneOptions, ReadSubsetOption,
-    Repository, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
+    CheckOptions, CheckResults, ConfigOptions, Credentials, Id, KeyOptions, LimitOption,
+    OpenStatus, PruneOptions, ReadSubsetOption, Repository, RepositoryBackends, RepositoryOptions,
+    RusticError, RusticResult,
 };
 
 use self::passes::SnapshotData;
@@ -59,34 +63,57 @@ fn failure(kind: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure {
 /// Formats a library error as one line.
 fn one_line(error: &RusticError) -> String {
     let text = error.display_log();
-    text.strip_prefix("Error: ").unwrap_or(&text).lines().map(str::trim).collect::<Vec<_>>().join(" ")
+    text.strip_prefix("Error: ")
+        .unwrap_or(&text)
+        .lines()
+        .map(str::trim)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 impl Restic {
     /// Like [`Restic::open`], using the storage of the configured destination.
-    pub fn open_at(repo_config: &At, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
+    pub fn open_at(
+        repo_config: &At,
+        create: bool,
+        counters: Arc<Counters>,
+    ) -> Result<Self, BackupFailure> {
         Restic::open(
             repo_config,
-            storage::open_throttled(&repo_config.storage, repo_config.limits.rate).map_err(storage_failed)?,
+            storage::open_throttled(&repo_config.storage, repo_config.limits.rate)
+                .map_err(storage_failed)?,
             create,
             counters,
         )
     }
 
     /// Opens the repository. Creates it if it does not exist and `create` is set.
-    pub fn open(repo_config: &At, storage: Arc<dyn Storage>, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
+    pub fn open(
+        repo_config: &At,
+        storage: Arc<dyn Storage>,
+        create: bool,
+        counters: Arc<Counters>,
+    ) -> Result<Self, BackupFailure> {
         let found = storage.list(Kind::Config).map_err(storage_failed)?;
         let master = if !found.is_empty() {
             open_by_password(repo_config, &*storage)?
         } else if create {
             init_repository(repo_config, &storage, &counters)?
         } else {
-            let message = format!("no repository found in {}; check that its disk is mounted", storage.location());
+            let message = format!(
+                "no repository found in {}; check that its disk is mounted",
+                storage.location()
+            );
             return Err(BackupFailure::new(FailureKind::NoRepository, message));
         };
-        let cipher =
-            Cipher::from_master_key(&master).ok_or_else(|| BackupFailure::new(FailureKind::Damaged, "the repository key is corrupt"))?;
-        let lost = repo_config.abandoned_runs.iter().map(ToString::to_string).collect();
+        let cipher = Cipher::from_master_key(&master).ok_or_else(|| {
+            BackupFailure::new(FailureKind::Damaged, "the repository key is corrupt")
+        })?;
+        let lost = repo_config
+            .abandoned_runs
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let opened = Restic {
             storage,
             master,
@@ -102,16 +129,25 @@ impl Restic {
     }
 
     /// Adds the key file for the recovery key, unless it exists.
-    fn add_recovery_key(&self, recovery_key: &optimus_common::backup::DerivedRecoveryKey) -> Result<(), BackupFailure> {
-        let damaged = |error: recovery::RecoveryKeyError| BackupFailure::new(FailureKind::Refused, error.to_string());
+    fn add_recovery_key(
+        &self,
+        recovery_key: &optimus_common::backup::DerivedRecoveryKey,
+    ) -> Result<(), BackupFailure> {
+        let damaged = |error: recovery::RecoveryKeyError| {
+            BackupFailure::new(FailureKind::Refused, error.to_string())
+        };
         let ours = recovery::key_file(recovery_key, &self.master).map_err(damaged)?;
         for (id, _) in self.storage.list(Kind::Key).map_err(storage_failed)? {
             let content = self.storage.read(Kind::Key, &id).map_err(storage_failed)?;
-            if serde_json::from_slice::<KeyFile>(&content).is_ok_and(|existing| existing.salt == ours.salt) {
+            if serde_json::from_slice::<KeyFile>(&content)
+                .is_ok_and(|existing| existing.salt == ours.salt)
+            {
                 return Ok(());
             }
         }
-        keys::write(&*self.storage, &ours).map(drop).map_err(storage_failed)
+        keys::write(&*self.storage, &ours)
+            .map(drop)
+            .map_err(storage_failed)
     }
 
     #[cfg(test)]
@@ -123,8 +159,13 @@ impl Restic {
         StorageGuard::new(self.storage.clone(), self.counters.cancelled.clone())
     }
 
-    fn open_repository(&self, guard: &Arc<StorageGuard>) -> Result<Repository<OpenStatus>, BackupFailure> {
-        repository(guard)?.open(&Credentials::Masterkey(self.master.clone())).map_err(self.classify_error(guard, FailureKind::Damaged))
+    fn open_repository(
+        &self,
+        guard: &Arc<StorageGuard>,
+    ) -> Result<Repository<OpenStatus>, BackupFailure> {
+        repository(guard)?
+            .open(&Credentials::Masterkey(self.master.clone()))
+            .map_err(self.classify_error(guard, FailureKind::Damaged))
     }
 
     /// Removes the key files of previous passwords. Anyone who used one may still have the master key, which restic
@@ -132,7 +173,9 @@ impl Restic {
     fn retire_passwords(&self) -> Result<(), BackupFailure> {
         for password in &self.former_passwords {
             while let Ok(Some((file, _))) = keys::find(&*self.storage, password, None) {
-                self.storage.remove(Kind::Key, &file).map_err(storage_failed)?;
+                self.storage
+                    .remove(Kind::Key, &file)
+                    .map_err(storage_failed)?;
             }
         }
         Ok(())
@@ -141,32 +184,63 @@ impl Restic {
     /// Fails if the work was cancelled. The library continues after most errors, so this is also checked after it
     /// returns.
     fn check_cancelled(&self) -> Result<(), BackupFailure> {
-        if self.counters.is_cancelled() { Err(BackupFailure::new(FailureKind::Cancelled, "cancelled")) } else { Ok(()) }
+        if self.counters.is_cancelled() {
+            Err(BackupFailure::new(FailureKind::Cancelled, "cancelled"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Maps a library error to its root cause: cancellation, a storage error, or else `fallback`.
-    fn classify_error<'a>(&'a self, guard: &'a StorageGuard, fallback: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure + 'a {
+    fn classify_error<'a>(
+        &'a self,
+        guard: &'a StorageGuard,
+        fallback: FailureKind,
+    ) -> impl Fn(Box<RusticError>) -> BackupFailure + 'a {
         move |error| {
             if self.counters.is_cancelled() {
                 return BackupFailure::new(FailureKind::Cancelled, "cancelled");
             }
-            guard.first_error().map_or_else(|| failure(fallback)(error), storage_failed)
+            guard
+                .first_error()
+                .map_or_else(|| failure(fallback)(error), storage_failed)
         }
     }
 
     fn lock(&self, exclusive: bool) -> Result<Lock, BackupFailure> {
-        Ok(Lock::acquire(&self.storage, self.cipher.clone(), exclusive, LOCK_TIMEOUT, &self.counters)?)
+        Ok(Lock::acquire(
+            &self.storage,
+            self.cipher.clone(),
+            exclusive,
+            LOCK_TIMEOUT,
+            &self.counters,
+        )?)
     }
 
-    fn snapshot_files(&self, guard: &Arc<StorageGuard>) -> Result<Vec<SnapshotFile>, BackupFailure> {
-        self.open_repository(guard)?.get_all_snapshots().map_err(self.classify_error(guard, FailureKind::Damaged))
+    fn snapshot_files(
+        &self,
+        guard: &Arc<StorageGuard>,
+    ) -> Result<Vec<SnapshotFile>, BackupFailure> {
+        self.open_repository(guard)?
+            .get_all_snapshots()
+            .map_err(self.classify_error(guard, FailureKind::Damaged))
     }
 
-    fn find_snapshot(&self, guard: &Arc<StorageGuard>, id: &str) -> Result<SnapshotFile, BackupFailure> {
-        let mut found = self.snapshot_files(guard)?.into_iter().filter(|s| !id.is_empty() && s.id.to_hex().starts_with(id));
+    fn find_snapshot(
+        &self,
+        guard: &Arc<StorageGuard>,
+        id: &str,
+    ) -> Result<SnapshotFile, BackupFailure> {
+        let mut found = self
+            .snapshot_files(guard)?
+            .into_iter()
+            .filter(|s| !id.is_empty() && s.id.to_hex().starts_with(id));
         match (found.next(), found.next()) {
             (Some(one), None) => Ok(one),
-            (None, _) => Err(BackupFailure::new(FailureKind::NoSuchSnapshot, format!("snapshot {id} not found in the repository"))),
+            (None, _) => Err(BackupFailure::new(
+                FailureKind::NoSuchSnapshot,
+                format!("snapshot {id} not found in the repository"),
+            )),
             _ => Err(BackupFailure::new(
                 FailureKind::NoSuchSnapshot,
                 format!("snapshot ID {id} is ambiguous: it matches more than one snapshot"),
@@ -180,20 +254,41 @@ impl Restic {
         let storage = self.storage.clone();
         let cipher = self.cipher.clone();
         let cancelled = self.counters.cancelled.clone();
-        let mut store = BlobStore::new(guard.clone(), storage, cipher, cancelled, repository.config())?;
-        store.read_index(&repository).map_err(self.classify_error(guard, FailureKind::Damaged))?;
+        let mut store = BlobStore::new(
+            guard.clone(),
+            storage,
+            cipher,
+            cancelled,
+            repository.config(),
+        )?;
+        store
+            .read_index(&repository)
+            .map_err(self.classify_error(guard, FailureKind::Damaged))?;
         Ok(store)
     }
 
     /// Computes the repository's usage. `snapshots` yields the restored size of each snapshot.
-    fn usage_of(&self, snapshots: impl Iterator<Item = u64>, unique_bytes: u64) -> Result<RepositoryUsage, BackupFailure> {
-        let mut usage = RepositoryUsage { unique_bytes, ..RepositoryUsage::default() };
+    fn usage_of(
+        &self,
+        snapshots: impl Iterator<Item = u64>,
+        unique_bytes: u64,
+    ) -> Result<RepositoryUsage, BackupFailure> {
+        let mut usage = RepositoryUsage {
+            unique_bytes,
+            ..RepositoryUsage::default()
+        };
         for bytes in snapshots {
             usage.snapshots += 1;
             usage.restored_bytes += bytes;
         }
         for kind in Kind::PERSISTENT {
-            usage.stored_bytes += self.storage.list(kind).map_err(storage_failed)?.iter().map(|(_, size)| size).sum::<u64>();
+            usage.stored_bytes += self
+                .storage
+                .list(kind)
+                .map_err(storage_failed)?
+                .iter()
+                .map(|(_, size)| size)
+                .sum::<u64>();
         }
         Ok(usage)
     }
@@ -213,19 +308,40 @@ impl Restic {
         self.evaluate_check(guard, repository.check(options))
     }
 
-    fn evaluate_check(&self, guard: &StorageGuard, checked: RusticResult<CheckResults>) -> Result<(), BackupFailure> {
+    fn evaluate_check(
+        &self,
+        guard: &StorageGuard,
+        checked: RusticResult<CheckResults>,
+    ) -> Result<(), BackupFailure> {
         self.check_cancelled()?;
         let found = checked.map_err(self.classify_error(guard, FailureKind::Damaged))?;
-        let errors = found.0.iter().filter(|(level, _)| format!("{level:?}") == "Error").map(|(_, error)| error.to_string());
-        let bad: Vec<String> = errors.filter(|error| !error.contains(ORPHAN_PACK_ERROR)).collect();
+        let errors = found
+            .0
+            .iter()
+            .filter(|(level, _)| format!("{level:?}") == "Error")
+            .map(|(_, error)| error.to_string());
+        let bad: Vec<String> = errors
+            .filter(|error| !error.contains(ORPHAN_PACK_ERROR))
+            .collect();
         match bad.first() {
             None => Ok(()),
             Some(first) => {
                 let problems = bad.iter().take(optimus_common::backup::PROBLEMS_MAX);
-                let problems =
-                    problems.map(|error| optimus_common::backup::FileProblem { path: String::new(), error: error.clone() }).collect();
-                let message = format!("the repository is corrupt (errors: {}); first error: {first}", bad.len());
-                Err(BackupFailure { kind: FailureKind::Damaged, message, problems })
+                let problems = problems
+                    .map(|error| optimus_common::backup::FileProblem {
+                        path: String::new(),
+                        error: error.clone(),
+                    })
+                    .collect();
+                let message = format!(
+                    "the repository is corrupt (errors: {}); first error: {first}",
+                    bad.len()
+                );
+                Err(BackupFailure {
+                    kind: FailureKind::Damaged,
+                    message,
+                    problems,
+                })
             }
         }
     }
@@ -238,7 +354,9 @@ const ORPHAN_PACK_ERROR: &str = "marked to delete: true: size computed by index:
 
 /// Returns the master key. If only a previous password opens the repository, adds a key file for the current one.
 fn open_by_password(repo_config: &At, storage: &dyn Storage) -> Result<MasterKey, BackupFailure> {
-    let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
+    let config = storage
+        .read(Kind::Config, &Id::default())
+        .map_err(storage_failed)?;
     if let Some((_, master)) = keys::find(storage, &repo_config.password, Some(&config))? {
         return Ok(master);
     }
@@ -248,11 +366,18 @@ fn open_by_password(repo_config: &At, storage: &dyn Storage) -> Result<MasterKey
             return Ok(master);
         }
     }
-    Err(BackupFailure::new(FailureKind::WrongKey, format!("wrong key for repository {}", storage.location())))
+    Err(BackupFailure::new(
+        FailureKind::WrongKey,
+        format!("wrong key for repository {}", storage.location()),
+    ))
 }
 
 /// Initializes a repository. The `config` file is written last and marks it as complete.
-fn init_repository(repo_config: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<MasterKey, BackupFailure> {
+fn init_repository(
+    repo_config: &At,
+    storage: &Arc<dyn Storage>,
+    counters: &Counters,
+) -> Result<MasterKey, BackupFailure> {
     storage.create().map_err(storage_failed)?;
     // Reuse the key of an interrupted init. A second key would break restic, which uses the first one that the password
     // opens.
@@ -260,17 +385,34 @@ fn init_repository(repo_config: &At, storage: &Arc<dyn Storage>, counters: &Coun
         Some(existing) => existing,
         None => {
             let master = MasterKey::new();
-            (keys::add(&**storage, &repo_config.password, &master).map_err(storage_failed)?, master)
+            (
+                keys::add(&**storage, &repo_config.password, &master).map_err(storage_failed)?,
+                master,
+            )
         }
     };
     let guard = StorageGuard::new(storage.clone(), counters.cancelled.clone());
-    let initialized = repository(&guard)?.init(&Credentials::Masterkey(master.clone()), &KeyOptions::default(), &ConfigOptions::default());
-    let Err(error) = initialized else { return Ok(master) };
-    if storage.list(Kind::Config).map_err(storage_failed)?.is_empty() {
-        return Err(guard.first_error().map_or_else(|| failure(FailureKind::Storage)(error), storage_failed));
+    let initialized = repository(&guard)?.init(
+        &Credentials::Masterkey(master.clone()),
+        &KeyOptions::default(),
+        &ConfigOptions::default(),
+    );
+    let Err(error) = initialized else {
+        return Ok(master);
+    };
+    if storage
+        .list(Kind::Config)
+        .map_err(storage_failed)?
+        .is_empty()
+    {
+        return Err(guard
+            .first_error()
+            .map_or_else(|| failure(FailureKind::Storage)(error), storage_failed));
     }
     // Another host initialized the repository concurrently, usually with a different key.
-    let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
+    let config = storage
+        .read(Kind::Config, &Id::default())
+        .map_err(storage_failed)?;
     match keys::find(&**storage, &repo_config.password, Some(&config))? {
         Some((theirs, master)) => {
             if theirs != ours {
@@ -285,7 +427,8 @@ fn init_repository(repo_config: &At, storage: &Arc<dyn Storage>, counters: &Coun
 fn repository(guard: &Arc<StorageGuard>) -> Result<Repository<()>, BackupFailure> {
     // The cache would be a second copy of snapshot data, in a place that nobody expects.
     let options = RepositoryOptions::default().no_cache(true);
-    Repository::new(&options, &RepositoryBackends::new(guard.clone(), None)).map_err(failure(FailureKind::Storage))
+    Repository::new(&options, &RepositoryBackends::new(guard.clone(), None))
+        .map_err(failure(FailureKind::Storage))
 }
 
 fn to_timestamp(zoned: &Zoned) -> Timestamp {
@@ -310,24 +453,53 @@ impl Engine for Restic {
         let lock = self.lock(false)?;
         let guard = self.new_guard();
         let existing_snapshots = self.snapshot_files(&guard)?;
-        if let Some(existing) = existing_snapshots.iter().find(|s| !request.id.is_empty() && s.label == request.id) {
-            let SnapshotInfo { id, at, files, bytes, .. } = to_snapshot(existing);
-            return Ok(CreatedSnapshot { snapshot: id, at, files, bytes, ..CreatedSnapshot::default() });
+        if let Some(existing) = existing_snapshots
+            .iter()
+            .find(|s| !request.id.is_empty() && s.label == request.id)
+        {
+            let SnapshotInfo {
+                id,
+                at,
+                files,
+                bytes,
+                ..
+            } = to_snapshot(existing);
+            return Ok(CreatedSnapshot {
+                snapshot: id,
+                at,
+                files,
+                bytes,
+                ..CreatedSnapshot::default()
+            });
         }
         if let Some(dir) = &request.wal {
             // Do this before reading, so that the WAL has every change made after this backup.
             let key = self.wal_key(&existing_snapshots, true)?;
             wal::set_recipient(dir, &key.recipient()).map_err(|error| {
-                BackupFailure::new(FailureKind::Storage, format!("failed to set up the WAL archive in {}: {error}", dir.display()))
+                BackupFailure::new(
+                    FailureKind::Storage,
+                    format!(
+                        "failed to set up the WAL archive in {}: {error}",
+                        dir.display()
+                    ),
+                )
             })?;
         }
-        let parent_snapshot = existing_snapshots.iter().filter(|s| s.tags.contains(&request.workload)).max_by(|a, b| a.time.cmp(&b.time));
+        let parent_snapshot = existing_snapshots
+            .iter()
+            .filter(|s| s.tags.contains(&request.workload))
+            .max_by(|a, b| a.time.cmp(&b.time));
         let store = self.open_blob_store(&guard)?;
         let mut summary = SnapshotSummary::default(); // records the start time
         let settled_before = passes::sync_sources(&request.sources)?;
         let mut archive = Archiver::new(store, request, self.counters.clone(), settled_before);
-        let SnapshotData { pass, at, bytes, stored_bytes, frozen } =
-            passes::run_passes(request, &mut archive, parent_snapshot.map(|s| s.tree))?;
+        let SnapshotData {
+            pass,
+            at,
+            bytes,
+            stored_bytes,
+            frozen,
+        } = passes::run_passes(request, &mut archive, parent_snapshot.map(|s| s.tree))?;
         summary.total_files_processed = pass.files;
         summary.total_dirs_processed = pass.dirs;
         summary.total_bytes_processed = pass.bytes;
@@ -337,7 +509,10 @@ impl Engine for Restic {
         let mut tags = StringList::default();
         let mut paths = StringList::default();
         tags.add(request.workload.clone());
-        request.sources.iter().for_each(|source| paths.add(format!("/{}", source.name)));
+        request
+            .sources
+            .iter()
+            .for_each(|source| paths.add(format!("/{}", source.name)));
         let snapshot = SnapshotFile {
             time: at,
             hostname: request.host.clone(),
@@ -356,13 +531,18 @@ impl Engine for Restic {
         self.check_cancelled()?;
         let id = archive.store.save(Kind::Snapshot, &snapshot)?;
         // Remove lost snapshots only now: until the new one exists, one of them may be the latest snapshot.
-        let (lost, existing_snapshots): (Vec<_>, Vec<_>) =
-            existing_snapshots.into_iter().partition(|s| self.lost_labels.contains(&s.label));
+        let (lost, existing_snapshots): (Vec<_>, Vec<_>) = existing_snapshots
+            .into_iter()
+            .partition(|s| self.lost_labels.contains(&s.label));
         for snapshot in lost {
             // If only the node that hosts the repository may remove files, it does so on its next prune.
             let _ = self.storage.remove(Kind::Snapshot, &snapshot.id);
         }
-        let snapshots = existing_snapshots.iter().filter(|s| !wal_key::is_key_snapshot(s)).chain([&snapshot]).map(|s| to_snapshot(s).bytes);
+        let snapshots = existing_snapshots
+            .iter()
+            .filter(|s| !wal_key::is_key_snapshot(s))
+            .chain([&snapshot])
+            .map(|s| to_snapshot(s).bytes);
         let missed = pass.skipped.missed;
         let usage = self.usage_of(snapshots, archive.store.unique_bytes);
         Ok(CreatedSnapshot {
@@ -375,7 +555,11 @@ impl Engine for Restic {
             took: started_at.elapsed().into(),
             frozen,
             skipped_files: missed.count,
-            note: missed.details.first().map(|first| format!("; {} could not be read: {}", first.path, first.error)).unwrap_or_default(),
+            note: missed
+                .details
+                .first()
+                .map(|first| format!("; {} could not be read: {}", first.path, first.error))
+                .unwrap_or_default(),
             usage: usage.ok(), // the backup succeeded even if usage is unknown
         })
     }
@@ -390,19 +574,34 @@ impl Engine for Restic {
     fn list(&self, snapshot: &str, path: &str) -> Result<BackupTaskOutput, BackupFailure> {
         let guard = self.new_guard();
         let snapshot = self.find_snapshot(&guard, snapshot)?;
-        let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let repository = self
+            .open_repository(&guard)?
+            .to_indexed()
+            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let node = restore::find_node(&repository, snapshot.tree, path)?;
         let nodes = match node.subtree {
-            Some(tree) => repository.get_tree(&tree).map_err(self.classify_error(&guard, FailureKind::Damaged))?.nodes,
+            Some(tree) => {
+                repository
+                    .get_tree(&tree)
+                    .map_err(self.classify_error(&guard, FailureKind::Damaged))?
+                    .nodes
+            }
             None => vec![node],
         };
         let entry = |node: &rustic_core::repofile::Node| SnapshotEntry {
             name: node.name().to_string_lossy().into_owned(),
             kind: restore::kind_name(&node.node_type).to_owned(),
             size: node.meta.size,
-            modified_at: node.meta.mtime.and_then(|at| u64::try_from(at.as_millisecond()).ok()).map(Timestamp),
+            modified_at: node
+                .meta
+                .mtime
+                .and_then(|at| u64::try_from(at.as_millisecond()).ok())
+                .map(Timestamp),
         };
-        Ok(BackupTaskOutput::Entries { entries: nodes.iter().take(ENTRIES_MAX).map(entry).collect(), more: nodes.len() > ENTRIES_MAX })
+        Ok(BackupTaskOutput::Entries {
+            entries: nodes.iter().take(ENTRIES_MAX).map(entry).collect(),
+            more: nodes.len() > ENTRIES_MAX,
+        })
     }
 
     fn restore(&self, request: &RestoreParams) -> Result<RestoreSummary, BackupFailure> {
@@ -410,8 +609,17 @@ impl Engine for Restic {
         let _lock = (!request.dry_run).then(|| self.lock(false)).transpose()?;
         let guard = self.new_guard();
         let snapshot = self.find_snapshot(&guard, &request.snapshot)?;
-        let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-        let mut restored = restore::run(&repository, (&*self.storage, &self.cipher), snapshot.tree, request, &self.counters)?;
+        let repository = self
+            .open_repository(&guard)?
+            .to_indexed()
+            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let mut restored = restore::run(
+            &repository,
+            (&*self.storage, &self.cipher),
+            snapshot.tree,
+            request,
+            &self.counters,
+        )?;
         if let Some(replay) = &request.replay {
             restored.replay_end = Some(self.replay(&repository, &snapshot, request, replay)?);
         }
@@ -434,7 +642,12 @@ impl Engine for Restic {
         Ok(BackupTaskOutput::Checked { files, bytes })
     }
 
-    fn forget_and_prune(&self, snapshots: &[String], hold: Span, last: bool) -> Result<BackupTaskOutput, BackupFailure> {
+    fn forget_and_prune(
+        &self,
+        snapshots: &[String],
+        hold: Span,
+        last: bool,
+    ) -> Result<BackupTaskOutput, BackupFailure> {
         let lock = self.lock(true)?;
         let guard = self.new_guard();
         self.retire_passwords()?;
@@ -442,27 +655,52 @@ impl Engine for Restic {
         let repository = self.open_repository(&guard)?;
         // Before removing anything, verify that the data to keep is intact and that every listing succeeds.
         self.check_integrity(&repository, &guard, None)?;
-        let should_remove = |s: &&SnapshotFile| self.lost_labels.contains(&s.label) || snapshots.iter().any(|id| **id == *s.id.to_hex());
-        let removed_ids: Vec<SnapshotId> = existing_snapshots.iter().filter(should_remove).map(|s| s.id).collect();
+        let should_remove = |s: &&SnapshotFile| {
+            self.lost_labels.contains(&s.label) || snapshots.iter().any(|id| **id == *s.id.to_hex())
+        };
+        let removed_ids: Vec<SnapshotId> = existing_snapshots
+            .iter()
+            .filter(should_remove)
+            .map(|s| s.id)
+            .collect();
         guard.allow_removals();
-        repository.delete_snapshots(&removed_ids).map_err(self.classify_error(&guard, FailureKind::Storage))?;
+        repository
+            .delete_snapshots(&removed_ids)
+            .map_err(self.classify_error(&guard, FailureKind::Storage))?;
         let forgotten = removed_ids.len() as u64;
-        if !last && existing_snapshots.iter().all(|s| removed_ids.contains(&s.id) || wal_key::is_key_snapshot(s)) {
+        if !last
+            && existing_snapshots
+                .iter()
+                .all(|s| removed_ids.contains(&s.id) || wal_key::is_key_snapshot(s))
+        {
             // Pruning with no snapshot left would remove all data, so it must be requested explicitly.
-            return Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: 0, retained_bytes: 0 });
+            return Ok(BackupTaskOutput::Forgotten {
+                snapshots: forgotten,
+                freed_bytes: 0,
+                retained_bytes: 0,
+            });
         }
         self.storage.sweep().map_err(storage_failed)?;
         let mut options = PruneOptions::default();
         let hold = hold.max(self.storage.min_retention());
-        options.keep_delete = jiff::Span::new().milliseconds(i64::try_from(hold.0).unwrap_or(i64::MAX));
+        options.keep_delete =
+            jiff::Span::new().milliseconds(i64::try_from(hold.0).unwrap_or(i64::MAX));
         options.max_repack = LimitOption::Unlimited;
-        let plan = repository.prune_plan(&options).map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let plan = repository
+            .prune_plan(&options)
+            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let size = plan.stats.size_sum();
         let freed = plan.stats.size_to_delete.remove;
         let retained = plan.stats.size_to_delete.keep + size.remove + size.repackrm;
         lock.check()?;
-        repository.prune(&options, plan).map_err(self.classify_error(&guard, FailureKind::Storage))?;
-        Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, retained_bytes: retained })
+        repository
+            .prune(&options, plan)
+            .map_err(self.classify_error(&guard, FailureKind::Storage))?;
+        Ok(BackupTaskOutput::Forgotten {
+            snapshots: forgotten,
+            freed_bytes: freed,
+            retained_bytes: retained,
+        })
     }
 
     fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), BackupFailure> {
@@ -472,8 +710,14 @@ impl Engine for Restic {
     fn usage(&self) -> Result<RepositoryUsage, BackupFailure> {
         let snapshots = self.snapshots()?;
         let guard = self.new_guard();
-        let index = self.open_repository(&guard)?.infos_index().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
-        self.usage_of(snapshots.iter().map(|s| s.bytes), index.blobs.iter().map(|blobs| blobs.data_size).sum())
+        let index = self
+            .open_repository(&guard)?
+            .infos_index()
+            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        self.usage_of(
+            snapshots.iter().map(|s| s.bytes),
+            index.blobs.iter().map(|blobs| blobs.data_size).sum(),
+        )
     }
 
     fn copy(&self, request: &CopyParams) -> Result<BackupTaskOutput, BackupFailure> {
@@ -483,24 +727,38 @@ impl Engine for Restic {
         let source_guard = self.new_guard();
         let target_guard = target.new_guard();
         let target_snapshots = target.snapshot_files(&target_guard)?;
-        let copy_of =
-            |id: SnapshotId| target_snapshots.iter().find(|copy| copy.original == Some(id)).map(|copy| copy.id.to_hex().to_string());
+        let copy_of = |id: SnapshotId| {
+            target_snapshots
+                .iter()
+                .find(|copy| copy.original == Some(id))
+                .map(|copy| copy.id.to_hex().to_string())
+        };
         let mut copied = Vec::new();
         let mut missing = Vec::new();
         let source_snapshots = self.snapshot_files(&source_guard)?;
-        let newest = source_snapshots.iter().filter(|s| s.tags.contains(&request.workload)).map(|s| to_timestamp(&s.time)).max();
+        let newest = source_snapshots
+            .iter()
+            .filter(|s| s.tags.contains(&request.workload))
+            .map(|s| to_timestamp(&s.time))
+            .max();
         for snapshot in source_snapshots {
             let source_id = snapshot.id.to_hex().to_string();
             match copy_of(snapshot.id) {
                 // The WAL key is always copied, so that the copy can be restored on its own.
-                _ if !request.snapshots.contains(&source_id) && !wal_key::is_key_snapshot(&snapshot) => {}
-                Some(snapshot) => copied.push(CopiedSnapshot { source_snapshot: source_id, snapshot }),
+                _ if !request.snapshots.contains(&source_id)
+                    && !wal_key::is_key_snapshot(&snapshot) => {}
+                Some(snapshot) => copied.push(CopiedSnapshot {
+                    source_snapshot: source_id,
+                    snapshot,
+                }),
                 None => missing.push(snapshot),
             }
         }
         if !missing.is_empty() {
-            let from =
-                self.open_repository(&source_guard)?.to_indexed().map_err(self.classify_error(&source_guard, FailureKind::Damaged))?;
+            let from = self
+                .open_repository(&source_guard)?
+                .to_indexed()
+                .map_err(self.classify_error(&source_guard, FailureKind::Damaged))?;
             let to = target
                 .open_repository(&target_guard)?
                 .to_indexed_ids()
@@ -508,14 +766,20 @@ impl Engine for Restic {
             // The guard keeps the snapshot files in memory until their data is verified.
             let done = from.copy(&to, &missing);
             self.check_cancelled()?;
-            if let Some(failed) = source_guard.first_error().or_else(|| target_guard.first_error()) {
+            if let Some(failed) = source_guard
+                .first_error()
+                .or_else(|| target_guard.first_error())
+            {
                 return Err(storage_failed(failed));
             }
             done.map_err(self.classify_error(&source_guard, FailureKind::Damaged))?;
             // The library silently skips blobs that are missing from the source index.
             let repository = target.open_repository(&target_guard)?;
             let trees = missing.iter().map(|snapshot| snapshot.tree).collect();
-            target.evaluate_check(&target_guard, repository.check_with_trees(CheckOptions::default(), trees))?;
+            target.evaluate_check(
+                &target_guard,
+                repository.check_with_trees(CheckOptions::default(), trees),
+            )?;
             target_lock.check()?;
             target_guard.allow_snapshots();
             for mut snapshot in missing {
@@ -523,21 +787,41 @@ impl Engine for Restic {
                 snapshot.original = Some(source_id);
                 snapshot.parent = None;
                 snapshot.parents = vec![];
-                repository.save_snapshots(vec![snapshot]).map_err(target.classify_error(&target_guard, FailureKind::Storage))?;
-                let id =
-                    target_guard.last_snapshot().ok_or_else(|| BackupFailure::new(FailureKind::Storage, "the snapshot was not written"))?;
-                copied.push(CopiedSnapshot { source_snapshot: source_id.to_hex().to_string(), snapshot: id.to_hex().to_string() });
+                repository
+                    .save_snapshots(vec![snapshot])
+                    .map_err(target.classify_error(&target_guard, FailureKind::Storage))?;
+                let id = target_guard.last_snapshot().ok_or_else(|| {
+                    BackupFailure::new(FailureKind::Storage, "the snapshot was not written")
+                })?;
+                copied.push(CopiedSnapshot {
+                    source_snapshot: source_id.to_hex().to_string(),
+                    snapshot: id.to_hex().to_string(),
+                });
             }
         }
         if let Some(newest) = newest {
             // The database's node may have only the last day of the WAL. It ships all later files itself.
             let name = request.workload.rsplit('/').next().unwrap_or_default();
-            let done = storage::wal_files::copy(&*self.storage, &*target.storage, name, newest, &self.counters.cancelled);
+            let done = storage::wal_files::copy(
+                &*self.storage,
+                &*target.storage,
+                name,
+                newest,
+                &self.counters.cancelled,
+            );
             self.check_cancelled()?;
-            let copy_error = |error| BackupFailure::new(FailureKind::Storage, format!("failed to copy the WAL archive: {error}"));
+            let copy_error = |error| {
+                BackupFailure::new(
+                    FailureKind::Storage,
+                    format!("failed to copy the WAL archive: {error}"),
+                )
+            };
             done.map_err(copy_error)?;
         }
-        Ok(BackupTaskOutput::Copied { snapshots: copied, usage: target.usage()? })
+        Ok(BackupTaskOutput::Copied {
+            snapshots: copied,
+            usage: target.usage()?,
+        })
     }
 
     fn counters(&self) -> Arc<Counters> {

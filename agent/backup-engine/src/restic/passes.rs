@@ -43,7 +43,11 @@ impl SnapshotData {
     }
 
     /// Runs a pass that reads the changes since the tree `before`.
-    fn read(&mut self, archive: &mut Archiver, before: Option<TreeId>) -> Result<(), BackupFailure> {
+    fn read(
+        &mut self,
+        archive: &mut Archiver,
+        before: Option<TreeId>,
+    ) -> Result<(), BackupFailure> {
         let mut packer = archive.store.packer(false)?;
         self.at = Zoned::now();
         let pass = archive.read(before, &mut packer, &|| true)?;
@@ -77,8 +81,18 @@ fn freeze_failure(error: FreezeError) -> BackupFailure {
 
 /// Runs passes until no file changes while it is read. The last pass runs with the workload frozen, if the request
 /// allows that.
-pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option<TreeId>) -> Result<SnapshotData, BackupFailure> {
-    let mut data = SnapshotData { pass: PassResult::default(), at: Zoned::now(), bytes: 0, stored_bytes: 0, frozen: None };
+pub fn run_passes(
+    request: &BackupParams,
+    archive: &mut Archiver,
+    before: Option<TreeId>,
+) -> Result<SnapshotData, BackupFailure> {
+    let mut data = SnapshotData {
+        pass: PassResult::default(),
+        at: Zoned::now(),
+        bytes: 0,
+        stored_bytes: 0,
+        frozen: None,
+    };
     let mut pass_start = Instant::now();
     data.read(archive, before)?;
     let mut running = None;
@@ -93,11 +107,18 @@ pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option
             data.read(archive, before)?;
         }
         // The set of running replicas may have changed since the backup began, or be empty.
-        let current_targets = freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
-        running = Some(current_targets).filter(|current_targets| current_targets.switches.iter().any(|switch| !switch.reached.is_empty()));
+        let current_targets =
+            freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
+        running = Some(current_targets).filter(|current_targets| {
+            current_targets
+                .switches
+                .iter()
+                .any(|switch| !switch.reached.is_empty())
+        });
     }
     if let Some(freeze) = running {
-        let helper = ThawHelper::start(&freeze, thaw_helper()).map_err(|error| freeze_failure(error.into()))?;
+        let helper = ThawHelper::start(&freeze, thaw_helper())
+            .map_err(|error| freeze_failure(error.into()))?;
         data.read_frozen(archive, || FreezeGuard::start(&freeze, helper))?;
     } else {
         // The replicas to freeze may have just exited, and written until then, so run at least one more pass.
@@ -110,7 +131,9 @@ pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option
             data.read(archive, before)?;
         }
     }
-    mem::take(&mut data.pass.skipped.changed).failure("changed during every read attempt").map_or(Ok(data), Err)
+    mem::take(&mut data.pass.skipped.changed)
+        .failure("changed during every read attempt")
+        .map_or(Ok(data), Err)
 }
 
 /// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the
@@ -118,8 +141,14 @@ pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option
 pub fn sync_sources(sources: &[BackupSource]) -> Result<Timestamp, BackupFailure> {
     let now = Timestamp::now();
     for source in sources {
-        let written = SourceRoot::for_source(source).and_then(|root| Ok(rustix::fs::syncfs(&root.dir)?));
-        written.map_err(|error| BackupFailure::new(FailureKind::Incomplete, format!("{}: {error}", source.path.display())))?;
+        let written =
+            SourceRoot::for_source(source).and_then(|root| Ok(rustix::fs::syncfs(&root.dir)?));
+        written.map_err(|error| {
+            BackupFailure::new(
+                FailureKind::Incomplete,
+                format!("{}: {error}", source.path.display()),
+            )
+        })?;
     }
     Ok(now - MTIME_GRANULARITY)
 }
@@ -152,13 +181,17 @@ mod tests {
         });
         let failed = back_up(data, &repository, storage, None).unwrap_err();
         assert_eq!(failed.kind, FailureKind::Locked, "{failed}");
-        assert_eq!(fs::read_dir(repository.join("snapshots")).unwrap().count(), 0);
+        assert_eq!(
+            fs::read_dir(repository.join("snapshots")).unwrap().count(),
+            0
+        );
     }
 
     #[test]
     fn changes_during_a_long_pass_are_read_before_the_freeze() {
         let dir = tempfile::tempdir().unwrap();
-        let [data, repository, file, state] = ["data", "repository", "switch", "state"].map(|name| dir.path().join(name));
+        let [data, repository, file, state] =
+            ["data", "repository", "switch", "state"].map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "before").unwrap();
         fs::write(&state, "stands").unwrap();
@@ -169,30 +202,60 @@ mod tests {
             if kind != Kind::Pack {
                 return;
             }
-            assert!(!stopped.exists(), "no pack may be written after the freeze begins");
+            assert!(
+                !stopped.exists(),
+                "no pack may be written after the freeze begins"
+            );
             if is_first.swap(false, Ordering::Relaxed) {
                 fs::write(&changing, "after").unwrap();
                 std::thread::sleep(LONG_PASS); // simulate slow storage
             }
         });
-        let switch = FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
-        let freeze = FreezeParams { switches: vec![switch], timeout: Span::secs(60), refresh_path: None };
+        let switch = FreezeSwitch {
+            file,
+            frozen: "stop".into(),
+            thawed: "go".into(),
+            state,
+            reached: "stands".into(),
+        };
+        let freeze = FreezeParams {
+            switches: vec![switch],
+            timeout: Span::secs(60),
+            refresh_path: None,
+        };
         let snapshot = back_up(data, &repository, storage, Some(freeze)).unwrap();
-        assert!(snapshot.frozen.is_some() && snapshot.bytes == 5, "{snapshot:?}");
+        assert!(
+            snapshot.frozen.is_some() && snapshot.bytes == 5,
+            "{snapshot:?}"
+        );
     }
 
     #[test]
     fn replica_started_during_the_backup_is_frozen_too() {
         let dir = tempfile::tempdir().unwrap();
-        let [data, repository, before, started, limit, state, query_file] =
-            ["data", "repository", "before", "started", "limit", "state", "question"].map(|name| dir.path().join(name));
+        let [data, repository, before, started, limit, state, query_file] = [
+            "data",
+            "repository",
+            "before",
+            "started",
+            "limit",
+            "state",
+            "question",
+        ]
+        .map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "content").unwrap();
         fs::write(&state, "stands").unwrap();
         let switch = |file: &Path, reached: &str| {
             let file = file.to_owned();
             let state = state.clone();
-            FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: reached.into() }
+            FreezeSwitch {
+                file,
+                frozen: "stop".into(),
+                thawed: "go".into(),
+                state,
+                reached: reached.into(),
+            }
         };
         let switches = vec![switch(&limit, ""), switch(&before, "stands")];
         let now = Some(query_file.clone());
@@ -204,10 +267,26 @@ mod tests {
             fs::write(query_file.with_extension("new"), reply).unwrap();
             fs::rename(query_file.with_extension("new"), query_file).unwrap();
         });
-        let freeze = FreezeParams { switches, timeout: Span::secs(60), refresh_path: now };
-        let snapshot = back_up(data, &repository, hooked_storage(&repository, |_| ()), Some(freeze)).unwrap();
+        let freeze = FreezeParams {
+            switches,
+            timeout: Span::secs(60),
+            refresh_path: now,
+        };
+        let snapshot = back_up(
+            data,
+            &repository,
+            hooked_storage(&repository, |_| ()),
+            Some(freeze),
+        )
+        .unwrap();
         agent.join().unwrap();
-        assert!(snapshot.frozen.is_some() && !before.exists(), "{snapshot:?}");
-        assert_eq!([started, limit].map(|file| fs::read_to_string(file).unwrap()), ["go", "go"]);
+        assert!(
+            snapshot.frozen.is_some() && !before.exists(),
+            "{snapshot:?}"
+        );
+        assert_eq!(
+            [started, limit].map(|file| fs::read_to_string(file).unwrap()),
+            ["go", "go"]
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! Point-in-time recovery: rolls a restored database forward with its WAL.
 
-use optimus_common::backup::{BackupFailure, FailureKind, ReplayParams, RestoreParams, WalReplayEnd};
+use optimus_common::backup::{
+    BackupFailure, FailureKind, ReplayParams, RestoreParams, WalReplayEnd,
+};
 use optimus_common::time::Timestamp;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{BlobId, IndexedFull, Repository, TreeId};
@@ -29,22 +31,40 @@ impl Restic {
         request: &RestoreParams,
         replay: &ReplayParams,
     ) -> Result<WalReplayEnd, BackupFailure> {
-        let failed = |error| BackupFailure::new(FailureKind::Incomplete, format!("point-in-time recovery failed: {error}"));
+        let failed = |error| {
+            BackupFailure::new(
+                FailureKind::Incomplete,
+                format!("point-in-time recovery failed: {error}"),
+            )
+        };
         let backup_time: Timestamp = to_timestamp(&snapshot.time);
         let until: Timestamp = replay.until;
         // If the target time is not after the backup, restore the backup even if no database is recognized by name.
-        let found = detect_database(repository, snapshot.tree)?.or((until <= backup_time).then_some(DatabaseKind::Sqlite));
+        let found = detect_database(repository, snapshot.tree)?
+            .or((until <= backup_time).then_some(DatabaseKind::Sqlite));
         let Some(found) = found else {
-            return Err(BackupFailure::new(FailureKind::Incomplete, "the backup contains no PostgreSQL data directory or SQLite database"));
+            return Err(BackupFailure::new(
+                FailureKind::Incomplete,
+                "the backup contains no PostgreSQL data directory or SQLite database",
+            ));
         };
         let key = self.wal_key(&self.snapshot_files(&self.new_guard())?, false)?;
-        let remote = replay.remote_name.clone().map(|name| (self.storage.clone(), name));
+        let remote = replay
+            .remote_name
+            .clone()
+            .map(|name| (self.storage.clone(), name));
         let archive = WalArchive::read(&replay.wal, remote).map_err(failed)?;
         let reached = match (found, request.dry_run) {
-            (DatabaseKind::Postgres(system), true) => preview(&archive, system, &key, backup_time, until),
-            (DatabaseKind::Postgres(_), false) => recovery::prepare(&request.target, &archive, &key, backup_time, until),
+            (DatabaseKind::Postgres(system), true) => {
+                preview(&archive, system, &key, backup_time, until)
+            }
+            (DatabaseKind::Postgres(_), false) => {
+                recovery::prepare(&request.target, &archive, &key, backup_time, until)
+            }
             (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&archive, backup_time, until),
-            (DatabaseKind::Sqlite, false) => sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until),
+            (DatabaseKind::Sqlite, false) => {
+                sqlite::recovery::prepare(&request.target, &archive, &key, backup_time, until)
+            }
         };
         let reached = reached.map_err(failed)?;
         if replay.continues_archiving && !request.dry_run {
@@ -54,7 +74,10 @@ impl Restic {
     }
 }
 
-fn detect_database<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId) -> Result<Option<DatabaseKind>, BackupFailure> {
+fn detect_database<S: IndexedFull>(
+    repository: &Repository<S>,
+    root_tree: TreeId,
+) -> Result<Option<DatabaseKind>, BackupFailure> {
     let mut level = vec![root_tree];
     let mut found = None;
     for _ in 0..=DEPTH_MAX.max(sqlite::DEPTH_MAX + 1) {
@@ -68,7 +91,13 @@ fn detect_database<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId
                     .and_then(|control| recovery::system_identifier(&control))
                     .map(DatabaseKind::Postgres));
             }
-            let is_database = |node: &Node| node.is_file() && node.name().to_str().is_some_and(|name| sqlite::database_of(name).is_some());
+            let is_database = |node: &Node| {
+                node.is_file()
+                    && node
+                        .name()
+                        .to_str()
+                        .is_some_and(|name| sqlite::database_of(name).is_some())
+            };
             if nodes.iter().any(is_database) {
                 found = Some(DatabaseKind::Sqlite);
             }
@@ -81,5 +110,10 @@ fn detect_database<S: IndexedFull>(repository: &Repository<S>, root_tree: TreeId
 
 fn first_blob<S: IndexedFull>(repository: &Repository<S>, file: &Node) -> Option<Vec<u8>> {
     let first = file.content.iter().flatten().next()?;
-    Some(repository.get_blob_cached(&BlobId::from(**first), BlobType::Data).ok()?.to_vec())
+    Some(
+        repository
+            .get_blob_cached(&BlobId::from(**first), BlobType::Data)
+            .ok()?
+            .to_vec(),
+    )
 }

@@ -22,9 +22,17 @@ pub(super) fn is_key_snapshot(snapshot: &SnapshotFile) -> bool {
 
 impl Restic {
     /// Loads the WAL key, creating it if there is none and `create` is set. `snapshots` lists all snapshots.
-    pub(super) fn wal_key(&self, snapshots: &[SnapshotFile], create: bool) -> Result<WalKey, BackupFailure> {
-        let damaged = || BackupFailure::new(FailureKind::Damaged, "the repository's WAL key is corrupt");
-        let mut keys: Vec<&SnapshotFile> = snapshots.iter().filter(|snapshot| is_key_snapshot(snapshot)).collect();
+    pub(super) fn wal_key(
+        &self,
+        snapshots: &[SnapshotFile],
+        create: bool,
+    ) -> Result<WalKey, BackupFailure> {
+        let damaged =
+            || BackupFailure::new(FailureKind::Damaged, "the repository's WAL key is corrupt");
+        let mut keys: Vec<&SnapshotFile> = snapshots
+            .iter()
+            .filter(|snapshot| is_key_snapshot(snapshot))
+            .collect();
         keys.sort_by(|a, b| a.time.cmp(&b.time));
         let guard = self.new_guard();
         if keys.is_empty() {
@@ -36,10 +44,17 @@ impl Restic {
                 "the repository has no WAL key; a backup with `continuous` creates one",
             ));
         }
-        let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let repository = self
+            .open_repository(&guard)?
+            .to_indexed()
+            .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let mut text = Zeroizing::new(String::new());
         for snapshot in keys {
-            let node = restore::find_node(&repository, snapshot.tree, &format!("/{KEY_DIR}/{KEY_FILE}"))?;
+            let node = restore::find_node(
+                &repository,
+                snapshot.tree,
+                &format!("/{KEY_DIR}/{KEY_FILE}"),
+            )?;
             for id in node.content.iter().flatten() {
                 let blob = repository
                     .get_blob_cached(&BlobId::from(**id), BlobType::Data)
@@ -56,12 +71,24 @@ impl Restic {
         let mut packer = store.packer(false)?;
         let text = key.text().expose_secret().as_bytes().to_vec();
         // File modes use Go's encoding.
-        let metadata = |mode, size| Metadata { mode: Some(mode), size, ..Metadata::default() };
-        let mut file = Node::new_node(KEY_FILE.as_ref(), NodeType::File, metadata(0o600, text.len() as u64));
+        let metadata = |mode, size| Metadata {
+            mode: Some(mode),
+            size,
+            ..Metadata::default()
+        };
+        let mut file = Node::new_node(
+            KEY_FILE.as_ref(),
+            NodeType::File,
+            metadata(0o600, text.len() as u64),
+        );
         let sum = sha256(&text);
         file.content = Some(vec![DataId::from(Id::new(sum))]);
         packer.add(sum, text)?;
-        let mut dir = Node::new_node(KEY_DIR.as_ref(), NodeType::Dir, metadata(1 << 31 | 0o700, 0));
+        let mut dir = Node::new_node(
+            KEY_DIR.as_ref(),
+            NodeType::Dir,
+            metadata(1 << 31 | 0o700, 0),
+        );
         dir.subtree = Some(store.put_tree(vec![file], &mut packer)?);
         let tree = store.put_tree(vec![dir], &mut packer)?;
         store.finish(packer)?;
@@ -69,7 +96,14 @@ impl Restic {
         let mut paths = StringList::default();
         tags.add(KEY_TAG.to_owned());
         paths.add(format!("/{KEY_DIR}"));
-        let snapshot = SnapshotFile { time: Zoned::now(), program_version: PROGRAM.into(), tags, paths, tree, ..SnapshotFile::default() };
+        let snapshot = SnapshotFile {
+            time: Zoned::now(),
+            program_version: PROGRAM.into(),
+            tags,
+            paths,
+            tree,
+            ..SnapshotFile::default()
+        };
         store.save(Kind::Snapshot, &snapshot)?;
         Ok(key)
     }

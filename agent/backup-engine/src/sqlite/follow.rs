@@ -21,7 +21,9 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use super::frames::{ChangedPages, Salts, WalIndex, WalPosition};
-use super::{SHM_SUFFIX, WAL_SUFFIX, database_id, find_databases, is_missing, is_wal_mode, open, with_suffix};
+use super::{
+    SHM_SUFFIX, WAL_SUFFIX, database_id, find_databases, is_missing, is_wal_mode, open, with_suffix,
+};
 use crate::clock::{Clock, wall_time as now};
 use crate::source::SourceRoot;
 use crate::storage::wal_files::ARCHIVE_INTERVAL;
@@ -52,7 +54,9 @@ const INCONSISTENT_MAX: Duration = Duration::from_secs(60);
 type MtimeNanos = i64;
 
 fn nanoseconds(seconds: i64, subsec_nanos: i64) -> MtimeNanos {
-    seconds.saturating_mul(1_000_000_000).saturating_add(subsec_nanos)
+    seconds
+        .saturating_mul(1_000_000_000)
+        .saturating_add(subsec_nanos)
 }
 
 /// A position in a database's stream of changes.
@@ -105,21 +109,37 @@ enum PollOutcome {
 impl OpenDatabase {
     /// Starts following at the current end of the WAL. Returns `None` if a write is in progress.
     fn at_end(index: File, wal_file: File) -> io::Result<Option<Self>> {
-        let Some(wal_index) = WalIndex::read(&index)? else { return Ok(None) };
+        let Some(wal_index) = WalIndex::read(&index)? else {
+            return Ok(None);
+        };
         let position = WalPosition::end(&wal_file, &wal_index)?;
         Ok(position.map(|position| OpenDatabase {
             index,
             wal: wal_file,
-            cursor: Cursor { position, transactions: wal_index.transactions, restarted: false },
+            cursor: Cursor {
+                position,
+                transactions: wal_index.transactions,
+                restarted: false,
+            },
             inconsistent_since: None,
         }))
     }
 
     fn poll(&mut self, pages: &mut ChangedPages) -> io::Result<PollOutcome> {
-        let Some(index) = WalIndex::read(&self.index)? else { return Ok(self.note_inconsistency()) };
-        let Cursor { position, transactions, restarted } = &mut self.cursor;
+        let Some(index) = WalIndex::read(&self.index)? else {
+            return Ok(self.note_inconsistency());
+        };
+        let Cursor {
+            position,
+            transactions,
+            restarted,
+        } = &mut self.cursor;
         if position.salts != index.salts {
-            *transactions = transactions.wrapping_add(position.read_transactions(&self.wal, u32::MAX, pages)?);
+            *transactions = transactions.wrapping_add(position.read_transactions(
+                &self.wal,
+                u32::MAX,
+                pages,
+            )?);
             if pages.is_full() {
                 return Ok(PollOutcome::Partial);
             }
@@ -132,9 +152,17 @@ impl OpenDatabase {
         if position.frames > index.frames {
             return Ok(PollOutcome::Lost);
         }
-        *transactions = transactions.wrapping_add(position.read_transactions(&self.wal, index.frames, pages)?);
+        *transactions = transactions.wrapping_add(position.read_transactions(
+            &self.wal,
+            index.frames,
+            pages,
+        )?);
         if position.frames < index.frames {
-            return Ok(if pages.is_full() { PollOutcome::Partial } else { self.note_inconsistency() });
+            return Ok(if pages.is_full() {
+                PollOutcome::Partial
+            } else {
+                self.note_inconsistency()
+            });
         }
         if *restarted && *transactions != index.transactions {
             return Ok(PollOutcome::Lost);
@@ -147,7 +175,12 @@ impl OpenDatabase {
     }
 
     fn note_inconsistency(&mut self) -> PollOutcome {
-        if self.inconsistent_since.get_or_insert_with(Instant::now).elapsed() > INCONSISTENT_MAX {
+        if self
+            .inconsistent_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            > INCONSISTENT_MAX
+        {
             PollOutcome::Lost
         } else {
             PollOutcome::Inconsistent
@@ -194,13 +227,23 @@ impl Database {
     ) -> io::Result<Self> {
         let file = |suffix| open(&root, &with_suffix(&path, suffix), OFlags::RDONLY);
         let (archived_up_to, state) = match saved_progress.clone() {
-            Some((archived_up_to, SavedProgress::Closed(written))) => (archived_up_to, State::Closed(written)),
+            Some((archived_up_to, SavedProgress::Closed(written))) => {
+                (archived_up_to, State::Closed(written))
+            }
             // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
-            Some((archived_up_to, SavedProgress::Open(saved_cursor))) if saved_cursor.position.salts != Salts::default() => {
+            Some((archived_up_to, SavedProgress::Open(saved_cursor)))
+                if saved_cursor.position.salts != Salts::default() =>
+            {
                 match (file(SHM_SUFFIX)?, file(WAL_SUFFIX)?) {
-                    (Some(index), Some(log)) => {
-                        (archived_up_to, State::Open(OpenDatabase { index, wal: log, cursor: saved_cursor, inconsistent_since: None }))
-                    }
+                    (Some(index), Some(log)) => (
+                        archived_up_to,
+                        State::Open(OpenDatabase {
+                            index,
+                            wal: log,
+                            cursor: saved_cursor,
+                            inconsistent_since: None,
+                        }),
+                    ),
                     _ => (newest, State::New),
                 }
             }
@@ -238,11 +281,22 @@ impl Database {
             match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
                 (Some(index), Some(log)) if is_unmodified => {
                     // Both files were created when the database was opened, so all their contents are new.
-                    let initial_cursor = Cursor { position: WalPosition::beginning(Salts::default()), transactions: 0, restarted: true };
-                    self.state = State::Open(OpenDatabase { index, wal: log, cursor: initial_cursor, inconsistent_since: None });
+                    let initial_cursor = Cursor {
+                        position: WalPosition::beginning(Salts::default()),
+                        transactions: 0,
+                        restarted: true,
+                    };
+                    self.state = State::Open(OpenDatabase {
+                        index,
+                        wal: log,
+                        cursor: initial_cursor,
+                        inconsistent_since: None,
+                    });
                 }
                 (None, Some(log)) if log.metadata()?.len() > 0 => {
-                    return Err(io::Error::other("a connection holds an exclusive lock (locking_mode), so the WAL cannot be archived"));
+                    return Err(io::Error::other(
+                        "a connection holds an exclusive lock (locking_mode), so the WAL cannot be archived",
+                    ));
                 }
                 _ if is_unmodified => return Ok(()),
                 _ => self.state = State::New,
@@ -250,7 +304,10 @@ impl Database {
         }
         if let State::Open(open) = &mut self.state {
             // Check before reading: files that were already removed get no more writes.
-            let index = self.root.open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH).and_then(|file| file.metadata());
+            let index = self
+                .root
+                .open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH)
+                .and_then(|file| file.metadata());
             let meta = open.index.metadata()?;
             let is_detached = index.as_ref().is_err_and(is_missing);
             let is_detached = is_detached || index?.ino() != meta.ino();
@@ -263,7 +320,11 @@ impl Database {
                     let removed = open.wal.metadata()?;
                     let written = mtime_nanos(&self.root, &self.path)?;
                     let removed = nanoseconds(removed.ctime(), removed.ctime_nsec());
-                    self.state = if written <= removed { State::Closed(written) } else { State::New };
+                    self.state = if written <= removed {
+                        State::Closed(written)
+                    } else {
+                        State::New
+                    };
                 }
                 Ok(PollOutcome::Lost) => self.state = State::New,
                 Ok(PollOutcome::Inconsistent) if is_detached => self.state = State::New,
@@ -274,7 +335,11 @@ impl Database {
                 }
             }
         }
-        if matches!(self.state, State::New) { self.begin() } else { Ok(()) }
+        if matches!(self.state, State::New) {
+            self.begin()
+        } else {
+            Ok(())
+        }
     }
 
     /// Starts following from the current position, unless a write is in progress.
@@ -302,7 +367,12 @@ impl Database {
     }
 
     /// Archives the changes up to `at`. Without a recipient there is no backup to continue, so they are discarded.
-    fn archive(&mut self, archive_dir: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
+    fn archive(
+        &mut self,
+        archive_dir: &Path,
+        recipient: Option<&str>,
+        at: Timestamp,
+    ) -> io::Result<()> {
         if matches!(self.state, State::New) {
             return Ok(());
         }
@@ -314,15 +384,32 @@ impl Database {
             let mut sealed = Vec::new();
             seal(recipient, &mut content, &mut sealed)?;
             let path = format!("{}/{segment}{ENCRYPTED_SUFFIX}", database_id(&self.name));
-            wal_files::put(archive_dir, &WalFile { at: segment.until, path, size: 0 }, &sealed)
+            wal_files::put(
+                archive_dir,
+                &WalFile {
+                    at: segment.until,
+                    path,
+                    size: 0,
+                },
+                &sealed,
+            )
         };
         if self.needs_chain_marker {
-            write(SqliteSegment::mark(self.archived_until), format!("{}\n", self.name).as_bytes())?;
+            write(
+                SqliteSegment::mark(self.archived_until),
+                format!("{}\n", self.name).as_bytes(),
+            )?;
             self.needs_chain_marker = false;
         }
         if self.pages.is_dirty {
             let until = at.max(self.archived_until + Span(1));
-            write(SqliteSegment { from: self.since, until }, &self.pages.to_wal())?;
+            write(
+                SqliteSegment {
+                    from: self.since,
+                    until,
+                },
+                &self.pages.to_wal(),
+            )?;
             self.archived_until = until;
             self.pages.is_dirty = false;
         }
@@ -333,7 +420,10 @@ impl Database {
         self.saved = match &self.state {
             State::New => None,
             State::Closed(written) => Some((self.archived_until, SavedProgress::Closed(*written))),
-            State::Open(open) => Some((self.archived_until, SavedProgress::Open(open.cursor.clone()))),
+            State::Open(open) => Some((
+                self.archived_until,
+                SavedProgress::Open(open.cursor.clone()),
+            )),
         };
         Ok(())
     }
@@ -341,8 +431,15 @@ impl Database {
 
 /// Returns the end time of a database's archived changes.
 fn archive_end(archive_dir: &Path, name: &str) -> Timestamp {
-    let files = fs::read_dir(archive_dir.join(database_id(name).to_string())).into_iter().flatten().flatten();
-    let until = |file: fs::DirEntry| Some(SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)?.until);
+    let files = fs::read_dir(archive_dir.join(database_id(name).to_string()))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let until = |file: fs::DirEntry| {
+        Some(
+            SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)?.until,
+        )
+    };
     files.filter_map(until).max().unwrap_or_default()
 }
 
@@ -383,17 +480,29 @@ impl Follower<'_> {
                     Some(false) => {
                         self.databases.remove(&name);
                         let mtime = mtime_nanos(&root, &path)?;
-                        let (first_mtime, changed) = unlogged.get(&name).copied().unwrap_or((mtime, None));
-                        self.unlogged.insert(name, (first_mtime, changed.or_else(|| (first_mtime != mtime).then(now))));
+                        let (first_mtime, changed) =
+                            unlogged.get(&name).copied().unwrap_or((mtime, None));
+                        self.unlogged.insert(
+                            name,
+                            (
+                                first_mtime,
+                                changed.or_else(|| (first_mtime != mtime).then(now)),
+                            ),
+                        );
                     }
                     Some(true) if self.databases.contains_key(&name) => {}
                     Some(true) if self.databases.len() >= DATABASES_MAX => {
-                        return Err(io::Error::other(format!("found more than {DATABASES_MAX} databases")));
+                        return Err(io::Error::other(format!(
+                            "found more than {DATABASES_MAX} databases"
+                        )));
                     }
                     Some(true) => {
                         let saved_progress = self.saved.remove(&name);
                         let newest = archive_end(&self.request.wal_dir, &name);
-                        self.databases.insert(name.clone(), Database::new(name, root.clone(), path, saved_progress, newest)?);
+                        self.databases.insert(
+                            name.clone(),
+                            Database::new(name, root.clone(), path, saved_progress, newest)?,
+                        );
                     }
                 }
             }
@@ -402,7 +511,10 @@ impl Follower<'_> {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.databases.values().map(|database| database.pages.bytes()).sum()
+        self.databases
+            .values()
+            .map(|database| database.pages.bytes())
+            .sum()
     }
 
     fn poll(&mut self) {
@@ -431,13 +543,20 @@ impl Follower<'_> {
         let recipient = recipient(&self.request.wal_dir);
         for database in self.databases.values_mut() {
             let archived = match &recipient {
-                Ok(recipient) => database.archive(&self.request.wal_dir, recipient.as_deref(), at).map_err(|error| error.to_string()),
+                Ok(recipient) => database
+                    .archive(&self.request.wal_dir, recipient.as_deref(), at)
+                    .map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
-            database.problem = archived.err().map(|why| format!("cannot write to {}: {why}", self.request.wal_dir.display()));
+            database.problem = archived
+                .err()
+                .map(|why| format!("cannot write to {}: {why}", self.request.wal_dir.display()));
         }
-        let progress: BTreeMap<&String, _> =
-            self.databases.iter().filter_map(|(name, database_state)| Some((name, database_state.saved.as_ref()?))).collect();
+        let progress: BTreeMap<&String, _> = self
+            .databases
+            .iter()
+            .filter_map(|(name, database_state)| Some((name, database_state.saved.as_ref()?)))
+            .collect();
         // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
         // that the shipper does not look for new files.
         if let Ok(text) = serde_json::to_vec(&(&self.boot, &progress))
@@ -446,38 +565,72 @@ impl Follower<'_> {
         {
             let path = self.request.wal_dir.join(POSITION_FILE);
             let temp_path = self.request.wal_dir.join(format!("{POSITION_FILE}.new"));
-            if fs::write(&temp_path, &text).and_then(|()| fs::rename(temp_path, path)).is_ok() {
+            if fs::write(&temp_path, &text)
+                .and_then(|()| fs::rename(temp_path, path))
+                .is_ok()
+            {
                 self.progress_json = text;
             }
         }
-        self.databases.values().all(|database| database.problem.is_none())
+        self.databases
+            .values()
+            .all(|database| database.problem.is_none())
     }
 
     /// Returns the oldest condition that puts changes at risk.
     fn unsaved(&self) -> Option<UnarchivedChanges> {
         let failed = self.databases.values().filter_map(|database| {
-            let problem = database.poll_problem.as_ref().or(database.problem.as_ref())?;
-            let why = format!("failed to archive the changes of {}: {problem}", database.name);
-            Some(UnarchivedChanges { since: database.archived_until, why })
+            let problem = database
+                .poll_problem
+                .as_ref()
+                .or(database.problem.as_ref())?;
+            let why = format!(
+                "failed to archive the changes of {}: {problem}",
+                database.name
+            );
+            Some(UnarchivedChanges {
+                since: database.archived_until,
+                why,
+            })
         });
         let unlogged = self.unlogged.iter().filter_map(|(name, (_, changed))| {
-            let why = format!("{name} is not in WAL mode; enable it with `pragma journal_mode = wal`");
-            Some(UnarchivedChanges { since: (*changed)?, why })
+            let why =
+                format!("{name} is not in WAL mode; enable it with `pragma journal_mode = wal`");
+            Some(UnarchivedChanges {
+                since: (*changed)?,
+                why,
+            })
         });
-        let search_errors = self.problem.iter().map(|why| UnarchivedChanges { since: now(), why: why.clone() });
-        failed.chain(unlogged).chain(search_errors).min_by_key(|unsaved| unsaved.since)
+        let search_errors = self.problem.iter().map(|why| UnarchivedChanges {
+            since: now(),
+            why: why.clone(),
+        });
+        failed
+            .chain(unlogged)
+            .chain(search_errors)
+            .min_by_key(|unsaved| unsaved.since)
     }
 }
 
 /// Follows a workload's databases until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
-pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
+pub fn follow(
+    request: &WalWatchParams,
+    stop: &AtomicBool,
+    clock: &dyn Clock,
+    report: &mut dyn FnMut(Option<&UnarchivedChanges>),
+) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let progress = fs::read(request.wal_dir.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let (previous_boot, mut progress): (String, BTreeMap<String, (Timestamp, SavedProgress)>) = progress.unwrap_or_default();
+    let progress = fs::read(request.wal_dir.join(POSITION_FILE))
+        .ok()
+        .and_then(|text| serde_json::from_slice(&text).ok());
+    let (previous_boot, mut progress): (String, BTreeMap<String, (Timestamp, SavedProgress)>) =
+        progress.unwrap_or_default();
     // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
     // database must therefore not continue.
-    progress.retain(|_, (_, progress)| previous_boot == boot || matches!(progress, SavedProgress::Closed(_)));
+    progress.retain(|_, (_, progress)| {
+        previous_boot == boot || matches!(progress, SavedProgress::Closed(_))
+    });
     let mut follower = Follower {
         request,
         databases: BTreeMap::new(),
@@ -494,15 +647,27 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
         let is_stopping = stop.load(Ordering::Relaxed);
         let began = clock.now();
         if began >= next_search {
-            follower.problem = follower.search().err().map(|error| format!("failed to find all databases: {error}"));
+            follower.problem = follower
+                .search()
+                .err()
+                .map(|error| format!("failed to find all databases: {error}"));
             let ended = clock.now();
-            next_search = ended + SEARCH_INTERVAL.max(ended.saturating_sub(began) * SEARCH_PAUSE_FACTOR);
+            next_search =
+                ended + SEARCH_INTERVAL.max(ended.saturating_sub(began) * SEARCH_PAUSE_FACTOR);
         }
         follower.poll();
         let is_buffer_full = follower.buffered_bytes() >= BUFFERED_MAX;
-        let must_flush = follower.databases.values().any(|entry| (is_buffer_full || entry.pages.is_full()) && entry.problem.is_none());
+        let must_flush = follower
+            .databases
+            .values()
+            .any(|entry| (is_buffer_full || entry.pages.is_full()) && entry.problem.is_none());
         if is_stopping || must_flush || clock.now() >= next_archive {
-            next_archive = clock.now() + if follower.archive() { ARCHIVE_INTERVAL } else { RETRY_DELAY };
+            next_archive = clock.now()
+                + if follower.archive() {
+                    ARCHIVE_INTERVAL
+                } else {
+                    RETRY_DELAY
+                };
         }
         let unsaved = follower.unsaved();
         if unsaved.is_some() != reported {
@@ -513,7 +678,11 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
             return;
         }
         let is_busy = follower.databases.values().any(|database| database.is_busy);
-        clock.sleep(if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL });
+        clock.sleep(if is_busy {
+            BUSY_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        });
     }
 }
 
@@ -542,7 +711,10 @@ mod tests {
     impl Connection {
         fn run(&mut self, sql: &str) {
             writeln!(self.input, "{sql};\nselect 'done';").unwrap();
-            assert!(self.output.by_ref().any(|line| line.unwrap() == "done"), "{sql}");
+            assert!(
+                self.output.by_ref().any(|line| line.unwrap() == "done"),
+                "{sql}"
+            );
         }
 
         fn close(mut self) {
@@ -552,8 +724,16 @@ mod tests {
     }
 
     fn sqlite(database: &Path, sql: &str) -> String {
-        let output = Command::new("sqlite3").arg(database).arg(sql).output().unwrap();
-        assert!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = Command::new("sqlite3")
+            .arg(database)
+            .arg(sql)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{sql}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -586,7 +766,14 @@ mod tests {
 
     fn follow(dir: &Path, saved_progress: Option<(Timestamp, SavedProgress)>) -> Database {
         let root = Arc::new(SourceRoot::new(&dir.join("data")).unwrap());
-        Database::new(NAME.into(), root, "shop.db".into(), saved_progress, archive_end(&dir.join("log"), NAME)).unwrap()
+        Database::new(
+            NAME.into(),
+            root,
+            "shop.db".into(),
+            saved_progress,
+            archive_end(&dir.join("log"), NAME),
+        )
+        .unwrap()
     }
 
     impl Fixture {
@@ -598,7 +785,12 @@ mod tests {
             set_recipient(&log, &key.recipient()).unwrap();
             let mut connection = connect(dir.path());
             connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
-            let mut fixture = Fixture { followed: follow(dir.path(), None), dir, log, key };
+            let mut fixture = Fixture {
+                followed: follow(dir.path(), None),
+                dir,
+                log,
+                key,
+            };
             fixture.step();
             connection.run(&rows(300));
             fixture.step();
@@ -608,7 +800,9 @@ mod tests {
         /// Polls and archives once. Returns the time up to which changes are archived.
         fn step(&mut self) -> Timestamp {
             self.followed.poll().unwrap();
-            self.followed.archive(&self.log, Some(&self.key.recipient()), now()).unwrap();
+            self.followed
+                .archive(&self.log, Some(&self.key.recipient()), now())
+                .unwrap();
             self.followed.archived_until
         }
 
@@ -627,23 +821,45 @@ mod tests {
             copy(&base.dir.join("data"), &target.path().join("data"));
             let log = WalArchive::read(&self.log, None).unwrap();
             let previewed = recovery::preview(&log, base.at, until).unwrap();
-            let reached = recovery::prepare(target.path(), &log, &self.key, base.at, until).unwrap();
-            assert_eq!(WalReplayEnd { files: 0, ..reached.clone() }, previewed);
+            let reached =
+                recovery::prepare(target.path(), &log, &self.key, base.at, until).unwrap();
+            assert_eq!(
+                WalReplayEnd {
+                    files: 0,
+                    ..reached.clone()
+                },
+                previewed
+            );
             (reached, sqlite(&target.path().join(NAME), ".dump"))
         }
 
         fn marks(&self) -> usize {
-            let files = WalArchive::read(&self.log, None).unwrap().files(database_id(NAME));
-            files.iter().filter(|file| SqliteSegment::parse(&file.name).is_some_and(SqliteSegment::is_mark)).count()
+            let files = WalArchive::read(&self.log, None)
+                .unwrap()
+                .files(database_id(NAME));
+            files
+                .iter()
+                .filter(|file| SqliteSegment::parse(&file.name).is_some_and(SqliteSegment::is_mark))
+                .count()
         }
     }
 
     fn connect(dir: &Path) -> Connection {
         let mut sqlite = Command::new("sqlite3");
-        let mut sqlite = sqlite.arg("-batch").arg(dir.join(NAME)).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut sqlite = sqlite
+            .arg("-batch")
+            .arg(dir.join(NAME))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let input = sqlite.stdin.take().unwrap();
         let output = BufReader::new(sqlite.stdout.take().unwrap()).lines();
-        Connection { sqlite, input, output }
+        Connection {
+            sqlite,
+            input,
+            output,
+        }
     }
 
     #[test]
@@ -651,7 +867,8 @@ mod tests {
         let (mut fixture, mut connection) = Fixture::new();
         let base = fixture.back_up("base");
         let mut states = vec![(base.at, fixture.content())];
-        let mut record_state = |fixture: &mut Fixture| states.push((fixture.step(), fixture.content()));
+        let mut record_state =
+            |fixture: &mut Fixture| states.push((fixture.step(), fixture.content()));
         // Checkpointed and partly overwritten before the follower reads it.
         connection.run(&rows(300));
         connection.run("pragma wal_checkpoint(passive); insert into t (b) values ('anew')");
@@ -682,9 +899,16 @@ mod tests {
         let database = base.dir.join(NAME);
         sqlite(&database, "pragma wal_checkpoint(truncate)");
         let log = WalArchive::read(&fixture.log, None).unwrap();
-        for file in log.files(database_id(NAME)).iter().filter(|file| SqliteSegment::parse(&file.name).is_some_and(|s| s.until > base.at)) {
+        for file in log
+            .files(database_id(NAME))
+            .iter()
+            .filter(|file| SqliteSegment::parse(&file.name).is_some_and(|s| s.until > base.at))
+        {
             let mut content = Vec::new();
-            log.open(&fixture.key, file).unwrap().read_to_end(&mut content).unwrap();
+            log.open(&fixture.key, file)
+                .unwrap()
+                .read_to_end(&mut content)
+                .unwrap();
             fs::write(with_suffix(&database, WAL_SUFFIX), content).unwrap();
             sqlite(&database, "pragma wal_checkpoint(truncate)");
         }
@@ -702,10 +926,18 @@ mod tests {
         connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
         let request = WalWatchParams {
             wal_dir: log.clone(),
-            volumes: vec![BackupSource { name: "data".into(), path: dir.path().join("data") }],
+            volumes: vec![BackupSource {
+                name: "data".into(),
+                path: dir.path().join("data"),
+            }],
             inbox: None,
         };
-        let count = || WalArchive::read(&log, None).unwrap().files(database_id(NAME)).len();
+        let count = || {
+            WalArchive::read(&log, None)
+                .unwrap()
+                .files(database_id(NAME))
+                .len()
+        };
         let stop = AtomicBool::new(false);
         let mut changed = None::<(Duration, usize)>;
         let mut latencies = Vec::<Duration>::new();
@@ -715,21 +947,38 @@ mod tests {
                 latencies.push(now - at);
                 changed = None;
             }
-            Some((at, _)) => assert!(now - at < Duration::from_secs(60), "the change was not archived in time"),
+            Some((at, _)) => assert!(
+                now - at < Duration::from_secs(60),
+                "the change was not archived in time"
+            ),
             None if latencies.len() == 3 => stop.store(true, Ordering::Relaxed),
             None if now >= Duration::from_secs(30) => {
                 let before = count();
-                assert_eq!(before, 1 + latencies.len(), "expected the initial marker and one file per change");
-                assert!(!latencies.is_empty() || !log.join(POSITION_FILE).exists(), "the progress file must not be rewritten while idle");
+                assert_eq!(
+                    before,
+                    1 + latencies.len(),
+                    "expected the initial marker and one file per change"
+                );
+                assert!(
+                    !latencies.is_empty() || !log.join(POSITION_FILE).exists(),
+                    "the progress file must not be rewritten while idle"
+                );
                 connection.run("insert into t (b) values (1)");
                 changed = Some((now, before));
             }
             None if now < Duration::from_secs(20) => drop(fs::remove_file(log.join(POSITION_FILE))),
             None => {}
         });
-        super::follow(&request, &stop, &clock, &mut |unsaved| panic!("{unsaved:?}"));
+        super::follow(&request, &stop, &clock, &mut |unsaved| {
+            panic!("{unsaved:?}")
+        });
         assert!(log.join(POSITION_FILE).exists());
-        assert!(latencies.iter().all(|took| *took <= ARCHIVE_INTERVAL + POLL_INTERVAL), "{latencies:?}");
+        assert!(
+            latencies
+                .iter()
+                .all(|took| *took <= ARCHIVE_INTERVAL + POLL_INTERVAL),
+            "{latencies:?}"
+        );
         connection.close();
     }
 
@@ -741,13 +990,19 @@ mod tests {
         connection.run("insert into t (b) values ('first')");
         fixture.followed.poll().unwrap();
         let ahead = now() + Span::secs(3600);
-        fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), ahead).unwrap();
+        fixture
+            .followed
+            .archive(&fixture.log, Some(&fixture.key.recipient()), ahead)
+            .unwrap();
         // The follower was killed before it saved its progress.
         fixture.followed = follow(fixture.dir.path(), saved_progress);
         connection.run("update t set b = 'second' where b = 'first'");
         fixture.step();
         let (reached, restored) = fixture.restored(&base, ahead + Span::secs(60));
-        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
+        assert!(
+            restored == fixture.content() && reached.missing.is_none(),
+            "{reached:?}"
+        );
         connection.close();
     }
 
@@ -761,19 +1016,37 @@ mod tests {
                 connection.run("insert into t (b) values ('small')");
             }
             fixture.followed.poll().unwrap();
-            fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), began + Span::secs(7 * n)).unwrap();
+            fixture
+                .followed
+                .archive(
+                    &fixture.log,
+                    Some(&fixture.key.recipient()),
+                    began + Span::secs(7 * n),
+                )
+                .unwrap();
         }
         // An hour later.
         connection.run("insert into t (b) values ('last')");
         fixture.followed.poll().unwrap();
         let until = began + Span::secs(2 * 3600);
-        fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), until).unwrap();
-        let files = || WalArchive::read(&fixture.log, None).unwrap().files(database_id(NAME)).len();
+        fixture
+            .followed
+            .archive(&fixture.log, Some(&fixture.key.recipient()), until)
+            .unwrap();
+        let files = || {
+            WalArchive::read(&fixture.log, None)
+                .unwrap()
+                .files(database_id(NAME))
+                .len()
+        };
         let before = files();
         wal_files::trim_dir(&fixture.log, Timestamp(0)).unwrap();
         assert!(before > 14 && files() < 9, "{before} and {}", files());
         let (reached, restored) = fixture.restored(&base, until);
-        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
+        assert!(
+            restored == fixture.content() && reached.missing.is_none(),
+            "{reached:?}"
+        );
         connection.close();
     }
 
@@ -788,32 +1061,66 @@ mod tests {
         assert_eq!(fixture.marks(), 2);
         connection.run("insert into t (b) values ('after the gap')");
         let until = fixture.step();
-        assert!(fixture.restored(&base, until).0.missing.is_some_and(|gap| gap.contains("the period from")));
+        assert!(
+            fixture
+                .restored(&base, until)
+                .0
+                .missing
+                .is_some_and(|gap| gap.contains("the period from"))
+        );
         let base = fixture.back_up("another");
         connection.run("delete from t where n % 2 = 0");
         let until = fixture.step();
         let (reached, restored) = fixture.restored(&base, until);
-        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
+        assert!(
+            restored == fixture.content() && reached.missing.is_none(),
+            "{reached:?}"
+        );
         // Changed between polls by a connection that left no WAL behind.
         connection.close();
         fixture.step();
-        sqlite(&fixture.dir.path().join(NAME), "delete from t where n % 5 = 0");
+        sqlite(
+            &fixture.dir.path().join(NAME),
+            "delete from t where n % 5 = 0",
+        );
         fixture.step();
         assert_eq!(fixture.marks(), 3);
         fs::write(fixture.log.join("restored-9"), "").unwrap();
-        let refused = recovery::preview(&WalArchive::read(&fixture.log, None).unwrap(), base.at, now() + Span::secs(1)).unwrap_err();
-        assert!(refused.to_string().contains("an earlier state was restored"), "{refused}");
+        let refused = recovery::preview(
+            &WalArchive::read(&fixture.log, None).unwrap(),
+            base.at,
+            now() + Span::secs(1),
+        )
+        .unwrap_err();
+        assert!(
+            refused
+                .to_string()
+                .contains("an earlier state was restored"),
+            "{refused}"
+        );
     }
 
     #[test]
     fn poll_error_is_reported_until_a_poll_succeeds() {
-        let (Fixture { dir, log, mut followed, .. }, connection) = Fixture::new();
+        let (
+            Fixture {
+                dir,
+                log,
+                mut followed,
+                ..
+            },
+            connection,
+        ) = Fixture::new();
         connection.close();
         followed.poll().unwrap();
         // A WAL without an index is the trace of a connection with an exclusive lock.
         let wal = dir.path().join(format!("{NAME}{WAL_SUFFIX}"));
         fs::write(&wal, "frames").unwrap();
-        let request = WalWatchParams { wal_dir: log, volumes: vec![], inbox: None };
+        let request = WalWatchParams {
+            wal_dir: log,
+            volumes: vec![],
+            inbox: None,
+        };
         let mut follower = Follower {
             request: &request,
             databases: BTreeMap::from([(NAME.to_owned(), followed)]),

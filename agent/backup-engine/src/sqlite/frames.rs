@@ -40,7 +40,10 @@ impl ReadAt for File {
 
 impl ReadAt for Vec<u8> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let rest = usize::try_from(offset).ok().and_then(|offset| self.get(offset..)).unwrap_or_default();
+        let rest = usize::try_from(offset)
+            .ok()
+            .and_then(|offset| self.get(offset..))
+            .unwrap_or_default();
         let length = rest.len().min(buffer.len());
         buffer[..length].copy_from_slice(&rest[..length]);
         Ok(length)
@@ -62,7 +65,12 @@ fn fill(from: &dyn ReadAt, buffer: &mut [u8], offset: u64) -> io::Result<usize> 
 }
 
 fn read_u32(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_be_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
+    u32::from_be_bytes([
+        bytes[offset],
+        bytes[offset + 1],
+        bytes[offset + 2],
+        bytes[offset + 3],
+    ])
 }
 
 /// The cumulative checksum of a WAL.
@@ -80,10 +88,12 @@ impl WalChecksum {
             let word = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
             if big_endian { word.swap_bytes() } else { word }
         };
-        bytes.chunks_exact(8).fold(self, |WalChecksum(one, two), pair| {
-            let one = one.wrapping_add(word(&pair[..4])).wrapping_add(two);
-            WalChecksum(one, two.wrapping_add(word(&pair[4..])).wrapping_add(one))
-        })
+        bytes
+            .chunks_exact(8)
+            .fold(self, |WalChecksum(one, two), pair| {
+                let one = one.wrapping_add(word(&pair[..4])).wrapping_add(two);
+                WalChecksum(one, two.wrapping_add(word(&pair[4..])).wrapping_add(one))
+            })
     }
 
     fn bytes(self) -> [u8; 8] {
@@ -109,9 +119,19 @@ impl WalHeader {
         let page = read_u32(&head, 8);
         let big_endian = magic & 1 == 1;
         let sum = WalChecksum::default().update(&head[..24], big_endian);
-        let is_valid = magic & !1 == MAGIC && read_u32(&head, 4) == VERSION && page.is_power_of_two() && (512..=65536).contains(&page);
+        let is_valid = magic & !1 == MAGIC
+            && read_u32(&head, 4) == VERSION
+            && page.is_power_of_two()
+            && (512..=65536).contains(&page);
         let salts = salts(&head, 16);
-        Ok((is_valid && sum == WalChecksum::read(&head, 24)).then_some(WalHeader { salts, page_size: page, big_endian, sum }))
+        Ok(
+            (is_valid && sum == WalChecksum::read(&head, 24)).then_some(WalHeader {
+                salts,
+                page_size: page,
+                big_endian,
+                sum,
+            }),
+        )
     }
 }
 
@@ -140,13 +160,25 @@ impl WalIndex {
         }
         let (index, second_copy) = both_headers.split_at(48);
         // The index uses native byte order.
-        let word = |offset: usize| u32::from_ne_bytes([index[offset], index[offset + 1], index[offset + 2], index[offset + 3]]);
+        let word = |offset: usize| {
+            u32::from_ne_bytes([
+                index[offset],
+                index[offset + 1],
+                index[offset + 2],
+                index[offset + 3],
+            ])
+        };
         let is_valid = index == second_copy && word(0) == VERSION && index[12] == 1;
         let transactions = word(8);
         let frames = word(16);
         let sum = WalChecksum(word(24), word(28));
         let salts = salts(index, 32);
-        Ok(is_valid.then_some(WalIndex { transactions, frames, salts, sum }))
+        Ok(is_valid.then_some(WalIndex {
+            transactions,
+            frames,
+            salts,
+            sum,
+        }))
     }
 }
 
@@ -163,34 +195,63 @@ pub struct WalPosition {
 
 impl WalPosition {
     pub fn beginning(salts: Salts) -> Self {
-        WalPosition { salts, frames: 0, checksum: WalChecksum::default(), page: 0, big_endian: false }
+        WalPosition {
+            salts,
+            frames: 0,
+            checksum: WalChecksum::default(),
+            page: 0,
+            big_endian: false,
+        }
     }
 
     /// Returns the end of the WAL according to its index, or `None` if the two are currently inconsistent.
     pub fn end(wal: &dyn ReadAt, index: &WalIndex) -> io::Result<Option<Self>> {
-        let WalIndex { frames, salts, sum, .. } = *index;
+        let WalIndex {
+            frames, salts, sum, ..
+        } = *index;
         if frames == 0 {
             return Ok(Some(WalPosition::beginning(salts)));
         }
         let head = WalHeader::read(wal)?.filter(|head| head.salts == salts);
-        Ok(head.map(|WalHeader { page_size: page, big_endian, .. }| WalPosition { salts, frames, checksum: sum, page, big_endian }))
+        Ok(head.map(
+            |WalHeader {
+                 page_size: page,
+                 big_endian,
+                 ..
+             }| WalPosition {
+                salts,
+                frames,
+                checksum: sum,
+                page,
+                big_endian,
+            },
+        ))
     }
 
     /// Whether a WAL with `salts` can be a successor of this one. The very first WAL's salts are arbitrary.
     pub fn is_before(&self, salts: &Salts) -> bool {
-        self.salts == Salts::default() || (1..=RESTARTS_MAX).contains(&read_u32(salts, 0).wrapping_sub(read_u32(&self.salts, 0)))
+        self.salts == Salts::default()
+            || (1..=RESTARTS_MAX)
+                .contains(&read_u32(salts, 0).wrapping_sub(read_u32(&self.salts, 0)))
     }
 
     /// Reads complete transactions up to frame `until` and returns their number. Stops early once `pages` is full.
     ///
     /// # Errors
     /// Fails if the WAL cannot be read or a transaction exceeds the memory limit.
-    pub fn read_transactions(&mut self, wal: &dyn ReadAt, until: u32, pages: &mut ChangedPages) -> io::Result<u32> {
+    pub fn read_transactions(
+        &mut self,
+        wal: &dyn ReadAt,
+        until: u32,
+        pages: &mut ChangedPages,
+    ) -> io::Result<u32> {
         if until <= self.frames {
             return Ok(0);
         }
         if self.frames == 0 {
-            let Some(head) = WalHeader::read(wal)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
+            let Some(head) = WalHeader::read(wal)?.filter(|head| head.salts == self.salts) else {
+                return Ok(0);
+            };
             self.page = head.page_size;
             self.big_endian = head.big_endian;
             self.checksum = head.sum;
@@ -202,8 +263,14 @@ impl WalPosition {
         let mut transaction = BTreeMap::new();
         let mut count = 0;
         while frames < until && !pages.is_full() {
-            let wanted = size.saturating_mul((until - frames) as usize).min(block.len());
-            let read = fill(wal, &mut block[..wanted], WAL_HEADER_LEN as u64 + u64::from(frames) * size as u64)?;
+            let wanted = size
+                .saturating_mul((until - frames) as usize)
+                .min(block.len());
+            let read = fill(
+                wal,
+                &mut block[..wanted],
+                WAL_HEADER_LEN as u64 + u64::from(frames) * size as u64,
+            )?;
             if read < size {
                 break;
             }
@@ -211,14 +278,19 @@ impl WalPosition {
                 let (head, content) = frame.split_at(FRAME_HEADER_LEN);
                 let page = read_u32(head, 0);
                 let database = read_u32(head, 4);
-                sum = sum.update(&head[..8], self.big_endian).update(content, self.big_endian);
+                sum = sum
+                    .update(&head[..8], self.big_endian)
+                    .update(content, self.big_endian);
                 if page == 0 || salts(head, 8) != self.salts || sum != WalChecksum::read(head, 16) {
                     return Ok(count);
                 }
                 frames += 1;
                 transaction.insert(page, content.to_vec());
                 if transaction.len() * content.len() > TRANSACTION_MAX {
-                    return Err(io::Error::other(format!("a transaction is larger than {} MiB", TRANSACTION_MAX >> 20)));
+                    return Err(io::Error::other(format!(
+                        "a transaction is larger than {} MiB",
+                        TRANSACTION_MAX >> 20
+                    )));
                 }
                 if database > 0 {
                     pages.add(self.page, database, std::mem::take(&mut transaction));
@@ -267,7 +339,9 @@ impl ChangedPages {
     /// Encodes the pages as a valid SQLite WAL with one transaction.
     pub fn to_wal(&self) -> Vec<u8> {
         let salts = Salts::default();
-        let mut wal = Vec::with_capacity(WAL_HEADER_LEN + self.content.len() * (FRAME_HEADER_LEN + self.page_size as usize));
+        let mut wal = Vec::with_capacity(
+            WAL_HEADER_LEN + self.content.len() * (FRAME_HEADER_LEN + self.page_size as usize),
+        );
         for number in [MAGIC, VERSION, self.page_size, 0] {
             wal.extend(number.to_be_bytes());
         }
@@ -276,7 +350,11 @@ impl ChangedPages {
         wal.extend(sum.bytes());
         let last = self.content.keys().next_back();
         for (number, content) in &self.content {
-            let database = if Some(number) == last { self.database_pages } else { 0 };
+            let database = if Some(number) == last {
+                self.database_pages
+            } else {
+                0
+            };
             let head = [number.to_be_bytes(), database.to_be_bytes()].concat();
             sum = sum.update(&head, false).update(content, false);
             for part in [&head[..], &salts, &sum.bytes(), content] {
@@ -292,9 +370,18 @@ impl ChangedPages {
 /// # Errors
 /// Fails if the WAL cannot be read or the database cannot be written.
 pub fn apply_wal(database: &File, wal: &dyn ReadAt) -> io::Result<u32> {
-    let Some(WalHeader { salts: header_salts, page_size: page, big_endian, mut sum }) = WalHeader::read(wal)? else { return Ok(0) };
+    let Some(WalHeader {
+        salts: header_salts,
+        page_size: page,
+        big_endian,
+        mut sum,
+    }) = WalHeader::read(wal)?
+    else {
+        return Ok(0);
+    };
     let size = u64::from(page);
-    let position = |frame: u32| WAL_HEADER_LEN as u64 + u64::from(frame) * (FRAME_HEADER_LEN as u64 + size);
+    let position =
+        |frame: u32| WAL_HEADER_LEN as u64 + u64::from(frame) * (FRAME_HEADER_LEN as u64 + size);
     let mut frame = vec![0; FRAME_HEADER_LEN + page as usize];
     // First find the end of the last transaction. Later frames must not reach the database.
     let mut frames = 0;
@@ -303,8 +390,13 @@ pub fn apply_wal(database: &File, wal: &dyn ReadAt) -> io::Result<u32> {
     let mut count = 0;
     while fill(wal, &mut frame, position(frames))? == frame.len() {
         let (head, content) = frame.split_at(FRAME_HEADER_LEN);
-        sum = sum.update(&head[..8], big_endian).update(content, big_endian);
-        if read_u32(head, 0) == 0 || salts(head, 8) != header_salts || sum != WalChecksum::read(head, 16) {
+        sum = sum
+            .update(&head[..8], big_endian)
+            .update(content, big_endian);
+        if read_u32(head, 0) == 0
+            || salts(head, 8) != header_salts
+            || sum != WalChecksum::read(head, 16)
+        {
             break;
         }
         frames += 1;
@@ -332,7 +424,14 @@ mod tests {
 
     fn pages(numbers: &[u32], fill: u8) -> ChangedPages {
         let mut pages = ChangedPages::default();
-        pages.add(512, 9, numbers.iter().map(|number| (*number, vec![fill; 512])).collect());
+        pages.add(
+            512,
+            9,
+            numbers
+                .iter()
+                .map(|number| (*number, vec![fill; 512]))
+                .collect(),
+        );
         pages
     }
 
@@ -343,8 +442,15 @@ mod tests {
         let read = |wal: &Vec<u8>| {
             let mut position = WalPosition::beginning(Salts::default());
             let mut pages = ChangedPages::default();
-            let count = position.read_transactions(wal, u32::MAX, &mut pages).unwrap();
-            assert_eq!(position.read_transactions(wal, u32::MAX, &mut pages).unwrap(), 0);
+            let count = position
+                .read_transactions(wal, u32::MAX, &mut pages)
+                .unwrap();
+            assert_eq!(
+                position
+                    .read_transactions(wal, u32::MAX, &mut pages)
+                    .unwrap(),
+                0
+            );
             (count, position.frames, pages.content)
         };
         assert_eq!(read(&wal), (1, 3, written.content.clone()));
@@ -364,12 +470,25 @@ mod tests {
         let size = 1 << 16;
         let count = (TRANSACTION_MAX >> 16) as u32 + 1;
         let mut pages = ChangedPages::default();
-        pages.add(size, count, (1..=count).map(|number| (number, vec![7; size as usize])).collect());
+        pages.add(
+            size,
+            count,
+            (1..=count)
+                .map(|number| (number, vec![7; size as usize]))
+                .collect(),
+        );
         let wal = pages.to_wal();
         let file = tempfile::tempfile().unwrap();
-        assert!(WalPosition::beginning(Salts::default()).read_transactions(&wal, u32::MAX, &mut ChangedPages::default()).is_err());
+        assert!(
+            WalPosition::beginning(Salts::default())
+                .read_transactions(&wal, u32::MAX, &mut ChangedPages::default())
+                .is_err()
+        );
         assert_eq!(apply_wal(&file, &wal).unwrap(), 1);
-        assert_eq!(file.metadata().unwrap().len(), u64::from(count) * u64::from(size));
+        assert_eq!(
+            file.metadata().unwrap().len(),
+            u64::from(count) * u64::from(size)
+        );
     }
 
     #[test]
@@ -388,9 +507,18 @@ mod tests {
 
     #[test]
     fn successor_wal_is_recognized_by_its_salts() {
-        let salts = |generation: u32| -> Salts { [generation.to_be_bytes(), [1; 4]].concat().try_into().unwrap() };
+        let salts = |generation: u32| -> Salts {
+            [generation.to_be_bytes(), [1; 4]]
+                .concat()
+                .try_into()
+                .unwrap()
+        };
         let position = WalPosition::beginning(salts(u32::MAX));
         assert!(position.is_before(&salts(0)) && position.is_before(&salts(5)));
-        assert!(!position.is_before(&salts(u32::MAX)) && !position.is_before(&salts(77_777)) && !position.is_before(&salts(u32::MAX - 1)));
+        assert!(
+            !position.is_before(&salts(u32::MAX))
+                && !position.is_before(&salts(77_777))
+                && !position.is_before(&salts(u32::MAX - 1))
+        );
     }
 }

@@ -28,7 +28,12 @@ pub const DEPTH_MAX: usize = 4;
 
 /// Returns the database name if `name` looks like a database or its WAL.
 pub fn database_of(name: &str) -> Option<&str> {
-    name.strip_suffix(WAL_SUFFIX).or_else(|| EXTENSIONS.iter().any(|suffix| name.ends_with(suffix)).then_some(name))
+    name.strip_suffix(WAL_SUFFIX).or_else(|| {
+        EXTENSIONS
+            .iter()
+            .any(|suffix| name.ends_with(suffix))
+            .then_some(name)
+    })
 }
 
 fn is_missing(error: &io::Error) -> bool {
@@ -53,14 +58,19 @@ fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
 
 /// Finds candidate database paths in a volume. This is slow in a large volume, so `on_directory` is called for each
 /// directory.
-fn find_databases(root: &SourceRoot, on_directory: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
+fn find_databases(
+    root: &SourceRoot,
+    on_directory: &mut dyn FnMut(),
+) -> io::Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     let mut dirs = vec![(PathBuf::new(), 0)];
     while let Some((dir, depth)) = dirs.pop() {
         on_directory();
         let listed = match depth {
             0 => fs::read_dir(fd_path(&root.dir)),
-            _ => root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY).and_then(|dir| fs::read_dir(fd_path(&dir))),
+            _ => root
+                .open(&dir, OFlags::RDONLY | OFlags::DIRECTORY)
+                .and_then(|dir| fs::read_dir(fd_path(&dir))),
         };
         let entries = match listed {
             Err(error) if depth > 0 && is_missing(&error) => continue, // deleted in the meantime
@@ -73,7 +83,12 @@ fn find_databases(root: &SourceRoot, on_directory: &mut dyn FnMut()) -> io::Resu
                 if depth < DEPTH_MAX {
                     dirs.push((dir.join(entry.file_name()), depth + 1));
                 }
-            } else if let Some(name) = entry.file_name().to_str().filter(|_| kind.is_file()).and_then(database_of) {
+            } else if let Some(name) = entry
+                .file_name()
+                .to_str()
+                .filter(|_| kind.is_file())
+                .and_then(database_of)
+            {
                 found.insert(dir.join(name));
             }
         }
@@ -83,7 +98,9 @@ fn find_databases(root: &SourceRoot, on_directory: &mut dyn FnMut()) -> io::Resu
 
 /// Whether a database is in WAL mode. `None` if the file is not a database or is still empty.
 fn is_wal_mode(root: &SourceRoot, path: &Path) -> io::Result<Option<bool>> {
-    let Some(file) = open(root, path, OFlags::RDONLY)? else { return Ok(None) };
+    let Some(file) = open(root, path, OFlags::RDONLY)? else {
+        return Ok(None);
+    };
     let mut head = [0; 20];
     let read = ReadAt::read_at(&file, &mut head, 0)?;
     Ok((read == head.len() && head.starts_with(b"SQLite format 3\0")).then_some(head[18] == 2))
@@ -91,5 +108,8 @@ fn is_wal_mode(root: &SourceRoot, path: &Path) -> io::Result<Option<bool>> {
 
 /// Derives a database's ID in the workload's WAL archive from its path, including the volume name.
 fn database_id(name: &str) -> u64 {
-    Sha256::digest(name).iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+    Sha256::digest(name)
+        .iter()
+        .take(8)
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -23,8 +23,10 @@ struct Chain<'a> {
 
 /// Selects the archived files of one database that lead from `from` towards `until`.
 fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_> {
-    let mut segments: Vec<(SqliteSegment, &ArchivedFile)> =
-        files.iter().filter_map(|file| Some((SqliteSegment::parse(&file.name)?, file))).collect();
+    let mut segments: Vec<(SqliteSegment, &ArchivedFile)> = files
+        .iter()
+        .filter_map(|file| Some((SqliteSegment::parse(&file.name)?, file)))
+        .collect();
     segments.retain(|(segment, _)| segment.until > from);
     segments.sort_by_key(|(segment, _)| (segment.until, segment.from));
     let mut chain = Chain::default();
@@ -41,8 +43,10 @@ fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_>
         end = segment.until;
         if !segment.is_mark() {
             // Skip earlier files that this one supersedes, because they may be removed at any moment.
-            let is_superseded =
-                |earlier: &mut &ArchivedFile| SqliteSegment::parse(&earlier.name).is_some_and(|earlier| earlier.from >= segment.from);
+            let is_superseded = |earlier: &mut &ArchivedFile| {
+                SqliteSegment::parse(&earlier.name)
+                    .is_some_and(|earlier| earlier.from >= segment.from)
+            };
             while chain.files.pop_if(is_superseded).is_some() {}
             chain.reached.last = Some(end);
             chain.files.push(file);
@@ -54,7 +58,13 @@ fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_>
 
 /// Merges one database's result into the total: the latest change applied, and the earliest one not applied.
 fn merge_reached(total: &mut WalReplayEnd, one: WalReplayEnd) {
-    let WalReplayEnd { last, next, files, missing, pending: _ } = one;
+    let WalReplayEnd {
+        last,
+        next,
+        files,
+        missing,
+        pending: _,
+    } = one;
     total.last = total.last.max(last);
     total.next = [total.next, next].into_iter().flatten().min();
     total.files += files;
@@ -63,8 +73,17 @@ fn merge_reached(total: &mut WalReplayEnd, one: WalReplayEnd) {
 
 /// Fails if an earlier state was restored within the range. The archive does not record that change, so only a later
 /// backup can lead past it.
-fn check_no_restore_between(archive: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<()> {
-    match archive.restores().into_iter().filter(|at| (from..=until).contains(at)).max() {
+fn check_no_restore_between(
+    archive: &WalArchive,
+    from: Timestamp,
+    until: Timestamp,
+) -> io::Result<()> {
+    match archive
+        .restores()
+        .into_iter()
+        .filter(|at| (from..=until).contains(at))
+        .max()
+    {
         None => Ok(()),
         Some(at) => Err(io::Error::other(format!(
             "an earlier state was restored at {at}, and there is no backup since then; choose a time before that restore, or create \
@@ -77,11 +96,18 @@ fn check_no_restore_between(archive: &WalArchive, from: Timestamp, until: Timest
 ///
 /// # Errors
 /// Fails if the archive does not lead to `until`.
-pub fn preview(archive: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+pub fn preview(
+    archive: &WalArchive,
+    from: Timestamp,
+    until: Timestamp,
+) -> io::Result<WalReplayEnd> {
     check_no_restore_between(archive, from, until)?;
     let mut reached = WalReplayEnd::default();
     for system in archive.systems() {
-        merge_reached(&mut reached, chain(&archive.files(system), from, until).reached);
+        merge_reached(
+            &mut reached,
+            chain(&archive.files(system), from, until).reached,
+        );
     }
     reached.files = 0;
     Ok(reached)
@@ -91,7 +117,13 @@ pub fn preview(archive: &WalArchive, from: Timestamp, until: Timestamp) -> io::R
 ///
 /// # Errors
 /// Fails if the archive does not lead to `until` or cannot be read.
-pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+pub fn prepare(
+    target: &Path,
+    archive: &WalArchive,
+    key: &WalKey,
+    from: Timestamp,
+    until: Timestamp,
+) -> io::Result<WalReplayEnd> {
     check_no_restore_between(archive, from, until)?;
     let mut reached = WalReplayEnd::default();
     for volume in fs::read_dir(target)? {
@@ -101,7 +133,11 @@ pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestam
         }
         let root = SourceRoot::new(&volume.path())?;
         for path in find_databases(&root, &mut || ())? {
-            let files = archive.files(database_id(&format!("{}/{}", volume.file_name().to_string_lossy(), path.display())));
+            let files = archive.files(database_id(&format!(
+                "{}/{}",
+                volume.file_name().to_string_lossy(),
+                path.display()
+            )));
             let chain = chain(&files, from, until);
             if !chain.files.is_empty() {
                 roll_forward(&root, &path, archive, key, &chain.files)?;
@@ -112,15 +148,26 @@ pub fn prepare(target: &Path, archive: &WalArchive, key: &WalKey, from: Timestam
     Ok(reached)
 }
 
-fn roll_forward(root: &SourceRoot, path: &Path, archive: &WalArchive, key: &WalKey, files: &[&ArchivedFile]) -> io::Result<()> {
-    let Some(database) = open(root, path, OFlags::RDWR)? else { return Ok(()) }; // only its WAL was left
+fn roll_forward(
+    root: &SourceRoot,
+    path: &Path,
+    archive: &WalArchive,
+    key: &WalKey,
+    files: &[&ArchivedFile],
+) -> io::Result<()> {
+    let Some(database) = open(root, path, OFlags::RDWR)? else {
+        return Ok(());
+    }; // only its WAL was left
     // First apply the WAL that had not been checkpointed at backup time.
     if let Some(backup_wal) = open(root, &with_suffix(path, WAL_SUFFIX), OFlags::RDONLY)? {
         apply_wal(&database, &backup_wal)?;
     }
     for file in files {
         let mut content = Vec::new();
-        archive.open(key, file)?.take(FILE_MAX).read_to_end(&mut content)?;
+        archive
+            .open(key, file)?
+            .take(FILE_MAX)
+            .read_to_end(&mut content)?;
         if apply_wal(&database, &content)? == 0 {
             return Err(io::Error::other(format!("{} is corrupt", file.name)));
         }
@@ -149,12 +196,29 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("8")).unwrap();
         let at = |second: u64| Timestamp(1_777_897_800_000 + second * 1000);
-        let name = |from, until| SqliteSegment { from: at(from), until: at(until) }.to_string();
+        let name = |from, until| {
+            SqliteSegment {
+                from: at(from),
+                until: at(until),
+            }
+            .to_string()
+        };
         for (from, until) in [(0, 7), (0, 14), (0, 21), (21, 28), (21, 35)] {
-            fs::write(dir.path().join(format!("8/{}{ENCRYPTED_SUFFIX}", name(from, until))), "").unwrap();
+            fs::write(
+                dir.path()
+                    .join(format!("8/{}{ENCRYPTED_SUFFIX}", name(from, until))),
+                "",
+            )
+            .unwrap();
         }
         let files = WalArchive::read(dir.path(), None).unwrap().files(8);
-        let read = |until| chain(&files, at(5), at(until)).files.iter().map(|file| file.name.clone()).collect::<Vec<_>>();
+        let read = |until| {
+            chain(&files, at(5), at(until))
+                .files
+                .iter()
+                .map(|file| file.name.clone())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(read(100), [name(0, 21), name(21, 35)]);
         assert_eq!(read(30), [name(0, 21), name(21, 28)]);
         assert_eq!(read(15), [name(0, 14)]);

@@ -32,28 +32,58 @@ pub fn serve(directory: &Path, mut from: impl Read, mut to: impl Write) -> io::R
             _ => Bytes::new(),
         };
         match handle_request(&storage, directory, request, content) {
-            Ok(content) => wire::send(&mut to, &StorageResponse::Done { length: content.len() as u64 }, &[content])?,
-            Err(error) => {
-                wire::send(&mut to, &StorageResponse::Failed { code: ErrorCode::from_error(&error), message: error.to_string() }, &[])?
-            }
+            Ok(content) => wire::send(
+                &mut to,
+                &StorageResponse::Done {
+                    length: content.len() as u64,
+                },
+                &[content],
+            )?,
+            Err(error) => wire::send(
+                &mut to,
+                &StorageResponse::Failed {
+                    code: ErrorCode::from_error(&error),
+                    message: error.to_string(),
+                },
+                &[],
+            )?,
         }
     }
     Ok(())
 }
 
 fn refuse<T>(reason: &str) -> io::Result<T> {
-    Err(io::Error::new(io::ErrorKind::PermissionDenied, reason.to_owned()))
+    Err(io::Error::new(
+        io::ErrorKind::PermissionDenied,
+        reason.to_owned(),
+    ))
 }
 
-fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequest, content: Bytes) -> io::Result<Bytes> {
+fn handle_request(
+    storage: &LocalStorage,
+    directory: &Path,
+    request: StorageRequest,
+    content: Bytes,
+) -> io::Result<Bytes> {
     match request {
         StorageRequest::Create => storage.create()?,
         StorageRequest::List { kind } => {
             let found = storage.list(kind)?;
-            return Ok(found.iter().flat_map(|(id, size)| wire::entry(id, *size)).collect());
+            return Ok(found
+                .iter()
+                .flat_map(|(id, size)| wire::entry(id, *size))
+                .collect());
         }
-        StorageRequest::Read { kind, id, range: None } => return storage.read(kind, &id),
-        StorageRequest::Read { kind, id, range: Some((offset, length)) } => {
+        StorageRequest::Read {
+            kind,
+            id,
+            range: None,
+        } => return storage.read(kind, &id),
+        StorageRequest::Read {
+            kind,
+            id,
+            range: Some((offset, length)),
+        } => {
             if length > wire::CONTENT_MAX {
                 return refuse("the read request is too large");
             }
@@ -61,30 +91,49 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
         }
         StorageRequest::Write { kind, id, .. } => {
             if kind != Kind::Config && id_of(&content) != id {
-                return refuse("the content does not match its hash: it was corrupted in transit or is not repository data");
+                return refuse(
+                    "the content does not match its hash: it was corrupted in transit or is not repository data",
+                );
             }
             match kind {
-                Kind::Lock if content.len() > LOCK_MAX => return refuse("the lock file is too large"),
+                Kind::Lock if content.len() > LOCK_MAX => {
+                    return refuse("the lock file is too large");
+                }
                 Kind::Lock => {} // always allowed, because pruning needs a lock
                 _ => check_free_space(directory, content.len() as u64)?,
             }
             match storage.write(kind, &id, vec![content.clone()]) {
                 // A client that lost the response retries.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists && storage.read(kind, &id)? == content => {}
+                Err(error)
+                    if error.kind() == io::ErrorKind::AlreadyExists
+                        && storage.read(kind, &id)? == content => {}
                 written => written?,
             }
         }
-        StorageRequest::Remove { kind: Kind::Lock, id } => storage.remove(Kind::Lock, &id)?,
-        StorageRequest::Remove { .. } => return refuse("the repository is append-only: only the node that hosts it can delete data"),
-        StorageRequest::ListWal { name } | StorageRequest::ReadWal { name, .. } | StorageRequest::WriteWal { name, .. }
+        StorageRequest::Remove {
+            kind: Kind::Lock,
+            id,
+        } => storage.remove(Kind::Lock, &id)?,
+        StorageRequest::Remove { .. } => {
+            return refuse(
+                "the repository is append-only: only the node that hosts it can delete data",
+            );
+        }
+        StorageRequest::ListWal { name }
+        | StorageRequest::ReadWal { name, .. }
+        | StorageRequest::WriteWal { name, .. }
             if !wal::is_valid_name(&name) =>
         {
             return refuse("invalid WAL archive name");
         }
-        StorageRequest::ReadWal { file, .. } | StorageRequest::WriteWal { file, .. } if !wal::is_valid_path(&file.path) => {
+        StorageRequest::ReadWal { file, .. } | StorageRequest::WriteWal { file, .. }
+            if !wal::is_valid_path(&file.path) =>
+        {
             return refuse("invalid WAL file path");
         }
-        StorageRequest::ListWal { name } => return Ok(codec::to_msgpack(&storage.list_wal(&name)?).into()),
+        StorageRequest::ListWal { name } => {
+            return Ok(codec::to_msgpack(&storage.list_wal(&name)?).into());
+        }
         StorageRequest::ReadWal { name, file } => return storage.read_wal(&name, &file),
         StorageRequest::WriteWal { name, file } => {
             check_free_space(directory, content.len() as u64)?;
@@ -100,7 +149,11 @@ fn check_free_space(directory: &Path, needed: u64) -> io::Result<()> {
     let total = disk.f_blocks * disk.f_frsize;
     let reserved = RESERVED_MAX.min(total / 50);
     if free < needed + reserved {
-        let message = format!("the disk is full: {} MiB free, {} MiB reserved for pruning old backups", free >> 20, reserved >> 20);
+        let message = format!(
+            "the disk is full: {} MiB free, {} MiB reserved for pruning old backups",
+            free >> 20,
+            reserved >> 20
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     Ok(())

@@ -31,12 +31,19 @@ pub struct LocalStorage {
 
 impl LocalStorage {
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        LocalStorage { root: root.into(), keeps_removed: false, writes: AtomicU64::new(0) }
+        LocalStorage {
+            root: root.into(),
+            keeps_removed: false,
+            writes: AtomicU64::new(0),
+        }
     }
 
     /// Opens a repository hosted for other nodes. Removed files stay in the trash for a while.
     pub fn with_trash(root: impl Into<PathBuf>) -> Self {
-        LocalStorage { keeps_removed: true, ..LocalStorage::new(root) }
+        LocalStorage {
+            keeps_removed: true,
+            ..LocalStorage::new(root)
+        }
     }
 
     fn path(&self, kind: Kind, id: &Id) -> PathBuf {
@@ -53,13 +60,22 @@ impl LocalStorage {
         if !self.keeps_removed {
             return fs::remove_file(path);
         }
-        let trash = self.root.join(TRASH_DIR).join(path.strip_prefix(&self.root).map_err(io::Error::other)?);
+        let trash = self
+            .root
+            .join(TRASH_DIR)
+            .join(path.strip_prefix(&self.root).map_err(io::Error::other)?);
         make_dir(trash.parent().unwrap_or(&self.root))?;
         fs::rename(path, trash)
     }
 
     fn create_in(&self, dir: &Path, kind: Kind, name: &Path) -> io::Result<File> {
-        let create = || OpenOptions::new().write(true).create_new(true).mode(0o600).open(name);
+        let create = || {
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(name)
+        };
         match create() {
             // restic creates all 256 directories up front. Here they are created on demand.
             Err(error) if error.kind() == io::ErrorKind::NotFound && kind == Kind::Pack => {
@@ -75,7 +91,10 @@ impl LocalStorage {
         let dir = path.parent().unwrap_or(&self.root);
         let number = self.writes.fetch_add(1, Ordering::Relaxed);
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let temp = dir.join(format!("{name}{TEMP_MARKER}{}-{number}", std::process::id()));
+        let temp = dir.join(format!(
+            "{name}{TEMP_MARKER}{}-{number}",
+            std::process::id()
+        ));
         let write = || {
             let mut file = self.create_in(dir, kind, &temp)?;
             for chunk in content {
@@ -91,7 +110,10 @@ impl LocalStorage {
         };
         match written {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match kind {
-                Kind::Config => Err(io::Error::new(io::ErrorKind::AlreadyExists, "a repository already exists")),
+                Kind::Config => Err(io::Error::new(
+                    io::ErrorKind::AlreadyExists,
+                    "a repository already exists",
+                )),
                 _ => Ok(()),
             },
             Err(error) => Err(error),
@@ -104,7 +126,12 @@ impl LocalStorage {
 pub(super) fn link_into_place(temp: &Path, path: &Path) -> io::Result<()> {
     match fs::hard_link(temp, path) {
         // Some file systems do not support hard links.
-        Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported
+            ) =>
+        {
             if path.try_exists()? {
                 Err(io::ErrorKind::AlreadyExists.into())
             } else {
@@ -124,7 +151,11 @@ fn purge_trash(trash: &Path, now: Timestamp) -> io::Result<()> {
     for entry in fs::read_dir(trash)? {
         let entry = entry?;
         let meta = entry.metadata()?;
-        let since = Timestamp(u64::try_from(meta.ctime()).unwrap_or(0).saturating_mul(1000));
+        let since = Timestamp(
+            u64::try_from(meta.ctime())
+                .unwrap_or(0)
+                .saturating_mul(1000),
+        );
         if meta.is_dir() {
             purge_trash(&entry.path(), now)?;
         } else if now.since(since) > TRASH_RETENTION {
@@ -144,7 +175,12 @@ fn with_path(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
 fn list_dir(dir: &Path, found: &mut Vec<(Id, u64)>) -> io::Result<()> {
     for entry in fs::read_dir(dir).map_err(with_path(dir))? {
         let entry = entry.map_err(with_path(dir))?;
-        let Some(id) = entry.file_name().to_str().filter(|name| name.len() == 64).and_then(|name| name.parse::<Id>().ok()) else {
+        let Some(id) = entry
+            .file_name()
+            .to_str()
+            .filter(|name| name.len() == 64)
+            .and_then(|name| name.parse::<Id>().ok())
+        else {
             continue;
         };
         match entry.metadata() {
@@ -183,7 +219,11 @@ impl Storage for LocalStorage {
                 let data = self.root.join("data");
                 for entry in fs::read_dir(&data).map_err(with_path(&data))? {
                     let entry = entry.map_err(with_path(&data))?;
-                    if entry.file_type().map_err(with_path(&entry.path()))?.is_dir() {
+                    if entry
+                        .file_type()
+                        .map_err(with_path(&entry.path()))?
+                        .is_dir()
+                    {
                         list_dir(&entry.path(), &mut found)?;
                     }
                 }
@@ -204,7 +244,10 @@ impl Storage for LocalStorage {
             let file = File::open(&path)?;
             // The length comes from an index, which may be damaged.
             if file.metadata()?.len() < offset.saturating_add(length as u64) {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated"));
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the file is truncated",
+                ));
             }
             let mut part = vec![0; length];
             file.read_exact_at(&mut part, offset)?;
@@ -215,13 +258,18 @@ impl Storage for LocalStorage {
 
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         let path = self.path(kind, id);
-        self.write_new(kind, &path, content).map_err(with_path(&path))
+        self.write_new(kind, &path, content)
+            .map_err(with_path(&path))
     }
 
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         let path = self.path(kind, id);
         // Data needs no trash: it is removed only after being unneeded for the same period.
-        let removed = if matches!(kind, Kind::Snapshot | Kind::Key) { self.remove_or_trash(&path) } else { fs::remove_file(&path) };
+        let removed = if matches!(kind, Kind::Snapshot | Kind::Key) {
+            self.remove_or_trash(&path)
+        } else {
+            fs::remove_file(&path)
+        };
         match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(with_path(&path)),
@@ -229,17 +277,32 @@ impl Storage for LocalStorage {
     }
 
     fn sweep(&self) -> io::Result<()> {
-        let now = Span::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let now = Span::from(
+            SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default(),
+        );
         let trash = self.root.join(TRASH_DIR);
         match purge_trash(&trash, Timestamp(now.0)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(with_path(&trash)(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(with_path(&trash)(error));
+            }
             _ => {}
         }
-        for archive_dir in fs::read_dir(self.root.join("wal")).into_iter().flatten().flatten() {
+        for archive_dir in fs::read_dir(self.root.join("wal"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let _ = wal_files::sweep(&archive_dir.path(), Timestamp(now.0)); // a failure must not stop the prune
         }
         let data = self.root.join("data");
-        let mut dirs = vec![self.root.clone(), self.root.join("index"), self.root.join("snapshots"), self.root.join("keys")];
+        let mut dirs = vec![
+            self.root.clone(),
+            self.root.join("index"),
+            self.root.join("snapshots"),
+            self.root.join("keys"),
+        ];
         for entry in fs::read_dir(&data).map_err(with_path(&data))? {
             dirs.push(entry.map_err(with_path(&data))?.path());
         }
@@ -255,7 +318,11 @@ impl Storage for LocalStorage {
     }
 
     fn min_retention(&self) -> Span {
-        if self.keeps_removed { TRASH_RETENTION } else { Span(0) }
+        if self.keeps_removed {
+            TRASH_RETENTION
+        } else {
+            Span(0)
+        }
     }
 
     fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {

@@ -46,7 +46,13 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds except locks.
-    pub const PERSISTENT: [Kind; 5] = [Kind::Config, Kind::Key, Kind::Snapshot, Kind::Index, Kind::Pack];
+    pub const PERSISTENT: [Kind; 5] = [
+        Kind::Config,
+        Kind::Key,
+        Kind::Snapshot,
+        Kind::Index,
+        Kind::Pack,
+    ];
 
     pub fn dir(self) -> &'static str {
         match self {
@@ -116,22 +122,34 @@ pub fn open(destination: &RepositoryStorage) -> io::Result<Arc<dyn Storage>> {
 }
 
 /// Like [`open`], but limits uploads to remote storage to `rate` bytes per second.
-pub fn open_throttled(destination: &RepositoryStorage, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
+pub fn open_throttled(
+    destination: &RepositoryStorage,
+    rate: Option<u64>,
+) -> io::Result<Arc<dyn Storage>> {
     let throttle = Throttle::new(rate);
     Ok(match destination {
         RepositoryStorage::Directory(path) => Arc::new(local::LocalStorage::new(path)),
         RepositoryStorage::Hosted(path) => Arc::new(local::LocalStorage::with_trash(path)),
         RepositoryStorage::S3(destination) => Arc::new(s3::S3Storage::new(destination, throttle)?),
-        RepositoryStorage::Node { name, socket } => Arc::new(node::NodeStorage::new(name, socket, throttle)),
+        RepositoryStorage::Node { name, socket } => {
+            Arc::new(node::NodeStorage::new(name, socket, throttle))
+        }
     })
 }
 
 /// Retry delays: exponential backoff with jitter.
 fn retry_delays() -> impl Iterator<Item = Duration> {
-    (0..MAX_ATTEMPTS - 1).map(|n| (BACKOFF_MIN * 2u32.pow(n)).min(BACKOFF_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
+    (0..MAX_ATTEMPTS - 1).map(|n| {
+        (BACKOFF_MIN * 2u32.pow(n))
+            .min(BACKOFF_MAX)
+            .mul_f64(rand::rng().random_range(0.7..1.3))
+    })
 }
 
 /// Converts a storage error to the failure that is reported to the requester.
 pub(crate) fn storage_failed(error: impl std::fmt::Display) -> BackupFailure {
-    BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"))
+    BackupFailure::new(
+        FailureKind::Storage,
+        format!("repository storage error: {error}"),
+    )
 }

@@ -60,7 +60,11 @@ impl NodeStorage {
         let dir = self.socket.parent().unwrap_or(Path::new("/"));
         let name = self.socket.file_name().unwrap_or_default();
         let dir = File::open(dir)?;
-        let mut stream = UnixStream::connect(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), name.to_string_lossy()))?;
+        let mut stream = UnixStream::connect(format!(
+            "/proc/self/fd/{}/{}",
+            dir.as_raw_fd(),
+            name.to_string_lossy()
+        ))?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let mut first = [0];
@@ -70,7 +74,14 @@ impl NodeStorage {
         }
         let mut reason = String::new();
         (&stream).take(REASON_MAX).read_to_string(&mut reason)?;
-        Err(io::Error::new(if first == [REFUSED] { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other }, reason))
+        Err(io::Error::new(
+            if first == [REFUSED] {
+                io::ErrorKind::PermissionDenied
+            } else {
+                io::ErrorKind::Other
+            },
+            reason,
+        ))
     }
 
     /// Sends a request on one connection. An outer error means that the connection broke and the outcome is unknown.
@@ -91,19 +102,26 @@ impl NodeStorage {
         }
         match wire::read_header::<StorageResponse>(stream)?.ok_or(io::ErrorKind::UnexpectedEof)? {
             StorageResponse::Done { length } => wire::read_content(stream, length).map(Ok),
-            StorageResponse::Failed { code, message } => Ok(Err(io::Error::new(code.kind(), message))),
+            StorageResponse::Failed { code, message } => {
+                Ok(Err(io::Error::new(code.kind(), message)))
+            }
         }
     }
 
     fn request(&self, storage_request: &StorageRequest, content: &[Bytes]) -> io::Result<Bytes> {
-        let mut connection = match self.connections.iter().find_map(|connection| connection.try_lock()) {
+        let mut connection = match self
+            .connections
+            .iter()
+            .find_map(|connection| connection.try_lock())
+        {
             Some(connection) => connection,
             None => self.connections[0].lock(),
         };
         let mut delays = retry_delays();
         loop {
             let is_new = connection.is_none();
-            let connection_error = match self.try_request(&mut connection, storage_request, content) {
+            let connection_error = match self.try_request(&mut connection, storage_request, content)
+            {
                 Ok(response) => {
                     self.is_unreachable.store(false, Ordering::Relaxed);
                     return response.map_err(|error| self.with_location(&error));
@@ -112,8 +130,8 @@ impl NodeStorage {
             };
             *connection = None;
             // A reused connection may have broken long ago, so its failure is always retried.
-            let is_final =
-                connection_error.kind() == io::ErrorKind::PermissionDenied || (is_new && self.is_unreachable.load(Ordering::Relaxed));
+            let is_final = connection_error.kind() == io::ErrorKind::PermissionDenied
+                || (is_new && self.is_unreachable.load(Ordering::Relaxed));
             match delays.next().filter(|_| !is_final) {
                 Some(delay) => std::thread::sleep(delay),
                 None => {
@@ -127,7 +145,10 @@ impl NodeStorage {
     fn removal_denied(&self) -> io::Result<()> {
         Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            format!("only {} can delete data from the repository that it hosts", self.location()),
+            format!(
+                "only {} can delete data from the repository that it hosts",
+                self.location()
+            ),
         ))
     }
 
@@ -147,26 +168,57 @@ impl Storage for NodeStorage {
 
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>> {
         let listing = self.request(&StorageRequest::List { kind }, &[])?;
-        wire::entries(&listing)
-            .ok_or_else(|| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "invalid response to a list request")))
+        wire::entries(&listing).ok_or_else(|| {
+            self.with_location(&io::Error::new(
+                io::ErrorKind::InvalidData,
+                "invalid response to a list request",
+            ))
+        })
     }
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
-        self.request(&StorageRequest::Read { kind, id: *id, range: None }, &[])
+        self.request(
+            &StorageRequest::Read {
+                kind,
+                id: *id,
+                range: None,
+            },
+            &[],
+        )
     }
 
     fn read_part(&self, kind: Kind, id: &Id, offset: u64, length: usize) -> io::Result<Bytes> {
-        let part = self.request(&StorageRequest::Read { kind, id: *id, range: Some((offset, length as u64)) }, &[])?;
-        if part.len() == length { Ok(part) } else { Err(self.with_location(&io::ErrorKind::UnexpectedEof.into())) }
+        let part = self.request(
+            &StorageRequest::Read {
+                kind,
+                id: *id,
+                range: Some((offset, length as u64)),
+            },
+            &[],
+        )?;
+        if part.len() == length {
+            Ok(part)
+        } else {
+            Err(self.with_location(&io::ErrorKind::UnexpectedEof.into()))
+        }
     }
 
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         let length = content.iter().map(|part| part.len() as u64).sum();
-        self.request(&StorageRequest::Write { kind, id: *id, length }, &content).map(drop)
+        self.request(
+            &StorageRequest::Write {
+                kind,
+                id: *id,
+                length,
+            },
+            &content,
+        )
+        .map(drop)
     }
 
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
-        self.request(&StorageRequest::Remove { kind, id: *id }, &[]).map(drop)
+        self.request(&StorageRequest::Remove { kind, id: *id }, &[])
+            .map(drop)
     }
 
     fn sweep(&self) -> io::Result<()> {
@@ -174,18 +226,43 @@ impl Storage for NodeStorage {
     }
 
     fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
-        let listing = self.request(&StorageRequest::ListWal { name: name.to_owned() }, &[])?;
-        codec::from_msgpack(&listing)
-            .map_err(|_| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "invalid response to a list request")))
+        let listing = self.request(
+            &StorageRequest::ListWal {
+                name: name.to_owned(),
+            },
+            &[],
+        )?;
+        codec::from_msgpack(&listing).map_err(|_| {
+            self.with_location(&io::Error::new(
+                io::ErrorKind::InvalidData,
+                "invalid response to a list request",
+            ))
+        })
     }
 
     fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
-        self.request(&StorageRequest::ReadWal { name: name.to_owned(), file: file.clone() }, &[])
+        self.request(
+            &StorageRequest::ReadWal {
+                name: name.to_owned(),
+                file: file.clone(),
+            },
+            &[],
+        )
     }
 
     fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {
-        let file = WalFile { size: content.len() as u64, ..file.clone() };
-        self.request(&StorageRequest::WriteWal { name: name.to_owned(), file }, &[content]).map(drop)
+        let file = WalFile {
+            size: content.len() as u64,
+            ..file.clone()
+        };
+        self.request(
+            &StorageRequest::WriteWal {
+                name: name.to_owned(),
+                file,
+            },
+            &[content],
+        )
+        .map(drop)
     }
 
     fn remove_wal(&self, _name: &str, _file: &WalFile) -> io::Result<()> {

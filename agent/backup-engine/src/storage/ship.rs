@@ -60,12 +60,23 @@ struct Shipper<'a> {
 
 impl<'a> Shipper<'a> {
     fn new(request: &'a WalShippingParams) -> Self {
-        Shipper { request, storage: None, skipped_paths: BTreeSet::new(), redundant: vec![], listing: None, next_listing: Duration::ZERO }
+        Shipper {
+            request,
+            storage: None,
+            skipped_paths: BTreeSet::new(),
+            redundant: vec![],
+            listing: None,
+            next_listing: Duration::ZERO,
+        }
     }
 
     /// Returns the destination's files if a listing has just finished. A large listing takes seconds, so it runs in the
     /// background while shipping continues. The first one is awaited, or every file would be shipped again.
-    fn poll_listing(&mut self, storage: &Arc<dyn Storage>, now: Duration) -> Option<io::Result<Vec<WalFile>>> {
+    fn poll_listing(
+        &mut self,
+        storage: &Arc<dyn Storage>,
+        now: Duration,
+    ) -> Option<io::Result<Vec<WalFile>>> {
         if self.listing.is_none() && now >= self.next_listing {
             let (tx, listing) = mpsc::channel();
             let storage = Arc::clone(storage);
@@ -77,33 +88,61 @@ impl<'a> Shipper<'a> {
         }
         let listing = self.listing.as_ref()?;
         let is_first = self.next_listing.is_zero();
-        let listed = if is_first { listing.recv().map_err(|_| TryRecvError::Disconnected) } else { listing.try_recv() };
+        let listed = if is_first {
+            listing.recv().map_err(|_| TryRecvError::Disconnected)
+        } else {
+            listing.try_recv()
+        };
         if matches!(listed, Err(TryRecvError::Empty)) {
             return None;
         }
         self.listing = None;
-        Some(listed.unwrap_or_else(|_| Err(io::Error::other("failed to list the files at the destination"))))
+        Some(listed.unwrap_or_else(|_| {
+            Err(io::Error::other(
+                "failed to list the files at the destination",
+            ))
+        }))
     }
 
     /// Ships new files, oldest first, so that an interruption leaves no gap at the destination.
     fn ship_new_files(&mut self, now: Duration) -> io::Result<()> {
-        let WalShippingParams { wal_dir: archive_dir, name, storage: destination, from: oldest_backup, rate } = self.request;
+        let WalShippingParams {
+            wal_dir: archive_dir,
+            name,
+            storage: destination,
+            from: oldest_backup,
+            rate,
+        } = self.request;
         let storage = match &self.storage {
             Some(storage) => Arc::clone(storage),
             None => Arc::clone(self.storage.insert(open_throttled(destination, *rate)?)),
         };
         // Writing to the mount point of an unmounted disk would fill the wrong disk.
-        if matches!(destination, RepositoryStorage::Directory(_) | RepositoryStorage::Hosted(_)) && storage.list(Kind::Config)?.is_empty() {
-            return Err(io::Error::other(format!("no repository found in {}; check that its disk is mounted", storage.location())));
+        if matches!(
+            destination,
+            RepositoryStorage::Directory(_) | RepositoryStorage::Hosted(_)
+        ) && storage.list(Kind::Config)?.is_empty()
+        {
+            return Err(io::Error::other(format!(
+                "no repository found in {}; check that its disk is mounted",
+                storage.location()
+            )));
         }
         if let Some(remote_files) = self.poll_listing(&storage, now) {
             // Files shipped since the listing began are shipped again, which is harmless.
             let remote_files = remote_files?;
             let local_files = list(archive_dir)?;
             let redundant_paths = redundant_files(&remote_files);
-            self.redundant = remote_files.iter().filter(|file| redundant_paths.contains(&file.path)).cloned().collect();
-            self.skipped_paths =
-                remote_files.into_iter().map(|file| file.path).chain(unneeded_files(&local_files, *oldest_backup)).collect();
+            self.redundant = remote_files
+                .iter()
+                .filter(|file| redundant_paths.contains(&file.path))
+                .cloned()
+                .collect();
+            self.skipped_paths = remote_files
+                .into_iter()
+                .map(|file| file.path)
+                .chain(unneeded_files(&local_files, *oldest_backup))
+                .collect();
             self.next_listing = now + LIST_INTERVAL;
         }
         for file in list_except(archive_dir, &self.skipped_paths)? {
@@ -114,9 +153,14 @@ impl<'a> Shipper<'a> {
             storage.write_wal(name, &file, content.into())?;
             self.skipped_paths.insert(file.path);
         }
-        let remaining = self.redundant.split_off(self.redundant.len().min(MAX_REMOVALS_PER_POLL));
+        let remaining = self
+            .redundant
+            .split_off(self.redundant.len().min(MAX_REMOVALS_PER_POLL));
         let to_remove = std::mem::replace(&mut self.redundant, remaining);
-        if to_remove.iter().any(|file| storage.remove_wal(name, file).is_err()) {
+        if to_remove
+            .iter()
+            .any(|file| storage.remove_wal(name, file).is_err())
+        {
             self.redundant.clear(); // some destinations forbid removal; a later prune deletes these files
         }
         Ok(())
@@ -136,7 +180,11 @@ fn last_modified(archive_dir: &Path) -> io::Result<SystemTime> {
 }
 
 /// Runs `work`, and calls `on_slow` meanwhile if it takes longer than `limit`.
-fn with_watchdog<T: Send>(limit: Duration, work: impl FnOnce() -> T + Send, on_slow: impl FnOnce()) -> T {
+fn with_watchdog<T: Send>(
+    limit: Duration,
+    work: impl FnOnce() -> T + Send,
+    on_slow: impl FnOnce(),
+) -> T {
     let (running, finished) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let worker = scope.spawn(move || {
@@ -146,13 +194,20 @@ fn with_watchdog<T: Send>(limit: Duration, work: impl FnOnce() -> T + Send, on_s
         if finished.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
             on_slow();
         }
-        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        worker
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
 /// Keeps the destination's copy of the archive complete until `stop` is set. Calls `report` with the first status and
 /// on every change.
-pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
+pub fn ship(
+    request: &WalShippingParams,
+    stop: &AtomicBool,
+    clock: &dyn Clock,
+    report: &mut dyn FnMut(Option<&UnarchivedChanges>),
+) {
     let mut shipper = Shipper::new(request);
     let mut complete_until = wall_time();
     let mut shipped_mtime = None;
@@ -165,16 +220,25 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
         let now = clock.now();
         // An idle database needs the listings too, because the destination may have lost files.
         let has_work = now >= shipper.next_listing
-            || archive_mtime.is_none_or(|at| shipped_mtime != archive_mtime || at + MTIME_GRANULARITY > SystemTime::now());
+            || archive_mtime.is_none_or(|at| {
+                shipped_mtime != archive_mtime || at + MTIME_GRANULARITY > SystemTime::now()
+            });
         let mut was_slow = false;
         let report_slow = || {
             was_slow = true;
             if reported != Some(Reported::Failing) {
                 reported = Some(Reported::Slow);
-                report(Some(&UnarchivedChanges { since: complete_until, why: "the destination is slow or not responding".into() }));
+                report(Some(&UnarchivedChanges {
+                    since: complete_until,
+                    why: "the destination is slow or not responding".into(),
+                }));
             }
         };
-        let shipped = if has_work { with_watchdog(SLOW_POLL, || shipper.ship_new_files(now), report_slow) } else { Ok(()) };
+        let shipped = if has_work {
+            with_watchdog(SLOW_POLL, || shipper.ship_new_files(now), report_slow)
+        } else {
+            Ok(())
+        };
         let unshipped = match shipped {
             Ok(()) => {
                 complete_until = poll_start;
@@ -183,11 +247,18 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
             }
             Err(error) => {
                 shipped_mtime = None;
-                Some(UnarchivedChanges { since: complete_until, why: format!("failed to ship the WAL to its destination: {error}") })
+                Some(UnarchivedChanges {
+                    since: complete_until,
+                    why: format!("failed to ship the WAL to its destination: {error}"),
+                })
             }
         };
         // Files have piled up during a slow poll, so only a quick one shows that the destination has caught up.
-        let status = if unshipped.is_some() { Reported::Failing } else { Reported::UpToDate };
+        let status = if unshipped.is_some() {
+            Reported::Failing
+        } else {
+            Reported::UpToDate
+        };
         if reported != Some(status) && !(was_slow && status == Reported::UpToDate) {
             reported = Some(status);
             report(unshipped.as_ref());
@@ -200,7 +271,11 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
         } else if clock.now() >= idle_deadline {
             shipper.storage = None;
         }
-        clock.sleep(if unshipped.is_some() { RETRY_DELAY } else { POLL_INTERVAL });
+        clock.sleep(if unshipped.is_some() {
+            RETRY_DELAY
+        } else {
+            POLL_INTERVAL
+        });
     }
 }
 
@@ -236,9 +311,17 @@ mod tests {
         let local = tempfile::tempdir().unwrap();
         let remote = tempfile::tempdir().unwrap();
         let hour = 3_600_000;
-        let file = |path: &str, at: u64| WalFile { at: Timestamp(at), path: path.to_owned(), size: 1 };
-        let files =
-            [file("7/00000002.history.zst.age", 1), file("7/1.zst.age", hour), file("7/2.zst.age", 9 * hour), file("restored-3", 2)];
+        let file = |path: &str, at: u64| WalFile {
+            at: Timestamp(at),
+            path: path.to_owned(),
+            size: 1,
+        };
+        let files = [
+            file("7/00000002.history.zst.age", 1),
+            file("7/1.zst.age", hour),
+            file("7/2.zst.age", 9 * hour),
+            file("restored-3", 2),
+        ];
         for file in &files {
             put(local.path(), file, b"x").unwrap();
         }
@@ -248,16 +331,26 @@ mod tests {
         let stop = AtomicBool::new(true);
         let storage = LocalStorage::new(remote.path());
         let mut reported = 0;
-        let mut ship =
-            || ship(&request, &stop, &FakeClock::new(|_| ()), &mut |unshipped| reported += 1 + usize::from(unshipped.is_some()) * 100);
+        let mut ship = || {
+            ship(&request, &stop, &FakeClock::new(|_| ()), &mut |unshipped| {
+                reported += 1 + usize::from(unshipped.is_some()) * 100
+            })
+        };
         ship();
         let shipped = storage.list_wal("db").unwrap();
-        assert_eq!(shipped, [files[0].clone(), files[3].clone(), files[2].clone()], "shipped files must keep their timestamps");
+        assert_eq!(
+            shipped,
+            [files[0].clone(), files[3].clone(), files[2].clone()],
+            "shipped files must keep their timestamps"
+        );
         assert_eq!(storage.read_wal("db", &shipped[2]).unwrap(), "x");
         ship();
         assert_eq!((storage.list_wal("db").unwrap().len(), reported), (3, 2));
         let conflicting = storage.write_wal("db", &files[0], bytes::Bytes::from_static(b"y"));
-        assert_eq!(conflicting.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            conflicting.unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
     }
 
     #[test]
@@ -267,29 +360,50 @@ mod tests {
         let request = shipping_request(local.path(), remote.path(), 0);
         let stop = AtomicBool::new(false);
         let storage = LocalStorage::new(remote.path());
-        let write = |n: u64| put(local.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
+        let write = |n: u64| {
+            put(
+                local.path(),
+                &WalFile {
+                    at: Timestamp(n),
+                    path: format!("7/{n}.zst.age"),
+                    size: 1,
+                },
+                b"x",
+            )
+            .unwrap()
+        };
         write(1);
         let blocked = remote.path().join("wal");
         fs::write(&blocked, "").unwrap(); // blocks the WAL directory
         let mut step_times = Vec::<Duration>::new();
         let mut reported = Vec::new();
-        let clock = FakeClock::new(|now| match (step_times.len(), storage.list_wal("db").map_or(0, |files| files.len())) {
-            (0, _) if now > Duration::from_secs(20) => {
-                fs::remove_file(&blocked).unwrap();
-                step_times.push(now);
+        let clock = FakeClock::new(|now| {
+            match (
+                step_times.len(),
+                storage.list_wal("db").map_or(0, |files| files.len()),
+            ) {
+                (0, _) if now > Duration::from_secs(20) => {
+                    fs::remove_file(&blocked).unwrap();
+                    step_times.push(now);
+                }
+                (1, 1) => {
+                    assert!(now - step_times[0] <= RETRY_DELAY + POLL_INTERVAL);
+                    write(2);
+                    step_times.push(now);
+                }
+                (2, 2) => {
+                    assert!(now - step_times[1] <= 2 * POLL_INTERVAL);
+                    stop.store(true, Ordering::Relaxed);
+                }
+                _ => assert!(
+                    now < Duration::from_secs(60),
+                    "the file was not shipped in time"
+                ),
             }
-            (1, 1) => {
-                assert!(now - step_times[0] <= RETRY_DELAY + POLL_INTERVAL);
-                write(2);
-                step_times.push(now);
-            }
-            (2, 2) => {
-                assert!(now - step_times[1] <= 2 * POLL_INTERVAL);
-                stop.store(true, Ordering::Relaxed);
-            }
-            _ => assert!(now < Duration::from_secs(60), "the file was not shipped in time"),
         });
-        ship(&request, &stop, &clock, &mut |unshipped| reported.push(unshipped.is_some()));
+        ship(&request, &stop, &clock, &mut |unshipped| {
+            reported.push(unshipped.is_some())
+        });
         assert_eq!(reported, [true, false]);
     }
 
@@ -299,9 +413,23 @@ mod tests {
         let remote = tempfile::tempdir().unwrap();
         let request = shipping_request(local.path(), remote.path(), 0);
         fs::remove_file(remote.path().join("config")).unwrap();
-        put(local.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
+        put(
+            local.path(),
+            &WalFile {
+                at: Timestamp(1),
+                path: "7/1.zst.age".into(),
+                size: 1,
+            },
+            b"x",
+        )
+        .unwrap();
         let mut why = String::new();
-        ship(&request, &AtomicBool::new(true), &FakeClock::new(|_| ()), &mut |unshipped| why.push_str(&unshipped.unwrap().why));
+        ship(
+            &request,
+            &AtomicBool::new(true),
+            &FakeClock::new(|_| ()),
+            &mut |unshipped| why.push_str(&unshipped.unwrap().why),
+        );
         assert!(why.contains("check that its disk is mounted"), "{why}");
         assert_eq!(fs::read_dir(remote.path()).unwrap().count(), 0);
     }
@@ -313,13 +441,18 @@ mod tests {
         let request = shipping_request(local.path(), remote.path(), 0);
         let stop = AtomicBool::new(false);
         let storage = LocalStorage::new(remote.path());
-        let file =
-            |name: &str, hour: u64| WalFile { at: Timestamp(hour * 3_600_000), path: format!("7/{name}{ENCRYPTED_SUFFIX}"), size: 1 };
+        let file = |name: &str, hour: u64| WalFile {
+            at: Timestamp(hour * 3_600_000),
+            path: format!("7/{name}{ENCRYPTED_SUFFIX}"),
+            size: 1,
+        };
         let segment = "000000010000000000000001";
         let parts = (0..12).map(|n| file(&format!("{segment}.more-{n}-1"), 1));
         let mut remaining = 0;
         for file in parts.chain([file(segment, 1), file("000000010000000000000002", 3)]) {
-            storage.write_wal("db", &file, bytes::Bytes::from_static(b"x")).unwrap();
+            storage
+                .write_wal("db", &file, bytes::Bytes::from_static(b"x"))
+                .unwrap();
             remaining += 1;
         }
         let clock = FakeClock::new(|now| {
@@ -332,7 +465,9 @@ mod tests {
             stop.store(remaining == 2, Ordering::Relaxed);
             fs::write(local.path().join(format!(".{}", now.as_secs())), "").unwrap(); // triggers the next poll
         });
-        ship(&request, &stop, &clock, &mut |unshipped| assert!(unshipped.is_none()));
+        ship(&request, &stop, &clock, &mut |unshipped| {
+            assert!(unshipped.is_none())
+        });
     }
 
     #[test]
@@ -349,8 +484,24 @@ mod tests {
                 let _ = unblocked.lock().recv(); // blocks until the sender is dropped
             }
         }));
-        let write = |n: u64| put(local.path(), &WalFile { at: Timestamp(n), path: format!("7/{n}.zst.age"), size: 1 }, b"x").unwrap();
-        let shipped_count = || LocalStorage::new(remote.path()).list_wal("db").unwrap().len();
+        let write = |n: u64| {
+            put(
+                local.path(),
+                &WalFile {
+                    at: Timestamp(n),
+                    path: format!("7/{n}.zst.age"),
+                    size: 1,
+                },
+                b"x",
+            )
+            .unwrap()
+        };
+        let shipped_count = || {
+            LocalStorage::new(remote.path())
+                .list_wal("db")
+                .unwrap()
+                .len()
+        };
         write(1);
         shipper.ship_new_files(Duration::ZERO).unwrap();
         write(2);
@@ -361,7 +512,10 @@ mod tests {
         drop(unblock);
         let deadline = Instant::now() + Duration::from_secs(60);
         while shipped_count() < 2 {
-            assert!(Instant::now() < deadline, "a file removed from the destination must be shipped again");
+            assert!(
+                Instant::now() < deadline,
+                "a file removed from the destination must be shipped again"
+            );
             shipper.ship_new_files(LIST_INTERVAL).unwrap();
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -373,9 +527,21 @@ mod tests {
         let remote = tempfile::tempdir().unwrap();
         let request = shipping_request(local.path(), remote.path(), 0);
         let stop = AtomicBool::new(false);
-        put(local.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
+        put(
+            local.path(),
+            &WalFile {
+                at: Timestamp(1),
+                path: "7/1.zst.age".into(),
+                size: 1,
+            },
+            b"x",
+        )
+        .unwrap();
         for dir in [local.path().to_owned(), local.path().join("7")] {
-            fs::File::open(dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            fs::File::open(dir)
+                .unwrap()
+                .set_modified(SystemTime::UNIX_EPOCH)
+                .unwrap();
         }
         let shipped = remote.path().join("wal/db/7/1.zst.age");
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -394,7 +560,21 @@ mod tests {
     #[test]
     fn slow_work_is_reported_before_it_ends() {
         let (unblock, unblocked) = mpsc::channel();
-        assert_eq!(with_watchdog(Duration::ZERO, move || unblocked.recv(), || unblock.send(7).unwrap()), Ok(7));
-        assert_eq!(with_watchdog(Duration::from_secs(3600), || 1, || panic!("quick work must not be reported")), 1);
+        assert_eq!(
+            with_watchdog(
+                Duration::ZERO,
+                move || unblocked.recv(),
+                || unblock.send(7).unwrap()
+            ),
+            Ok(7)
+        );
+        assert_eq!(
+            with_watchdog(
+                Duration::from_secs(3600),
+                || 1,
+                || panic!("quick work must not be reported")
+            ),
+            1
+        );
     }
 }

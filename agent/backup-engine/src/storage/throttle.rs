@@ -23,12 +23,19 @@ struct Rate {
 impl Throttle {
     /// Creates a throttle with a `limit` in bytes per second. `None` is unlimited.
     pub fn new(limit: Option<u64>) -> Self {
-        Throttle(limit.map(|rate| Arc::new(Rate { bytes_per_second: rate.max(1), next_send: Mutex::new(Instant::now()) })))
+        Throttle(limit.map(|rate| {
+            Arc::new(Rate {
+                bytes_per_second: rate.max(1),
+                next_send: Mutex::new(Instant::now()),
+            })
+        }))
     }
 
     /// Reserves `bytes` and returns how long to wait before sending them.
     pub fn reserve(&self, bytes: usize) -> Duration {
-        let Some(rate) = &self.0 else { return Duration::ZERO };
+        let Some(rate) = &self.0 else {
+            return Duration::ZERO;
+        };
         let mut next_send = rate.next_send.lock();
         let now = Instant::now();
         let send_at = (*next_send).max(now);
@@ -39,7 +46,9 @@ impl Throttle {
     /// Returns the lowest rate in bytes per second to expect for one of several concurrent uploads: 1/16 of the limit,
     /// and at most `unthrottled_min`. Used to compute request timeouts.
     pub fn min_rate(&self, unthrottled_min: u64) -> u64 {
-        self.0.as_ref().map_or(unthrottled_min, |rate| (rate.bytes_per_second / 16).clamp(1, unthrottled_min))
+        self.0.as_ref().map_or(unthrottled_min, |rate| {
+            (rate.bytes_per_second / 16).clamp(1, unthrottled_min)
+        })
     }
 }
 
@@ -47,7 +56,9 @@ impl Throttle {
 pub fn split_into_chunks(content: &[Bytes]) -> Vec<Bytes> {
     let split = |buffer: &Bytes| {
         let buffer = buffer.clone();
-        (0..buffer.len()).step_by(CHUNK_SIZE).map(move |offset| buffer.slice(offset..(offset + CHUNK_SIZE).min(buffer.len())))
+        (0..buffer.len())
+            .step_by(CHUNK_SIZE)
+            .map(move |offset| buffer.slice(offset..(offset + CHUNK_SIZE).min(buffer.len())))
     };
     content.iter().flat_map(split).collect()
 }
@@ -62,10 +73,17 @@ mod tests {
         assert_eq!(throttle.reserve(500_000), Duration::ZERO);
         let second = throttle.reserve(500_000);
         let third = throttle.clone().reserve(1);
-        assert!(second > Duration::from_millis(300) && second <= Duration::from_millis(500), "{second:?}");
+        assert!(
+            second > Duration::from_millis(300) && second <= Duration::from_millis(500),
+            "{second:?}"
+        );
         assert!(third > second);
         assert_eq!(Throttle::default().reserve(usize::MAX), Duration::ZERO);
-        let content = [Bytes::from(vec![1; CHUNK_SIZE + 1]), Bytes::new(), Bytes::from_static(b"x")];
+        let content = [
+            Bytes::from(vec![1; CHUNK_SIZE + 1]),
+            Bytes::new(),
+            Bytes::from_static(b"x"),
+        ];
         assert_eq!(split_into_chunks(&content).concat(), content.concat());
         assert_eq!(split_into_chunks(&content).len(), 3);
     }

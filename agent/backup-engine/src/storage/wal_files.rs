@@ -11,8 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::wal::{
-    ENCRYPTED_SUFFIX, RECIPIENT, RETENTION_MARGIN, SqliteSegment, UNFINISHED_INFIX, complete_file_name, is_kept_forever, is_mark,
-    is_valid_path,
+    ENCRYPTED_SUFFIX, RECIPIENT, RETENTION_MARGIN, SqliteSegment, UNFINISHED_INFIX,
+    complete_file_name, is_kept_forever, is_mark, is_valid_path,
 };
 
 use super::local::link_into_place;
@@ -27,7 +27,10 @@ const READ_GRACE: Span = Span::secs(3600);
 const TEMP_FILE_TTL: Span = Span::secs(3600);
 
 fn modified_at(meta: &fs::Metadata) -> io::Result<Timestamp> {
-    let modified = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let modified = meta
+        .modified()?
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     Ok(Timestamp(u64::try_from(modified.as_millis()).unwrap_or(0)))
 }
 
@@ -50,7 +53,11 @@ pub(super) fn list_except(dir: &Path, skipped: &BTreeSet<String>) -> io::Result<
         let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
         if is_valid_path(&path) && path != RECIPIENT && !skipped.contains(&path) {
             match entry.metadata() {
-                Ok(meta) => found.push(WalFile { at: modified_at(&meta)?, path, size: meta.len() }),
+                Ok(meta) => found.push(WalFile {
+                    at: modified_at(&meta)?,
+                    path,
+                    size: meta.len(),
+                }),
                 // Old files may be removed during the listing.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
@@ -83,10 +90,21 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
     let path = dir.join(&file.path);
     let parent_dir = path.parent().unwrap_or(dir);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temp_path = parent_dir.join(format!(".{name}.{}-{}", std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed)));
-    DirBuilder::new().recursive(true).mode(0o700).create(parent_dir)?;
+    let temp_path = parent_dir.join(format!(
+        ".{name}.{}-{}",
+        std::process::id(),
+        WRITES.fetch_add(1, Ordering::Relaxed)
+    ));
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(parent_dir)?;
     let write = || {
-        let mut temp_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+        let mut temp_file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&temp_path)?;
         temp_file.write_all(content)?;
         temp_file.set_modified(UNIX_EPOCH + Duration::from_millis(file.at.0))?;
         temp_file.sync_all()?;
@@ -97,7 +115,14 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
     match written {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let same = fs::read(&path)? == content;
-            if same { Ok(()) } else { Err(io::Error::new(error.kind(), format!("{} already exists with different content", file.path))) }
+            if same {
+                Ok(())
+            } else {
+                Err(io::Error::new(
+                    error.kind(),
+                    format!("{} already exists with different content", file.path),
+                ))
+            }
         }
         written => written.and_then(|()| File::open(parent_dir)?.sync_all()),
     }
@@ -108,14 +133,24 @@ fn permanent_files(files: &[WalFile]) -> BTreeSet<String> {
     let paths = || files.iter().map(|file| file.path.as_str());
     // Markers are named by time, so the last one is the newest.
     let marks: BTreeSet<&str> = paths().filter(|path| is_mark(path)).collect();
-    let newest: BTreeMap<_, _> = marks.iter().map(|path| (path.split_once('/').map(|(system, _)| system), *path)).collect();
-    paths().filter(|path| is_kept_forever(path)).chain(newest.into_values()).map(str::to_owned).collect()
+    let newest: BTreeMap<_, _> = marks
+        .iter()
+        .map(|path| (path.split_once('/').map(|(system, _)| system), *path))
+        .collect();
+    paths()
+        .filter(|path| is_kept_forever(path))
+        .chain(newest.into_values())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Parses the database ID and time range from the path of an SQLite change file.
 fn parse_sqlite_path(path: &str) -> Option<(&str, SqliteSegment)> {
     let (system, name) = path.split_once('/')?;
-    Some((system, SqliteSegment::parse(name.strip_suffix(ENCRYPTED_SUFFIX)?)?))
+    Some((
+        system,
+        SqliteSegment::parse(name.strip_suffix(ENCRYPTED_SUFFIX)?)?,
+    ))
 }
 
 /// Returns the files whose contents are also in other files: parts of a segment that is now complete or was captured
@@ -124,7 +159,9 @@ fn parse_sqlite_path(path: &str) -> Option<(&str, SqliteSegment)> {
 pub(super) fn redundant_files(files: &[WalFile]) -> BTreeSet<String> {
     let mut ranges = Vec::new();
     for file in files {
-        if let Some((system, SqliteSegment { from, until })) = parse_sqlite_path(&file.path).filter(|(_, segment)| !segment.is_mark()) {
+        if let Some((system, SqliteSegment { from, until })) =
+            parse_sqlite_path(&file.path).filter(|(_, segment)| !segment.is_mark())
+        {
             ranges.push((system, from, Reverse(until), file));
         }
     }
@@ -141,7 +178,10 @@ pub(super) fn redundant_files(files: &[WalFile]) -> BTreeSet<String> {
     }
     let existing_paths: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
     let mut recaptured_at = BTreeMap::<&str, Timestamp>::new();
-    for file in files.iter().filter(|file| file.path.ends_with(ENCRYPTED_SUFFIX)) {
+    for file in files
+        .iter()
+        .filter(|file| file.path.ends_with(ENCRYPTED_SUFFIX))
+    {
         if let Some((segment_name, _)) = file.path.split_once(UNFINISHED_INFIX) {
             let last = recaptured_at.entry(segment_name).or_default();
             *last = file.at.max(*last);
@@ -149,29 +189,52 @@ pub(super) fn redundant_files(files: &[WalFile]) -> BTreeSet<String> {
     }
     let is_superseded = |file: &WalFile, segment_name: &str| {
         existing_paths.contains(format!("{segment_name}{ENCRYPTED_SUFFIX}").as_str())
-            || recaptured_at.get(segment_name).is_some_and(|since| file.at < *since)
+            || recaptured_at
+                .get(segment_name)
+                .is_some_and(|since| file.at < *since)
     };
-    let is_redundant_part = |file: &&WalFile| complete_file_name(&file.path).is_some_and(|segment_name| is_superseded(file, segment_name));
+    let is_redundant_part = |file: &&WalFile| {
+        complete_file_name(&file.path).is_some_and(|segment_name| is_superseded(file, segment_name))
+    };
     let newest = files.iter().map(|file| file.at).max().unwrap_or_default();
-    let candidates = contained.into_iter().chain(files.iter().filter(is_redundant_part));
-    candidates.filter(|file| file.at + READ_GRACE < newest).map(|file| file.path.clone()).collect()
+    let candidates = contained
+        .into_iter()
+        .chain(files.iter().filter(is_redundant_part));
+    candidates
+        .filter(|file| file.at + READ_GRACE < newest)
+        .map(|file| file.path.clone())
+        .collect()
 }
 
 /// Returns the files that backups from `oldest` onwards do not need. `files` must be sorted oldest first.
 pub(super) fn unneeded_files(files: &[WalFile], oldest: Timestamp) -> BTreeSet<String> {
     let permanent = permanent_files(files);
     // A quiet server writes one segment for days, and its last part is useless without the first.
-    let last_part_times: BTreeMap<&str, Timestamp> =
-        files.iter().filter_map(|file| Some((complete_file_name(&file.path)?, file.at))).collect();
+    let last_part_times: BTreeMap<&str, Timestamp> = files
+        .iter()
+        .filter_map(|file| Some((complete_file_name(&file.path)?, file.at)))
+        .collect();
     let effective_time = |file: &WalFile| {
-        complete_file_name(&file.path).and_then(|segment_name| last_part_times.get(segment_name).copied()).unwrap_or(file.at)
+        complete_file_name(&file.path)
+            .and_then(|segment_name| last_part_times.get(segment_name).copied())
+            .unwrap_or(file.at)
     };
-    let old = files.iter().filter(|file| effective_time(file) + RETENTION_MARGIN < oldest && !permanent.contains(&file.path));
-    old.map(|file| file.path.clone()).chain(redundant_files(files)).collect()
+    let old = files.iter().filter(|file| {
+        effective_time(file) + RETENTION_MARGIN < oldest && !permanent.contains(&file.path)
+    });
+    old.map(|file| file.path.clone())
+        .chain(redundant_files(files))
+        .collect()
 }
 
 /// Copies the WAL files that backups from `oldest` onwards need and that `to` lacks.
-pub(crate) fn copy(from: &dyn Storage, to: &dyn Storage, name: &str, oldest: Timestamp, cancelled: &AtomicBool) -> io::Result<()> {
+pub(crate) fn copy(
+    from: &dyn Storage,
+    to: &dyn Storage,
+    name: &str,
+    oldest: Timestamp,
+    cancelled: &AtomicBool,
+) -> io::Result<()> {
     let files = from.list_wal(name)?;
     if files.is_empty() {
         return Ok(()); // most workloads have no WAL archive
@@ -194,7 +257,10 @@ pub(crate) fn copy(from: &dyn Storage, to: &dyn Storage, name: &str, oldest: Tim
 pub(crate) fn trim(storage: &dyn Storage, name: &str, oldest: Timestamp) -> io::Result<()> {
     let files = storage.list_wal(name)?;
     let unneeded = unneeded_files(&files, oldest);
-    files.iter().filter(|file| unneeded.contains(&file.path)).try_for_each(|file| storage.remove_wal(name, file))
+    files
+        .iter()
+        .filter(|file| unneeded.contains(&file.path))
+        .try_for_each(|file| storage.remove_wal(name, file))
 }
 
 /// Like `trim`, for a local directory. Also removes abandoned temporary files.
@@ -203,10 +269,12 @@ pub(crate) fn trim(storage: &dyn Storage, name: &str, oldest: Timestamp) -> io::
 /// Fails if the files cannot be listed or removed.
 pub fn trim_dir(dir: &Path, oldest: Timestamp) -> io::Result<()> {
     let _ = sweep(dir, wall_time()); // retried next time
-    unneeded_files(&list(dir)?, oldest).iter().try_for_each(|path| match fs::remove_file(dir.join(path)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()), // another process may have removed it
-    })
+    unneeded_files(&list(dir)?, oldest)
+        .iter()
+        .try_for_each(|path| match fs::remove_file(dir.join(path)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()), // another process may have removed it
+        })
 }
 
 /// Removes temporary files left by dead writers. In a database's directory, only these start with a dot.
@@ -219,8 +287,16 @@ pub(super) fn sweep(dir: &Path, now: Timestamp) -> io::Result<()> {
         for file in fs::read_dir(system.path())? {
             let file = file?;
             // Use ctime, because mtime is set to the content's time. A file that is gone has received its final name.
-            let changed = file.metadata().map(|meta| Timestamp(u64::try_from(meta.ctime()).unwrap_or(0).saturating_mul(1000)));
-            if file.file_name().as_encoded_bytes().starts_with(b".") && changed.is_ok_and(|at| now.since(at) > TEMP_FILE_TTL) {
+            let changed = file.metadata().map(|meta| {
+                Timestamp(
+                    u64::try_from(meta.ctime())
+                        .unwrap_or(0)
+                        .saturating_mul(1000),
+                )
+            });
+            if file.file_name().as_encoded_bytes().starts_with(b".")
+                && changed.is_ok_and(|at| now.since(at) > TEMP_FILE_TTL)
+            {
                 fs::remove_file(file.path())?;
             }
         }
@@ -240,27 +316,73 @@ mod tests {
     fn redundant_files_are_removed_after_the_grace_period() {
         let minute = 60_000;
         let at = |from: u64, until: u64| {
-            let segment = SqliteSegment { from: Timestamp(1_777_897_800_000 + from), until: Timestamp(1_777_897_800_000 + until) };
-            WalFile { at: segment.until, path: format!("8/{segment}{ENCRYPTED_SUFFIX}"), size: 1 }
+            let segment = SqliteSegment {
+                from: Timestamp(1_777_897_800_000 + from),
+                until: Timestamp(1_777_897_800_000 + until),
+            };
+            WalFile {
+                at: segment.until,
+                path: format!("8/{segment}{ENCRYPTED_SUFFIX}"),
+                size: 1,
+            }
         };
         let segment_name = "7/000000010000000000000001";
         let incomplete_segment = "7/000000010000000000000002";
-        let mut files = vec![at(0, 0), at(0, 7), at(0, 14), at(0, 21), at(21, 28), at(10, 30), at(30, 37)];
+        let mut files = vec![
+            at(0, 0),
+            at(0, 7),
+            at(0, 14),
+            at(0, 21),
+            at(21, 28),
+            at(10, 30),
+            at(30, 37),
+        ];
         for (path, minutes) in [
-            (format!("{segment_name}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 0),
+            (
+                format!("{segment_name}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"),
+                0,
+            ),
             (format!("{segment_name}.unfinished-1777897800250.sha256"), 0),
-            (format!("{segment_name}.more-1777897807250-3{ENCRYPTED_SUFFIX}"), 50),
+            (
+                format!("{segment_name}.more-1777897807250-3{ENCRYPTED_SUFFIX}"),
+                50,
+            ),
             (format!("{segment_name}{ENCRYPTED_SUFFIX}"), 1),
-            (format!("{incomplete_segment}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"), 2),
-            (format!("{incomplete_segment}.more-1777897807250-3{ENCRYPTED_SUFFIX}"), 65),
+            (
+                format!("{incomplete_segment}.unfinished-1777897800250{ENCRYPTED_SUFFIX}"),
+                2,
+            ),
+            (
+                format!("{incomplete_segment}.more-1777897807250-3{ENCRYPTED_SUFFIX}"),
+                65,
+            ),
         ] {
-            files.push(WalFile { at: Timestamp(1_777_897_800_000 + minutes * minute), path, size: 1 });
+            files.push(WalFile {
+                at: Timestamp(1_777_897_800_000 + minutes * minute),
+                path,
+                size: 1,
+            });
         }
-        let paths = |which: &[usize]| which.iter().map(|n| files[*n].path.clone()).collect::<BTreeSet<_>>();
-        assert_eq!(redundant_files(&files), paths(&[1, 2, 4, 7, 8]), "the tenth file is still within the grace period");
-        assert_eq!(redundant_files(&files[..7]), BTreeSet::new(), "all files are still within the grace period");
+        let paths = |which: &[usize]| {
+            which
+                .iter()
+                .map(|n| files[*n].path.clone())
+                .collect::<BTreeSet<_>>()
+        };
+        assert_eq!(
+            redundant_files(&files),
+            paths(&[1, 2, 4, 7, 8]),
+            "the tenth file is still within the grace period"
+        );
+        assert_eq!(
+            redundant_files(&files[..7]),
+            BTreeSet::new(),
+            "all files are still within the grace period"
+        );
         let dir = tempfile::tempdir().unwrap();
-        files.iter().for_each(|file| put(dir.path(), file, b"x").unwrap());
+        files
+            .iter()
+            .for_each(|file| put(dir.path(), file, b"x").unwrap());
         trim_dir(dir.path(), Timestamp(0)).unwrap();
         assert_eq!(list(dir.path()).unwrap().len(), files.len() - 5);
     }
@@ -269,7 +391,11 @@ mod tests {
     fn parts_of_a_recaptured_segment_are_removed_after_the_grace_period() {
         let part = |name: &str, minute: u64| {
             let path = format!("7/000000010000000000000001.{name}");
-            WalFile { at: Timestamp(minute * 60_000), path, size: 1 }
+            WalFile {
+                at: Timestamp(minute * 60_000),
+                path,
+                size: 1,
+            }
         };
         let files = [
             part("unfinished-1.sha256", 1),
@@ -279,8 +405,18 @@ mod tests {
             part("more-11-4.zst.age", 11),
             part("unfinished-75.sha256", 75), // its data file was never written
         ];
-        assert_eq!(redundant_files(&files), files[..3].iter().map(|file| file.path.clone()).collect::<BTreeSet<_>>());
-        assert_eq!(redundant_files(&files[..5]), BTreeSet::new(), "all files are still within the grace period");
+        assert_eq!(
+            redundant_files(&files),
+            files[..3]
+                .iter()
+                .map(|file| file.path.clone())
+                .collect::<BTreeSet<_>>()
+        );
+        assert_eq!(
+            redundant_files(&files[..5]),
+            BTreeSet::new(),
+            "all files are still within the grace period"
+        );
     }
 
     #[test]
@@ -291,8 +427,15 @@ mod tests {
             path: format!("7/00000001000000000000000{name}{ENCRYPTED_SUFFIX}"),
             size: 1,
         };
-        let files = [part("1.unfinished-1", 1), part("2.unfinished-1", 2), part("2.more-2-1", 90)];
-        assert_eq!(unneeded_files(&files, Timestamp(80 * hour)), BTreeSet::from([files[0].path.clone()]));
+        let files = [
+            part("1.unfinished-1", 1),
+            part("2.unfinished-1", 2),
+            part("2.more-2-1", 90),
+        ];
+        assert_eq!(
+            unneeded_files(&files, Timestamp(80 * hour)),
+            BTreeSet::from([files[0].path.clone()])
+        );
         assert_eq!(unneeded_files(&files, Timestamp(100 * hour)).len(), 3);
     }
 
@@ -301,14 +444,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("7");
         fs::create_dir(&database).unwrap();
-        for file in [database.join(".2.zst.age.77-1"), database.join("1.zst.age"), dir.path().join(".followed")] {
+        for file in [
+            database.join(".2.zst.age.77-1"),
+            database.join("1.zst.age"),
+            dir.path().join(".followed"),
+        ] {
             fs::write(file, "x").unwrap();
         }
         let count_after_sweep = |at: Timestamp| {
             sweep(dir.path(), at).unwrap();
             fs::read_dir(&database).unwrap().count()
         };
-        assert_eq!((count_after_sweep(wall_time()), count_after_sweep(wall_time() + Span::secs(2 * 3600))), (2, 1));
+        assert_eq!(
+            (
+                count_after_sweep(wall_time()),
+                count_after_sweep(wall_time() + Span::secs(2 * 3600))
+            ),
+            (2, 1)
+        );
         assert!(dir.path().join(".followed").exists());
     }
 
@@ -319,30 +472,63 @@ mod tests {
         let from = LocalStorage::new(local.path());
         let to = LocalStorage::new(remote.path());
         let hour = 3_600_000;
-        let files = [("7/00000002.history.zst.age", 1), ("7/1.zst.age", hour), ("7/2.zst.age", 9 * hour)].map(|(path, at)| {
-            let file = WalFile { at: Timestamp(at), path: path.to_owned(), size: 1 };
-            from.write_wal("db", &file, Bytes::from_static(b"x")).unwrap();
+        let files = [
+            ("7/00000002.history.zst.age", 1),
+            ("7/1.zst.age", hour),
+            ("7/2.zst.age", 9 * hour),
+        ]
+        .map(|(path, at)| {
+            let file = WalFile {
+                at: Timestamp(at),
+                path: path.to_owned(),
+                size: 1,
+            };
+            from.write_wal("db", &file, Bytes::from_static(b"x"))
+                .unwrap();
             file
         });
-        let copy = |oldest: u64, cancelled| copy(&from, &to, "db", Timestamp(oldest), &AtomicBool::new(cancelled));
+        let copy = |oldest: u64, cancelled| {
+            copy(
+                &from,
+                &to,
+                "db",
+                Timestamp(oldest),
+                &AtomicBool::new(cancelled),
+            )
+        };
         for _ in 0..2 {
             copy(8 * hour, false).unwrap();
-            assert_eq!(to.list_wal("db").unwrap(), [files[0].clone(), files[2].clone()]);
+            assert_eq!(
+                to.list_wal("db").unwrap(),
+                [files[0].clone(), files[2].clone()]
+            );
         }
-        assert_eq!(copy(0, true).unwrap_err().kind(), io::ErrorKind::Interrupted);
+        assert_eq!(
+            copy(0, true).unwrap_err().kind(),
+            io::ErrorKind::Interrupted
+        );
     }
 
     #[test]
     fn hosted_storage_moves_trimmed_wal_to_the_trash() {
         let dir = tempfile::tempdir().unwrap();
         let storage = LocalStorage::with_trash(dir.path());
-        let file = WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 };
-        storage.write_wal("db", &file, Bytes::from_static(b"x")).unwrap();
+        let file = WalFile {
+            at: Timestamp(1),
+            path: "7/1.zst.age".into(),
+            size: 1,
+        };
+        storage
+            .write_wal("db", &file, Bytes::from_static(b"x"))
+            .unwrap();
         trim(&storage, "db", Timestamp(7_200_000)).unwrap();
         assert_eq!(storage.list_wal("db").unwrap(), []);
         storage.remove_wal("db", &file).unwrap(); // already removed
         storage.create().unwrap();
         storage.sweep().unwrap();
-        assert_eq!(fs::read(dir.path().join("removed/wal/db/7/1.zst.age")).unwrap(), b"x");
+        assert_eq!(
+            fs::read(dir.path().join("removed/wal/db/7/1.zst.age")).unwrap(),
+            b"x"
+        );
     }
 }

@@ -116,12 +116,20 @@ pub fn entries(listing: &[u8]) -> Option<Vec<(Id, u64)>> {
         let id: Id = std::str::from_utf8(id).ok()?.parse().ok()?;
         Some((id, u64::from_le_bytes(size.try_into().ok()?)))
     };
-    entries.iter().map(read).collect::<Option<Vec<_>>>().filter(|_| rest.is_empty())
+    entries
+        .iter()
+        .map(read)
+        .collect::<Option<Vec<_>>>()
+        .filter(|_| rest.is_empty())
 }
 
 pub fn send(to: &mut impl Write, header: &impl Serialize, content: &[Bytes]) -> io::Result<()> {
     let header = codec::to_msgpack(header);
-    to.write_all(&u32::try_from(header.len()).map_err(io::Error::other)?.to_le_bytes())?;
+    to.write_all(
+        &u32::try_from(header.len())
+            .map_err(io::Error::other)?
+            .to_le_bytes(),
+    )?;
     to.write_all(&header)?;
     for part in content {
         to.write_all(part)?;
@@ -138,19 +146,31 @@ pub fn read_header<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Opti
     }
     let length = u32::from_le_bytes(length) as usize;
     if length > HEADER_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a header of {length} bytes is too long")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("a header of {length} bytes is too long"),
+        ));
     }
     let mut header = vec![0; length];
     from.read_exact(&mut header)?;
-    codec::from_msgpack(&header).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+    codec::from_msgpack(&header)
+        .map(Some)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
 }
 
 /// Reads `length` bytes. Memory is allocated as they arrive, not for the announced length.
 pub fn read_content(from: &mut impl Read, length: u64) -> io::Result<Bytes> {
     if length > CONTENT_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("content of {length} bytes exceeds the limit of {CONTENT_MAX}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("content of {length} bytes exceeds the limit of {CONTENT_MAX}"),
+        ));
     }
     let mut content = Vec::new();
     from.take(length).read_to_end(&mut content)?;
-    if content.len() as u64 == length { Ok(content.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if content.len() as u64 == length {
+        Ok(content.into())
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
 }

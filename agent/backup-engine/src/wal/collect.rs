@@ -14,7 +14,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use optimus_common::backup::CollectWalParams;
 use optimus_common::time::{Span, Timestamp};
-use optimus_common::wal::{ENCRYPTED_SUFFIX, FILE_MAX, RETENTION_MARGIN, UNFINISHED_INFIX, complete_file_name, is_valid_name};
+use optimus_common::wal::{
+    ENCRYPTED_SUFFIX, FILE_MAX, RETENTION_MARGIN, UNFINISHED_INFIX, complete_file_name,
+    is_valid_name,
+};
 use rustix::fs::OFlags;
 use sha2::{Digest as _, Sha256};
 
@@ -30,13 +33,15 @@ use crate::storage::{WalFile, wal_files};
 /// Fails if a file cannot be archived. That file and all later ones stay in place.
 pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
     let recipient = recipient(&request.wal_dir)?;
-    let mut archived = request.inbox.as_ref().map_or(Ok(0), |inbox| drain_inbox(request, inbox, recipient.as_deref()))?;
+    let mut archived = request.inbox.as_ref().map_or(Ok(0), |inbox| {
+        drain_inbox(request, inbox, recipient.as_deref())
+    })?;
     for volume in request.volumes.iter().filter(|volume| volume.is_dir()) {
         for data in find_data_dirs(volume, 0)? {
             let relative_path = data.strip_prefix(volume).map_err(io::Error::other)?;
-            archived += recipient
-                .as_deref()
-                .map_or(Ok(0), |recipient| collect_from_data_dir(request, recipient, &SourceRoot::new(volume)?, relative_path))?;
+            archived += recipient.as_deref().map_or(Ok(0), |recipient| {
+                collect_from_data_dir(request, recipient, &SourceRoot::new(volume)?, relative_path)
+            })?;
         }
     }
     if let Some(before) = request.clear_before {
@@ -46,13 +51,25 @@ pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
 }
 
 /// Archives the files in a server's data directory that it has not archived itself.
-fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &SourceRoot, data: &Path) -> io::Result<u64> {
+fn collect_from_data_dir(
+    request: &CollectWalParams,
+    recipient: &str,
+    root: &SourceRoot,
+    data: &Path,
+) -> io::Result<u64> {
     let dir = data.join("pg_wal");
     let mut archived = 0;
     let mut ready = Vec::new();
-    for entry in fs::read_dir(fd_path(&root.open(&dir.join("archive_status"), OFlags::RDONLY | OFlags::DIRECTORY)?))? {
+    for entry in fs::read_dir(fd_path(&root.open(
+        &dir.join("archive_status"),
+        OFlags::RDONLY | OFlags::DIRECTORY,
+    )?))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        ready.extend(name.strip_suffix(".ready").filter(|name| is_valid_name(name) && !name.ends_with(".partial")).map(str::to_owned));
+        ready.extend(
+            name.strip_suffix(".ready")
+                .filter(|name| is_valid_name(name) && !name.ends_with(".partial"))
+                .map(str::to_owned),
+        );
     }
     ready.sort(); // oldest first, so that an interruption leaves no gap
     let system = system_identifier(&read_file(root, &data.join(CONTROL))?).unwrap_or(0);
@@ -69,12 +86,23 @@ fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &Sou
         }
     }
     let now = time(SystemTime::now());
-    if let Some(newest) =
-        current_segment(root, data)?.filter(|name| !request.wal_dir.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists())
-    {
+    if let Some(newest) = current_segment(root, data)?.filter(|name| {
+        !request
+            .wal_dir
+            .join(format!("{system}/{name}{ENCRYPTED_SUFFIX}"))
+            .exists()
+    }) {
         let file = root.open(&dir.join(&newest), OFlags::RDONLY | OFlags::NONBLOCK)?;
-        let at = now.max(last_part_time(&request.wal_dir, &format!("{system}/{newest}"))? + Span(1));
-        archive_file(request, recipient, &format!("{newest}{UNFINISHED_INFIX}{:013}", at.0), file, system, at)?;
+        let at =
+            now.max(last_part_time(&request.wal_dir, &format!("{system}/{newest}"))? + Span(1));
+        archive_file(
+            request,
+            recipient,
+            &format!("{newest}{UNFINISHED_INFIX}{:013}", at.0),
+            file,
+            system,
+            at,
+        )?;
         archived += 1;
     }
     Ok(archived)
@@ -99,14 +127,25 @@ pub(super) fn current_segment(root: &SourceRoot, data: &Path) -> io::Result<Opti
     }
     let dir = data.join("pg_wal");
     let mut newest = None;
-    for entry in fs::read_dir(fd_path(&root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY)?))? {
+    for entry in fs::read_dir(fd_path(
+        &root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY)?,
+    ))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let mut head = [0; SEGMENT_HEADER_LEN];
-        let file = if name.len() == 24 { root.open(&dir.join(&name), OFlags::RDONLY | OFlags::NONBLOCK) } else { continue };
-        if file.and_then(|mut file| file.read_exact(&mut head)).is_err() {
+        let file = if name.len() == 24 {
+            root.open(&dir.join(&name), OFlags::RDONLY | OFlags::NONBLOCK)
+        } else {
+            continue;
+        };
+        if file
+            .and_then(|mut file| file.read_exact(&mut head))
+            .is_err()
+        {
             continue; // removed, or not a segment
         }
-        if let Some(segment) = SegmentHeader::read(&head).and_then(|head| Segment::parse_if_written(&name, head)) {
+        if let Some(segment) =
+            SegmentHeader::read(&head).and_then(|head| Segment::parse_if_written(&name, head))
+        {
             newest = newest.max(Some((segment, name)));
         }
     }
@@ -115,15 +154,28 @@ pub(super) fn current_segment(root: &SourceRoot, data: &Path) -> io::Result<Opti
 
 pub(super) fn read_file(root: &SourceRoot, path: &Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
-    root.open(path, OFlags::RDONLY | OFlags::NONBLOCK)?.take(FILE_MAX).read_to_end(&mut content)?;
+    root.open(path, OFlags::RDONLY | OFlags::NONBLOCK)?
+        .take(FILE_MAX)
+        .read_to_end(&mut content)?;
     Ok(content)
 }
 
 fn time(at: SystemTime) -> Timestamp {
-    Timestamp(u64::try_from(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0))
+    Timestamp(
+        u64::try_from(
+            at.duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_millis(),
+        )
+        .unwrap_or(0),
+    )
 }
 
-fn drain_inbox(request: &CollectWalParams, inbox: &Path, recipient: Option<&str>) -> io::Result<u64> {
+fn drain_inbox(
+    request: &CollectWalParams,
+    inbox: &Path,
+    recipient: Option<&str>,
+) -> io::Result<u64> {
     let mut found = Vec::new();
     for entry in fs::read_dir(inbox)? {
         let entry = entry?;
@@ -144,11 +196,25 @@ fn drain_inbox(request: &CollectWalParams, inbox: &Path, recipient: Option<&str>
         // A `.partial` segment belongs to an abandoned timeline and is never read.
         if let Some(recipient) = recipient.filter(|_| !name.ends_with(".partial")) {
             // The workload controls this directory, so do not follow a symlink or block on a FIFO.
-            let file = rustix::fs::open(&path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK, rustix::fs::Mode::empty());
-            if file.as_ref().is_err_and(|error| *error == rustix::io::Errno::NOENT) {
+            let file = rustix::fs::open(
+                &path,
+                OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK,
+                rustix::fs::Mode::empty(),
+            );
+            if file
+                .as_ref()
+                .is_err_and(|error| *error == rustix::io::Errno::NOENT)
+            {
                 continue;
             }
-            archive_file(request, recipient, &name, file?.into(), request.system, time(at))?;
+            archive_file(
+                request,
+                recipient,
+                &name,
+                file?.into(),
+                request.system,
+                time(at),
+            )?;
             archived += 1;
         }
         match fs::remove_file(path) {
@@ -160,21 +226,43 @@ fn drain_inbox(request: &CollectWalParams, inbox: &Path, recipient: Option<&str>
 }
 
 /// Archives one file. `system` is the system identifier to use if the file does not contain one.
-fn archive_file(request: &CollectWalParams, recipient: &str, name: &str, file: File, system: u64, at: Timestamp) -> io::Result<()> {
+fn archive_file(
+    request: &CollectWalParams,
+    recipient: &str,
+    name: &str,
+    file: File,
+    system: u64,
+    at: Timestamp,
+) -> io::Result<()> {
     let mut content = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut content)?;
     // Segments carry their system identifier, and some may be left from an earlier database.
     let system = SegmentHeader::read(&content).map_or(system, |head| head.system);
-    let checksum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
+    let checksum: String = Sha256::digest(&content)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     let file = |path: String| WalFile { at, path, size: 0 };
     // Write the checksum first, so that every archived file can be compared.
-    wal_files::put(&request.wal_dir, &file(format!("{system}/{name}.sha256")), format!("{checksum}  {name}\n").as_bytes())?;
-    if request.wal_dir.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists() {
+    wal_files::put(
+        &request.wal_dir,
+        &file(format!("{system}/{name}.sha256")),
+        format!("{checksum}  {name}\n").as_bytes(),
+    )?;
+    if request
+        .wal_dir
+        .join(format!("{system}/{name}{ENCRYPTED_SUFFIX}"))
+        .exists()
+    {
         return Ok(()); // archived earlier, but not removed from the source
     }
     let mut sealed = Vec::new();
     seal(recipient, &mut &content[..], &mut sealed)?;
-    match wal_files::put(&request.wal_dir, &file(format!("{system}/{name}{ENCRYPTED_SUFFIX}")), &sealed) {
+    match wal_files::put(
+        &request.wal_dir,
+        &file(format!("{system}/{name}{ENCRYPTED_SUFFIX}")),
+        &sealed,
+    ) {
         // The database pushed it first, with the same checksum.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         put => put,
@@ -201,7 +289,11 @@ mod tests {
         let inbox_count = || fs::read_dir(inbox.path()).unwrap().count();
         let put = |name: &str, content: &str| fs::write(inbox.path().join(name), content).unwrap();
         put("00000002.history", "1");
-        assert_eq!((collect_pending(&request).unwrap(), inbox_count()), (0, 0), "files must be discarded while there is no backup");
+        assert_eq!(
+            (collect_pending(&request).unwrap(), inbox_count()),
+            (0, 0),
+            "files must be discarded while there is no backup"
+        );
         let key = WalKey::generate();
         crate::wal::set_recipient(log.path(), &key.recipient()).unwrap();
         put("00000002.history", "1");
@@ -212,10 +304,20 @@ mod tests {
         let read = WalArchive::read(log.path(), None).unwrap();
         let files = read.files(7);
         let mut content = String::new();
-        read.open(&key, &files[0]).unwrap().read_to_string(&mut content).unwrap();
-        assert_eq!((files.len(), files[0].name.as_str(), content.as_str()), (1, "00000002.history", "1"));
+        read.open(&key, &files[0])
+            .unwrap()
+            .read_to_string(&mut content)
+            .unwrap();
+        assert_eq!(
+            (files.len(), files[0].name.as_str(), content.as_str()),
+            (1, "00000002.history", "1")
+        );
         put("00000002.history", "1");
-        assert_eq!((collect_pending(&request).unwrap(), inbox_count()), (1, 2), "archiving the same file again must succeed");
+        assert_eq!(
+            (collect_pending(&request).unwrap(), inbox_count()),
+            (1, 2),
+            "archiving the same file again must succeed"
+        );
         put("00000002.history", "other");
         assert!(
             collect_pending(&request).is_err() && inbox_count() == 3,
@@ -241,8 +343,19 @@ mod tests {
         // The last one is a recycled segment.
         for (number, content_number) in [(3, 3), (4, 4), (5, 5), (6, 2)] {
             let position = content_number * u64::from(size);
-            let head = [&[0, 0, 2, 0][..], &1u32.to_le_bytes(), &position.to_le_bytes(), &[0; 8], &7u64.to_le_bytes()].concat();
-            fs::write(wal.join(name(number)), [&head[..], &size.to_le_bytes(), &8192u32.to_le_bytes()].concat()).unwrap();
+            let head = [
+                &[0, 0, 2, 0][..],
+                &1u32.to_le_bytes(),
+                &position.to_le_bytes(),
+                &[0; 8],
+                &7u64.to_le_bytes(),
+            ]
+            .concat();
+            fs::write(
+                wal.join(name(number)),
+                [&head[..], &size.to_le_bytes(), &8192u32.to_le_bytes()].concat(),
+            )
+            .unwrap();
         }
         fs::write(status.join(format!("{}.done", name(3))), "").unwrap();
         fs::write(status.join(format!("{}.ready", name(4))), "").unwrap();
@@ -255,13 +368,29 @@ mod tests {
         };
         let collect_names = || {
             collect_pending(&request).unwrap();
-            WalArchive::read(log.path(), None).unwrap().files(7).into_iter().map(|file| file.name).collect::<Vec<_>>()
+            WalArchive::read(log.path(), None)
+                .unwrap()
+                .files(7)
+                .into_iter()
+                .map(|file| file.name)
+                .collect::<Vec<_>>()
         };
         let first = collect_names();
         assert_eq!((first.len(), &first[0]), (2, &name(4)), "{first:?}");
-        assert!(first[1].starts_with(&format!("{}{UNFINISHED_INFIX}", name(5))), "{first:?}");
+        assert!(
+            first[1].starts_with(&format!("{}{UNFINISHED_INFIX}", name(5))),
+            "{first:?}"
+        );
         fs::write(status.join(format!("{}.ready", name(5))), "").unwrap();
-        assert_eq!(collect_names(), [name(4), name(5), first[1].clone()], "the completed segment must be archived");
-        assert_eq!(fs::read_dir(&wal).unwrap().count(), 5, "the server's files must stay in place");
+        assert_eq!(
+            collect_names(),
+            [name(4), name(5), first[1].clone()],
+            "the completed segment must be archived"
+        );
+        assert_eq!(
+            fs::read_dir(&wal).unwrap().count(),
+            5,
+            "the server's files must stay in place"
+        );
     }
 }

@@ -74,34 +74,64 @@ fn page_hashes(file: &File, header: &SegmentHeader, from: u64) -> io::Result<Vec
 impl SegmentCapture {
     /// Archives the new pages of the current segment, if any. `data_dir` is the server's data directory within a
     /// volume.
-    fn capture(&mut self, archive_dir: &Path, root: &SourceRoot, data_dir: &Path) -> io::Result<()> {
+    fn capture(
+        &mut self,
+        archive_dir: &Path,
+        root: &SourceRoot,
+        data_dir: &Path,
+    ) -> io::Result<()> {
         let Some(recipient) = recipient(archive_dir)? else {
             self.path.clear(); // archiving starts with the next backup, at the segment's first page
             return Ok(());
         };
-        let Some(name) = current_segment(root, data_dir)? else { return Ok(()) };
-        let mut file = root.open(&data_dir.join("pg_wal").join(&name), OFlags::RDONLY | OFlags::NONBLOCK)?;
+        let Some(name) = current_segment(root, data_dir)? else {
+            return Ok(());
+        };
+        let mut file = root.open(
+            &data_dir.join("pg_wal").join(&name),
+            OFlags::RDONLY | OFlags::NONBLOCK,
+        )?;
         let mut header = [0; SEGMENT_HEADER_LEN];
         file.read_exact(&mut header)?;
-        let Some(header) = SegmentHeader::read(&header) else { return Ok(()) };
+        let Some(header) = SegmentHeader::read(&header) else {
+            return Ok(());
+        };
         if header.page_size as usize != PAGE_SIZE {
-            return Err(io::Error::other(format!("unsupported WAL page size of {} bytes", header.page_size)));
+            return Err(io::Error::other(format!(
+                "unsupported WAL page size of {} bytes",
+                header.page_size
+            )));
         }
         let path = format!("{}/{name}", header.system);
-        if archive_dir.join(format!("{path}{ENCRYPTED_SUFFIX}")).exists() {
+        if archive_dir
+            .join(format!("{path}{ENCRYPTED_SUFFIX}"))
+            .exists()
+        {
             return Ok(()); // already archived, and the next segment has not begun
         }
         if (&path, &recipient) != (&self.path, &self.recipient) {
             // If this is the first segment since startup, a previous worker may already have captured parts of it.
-            let timestamp =
-                if self.path.is_empty() { self.last_part_at.max(last_part_time(archive_dir, &path)?) } else { self.last_part_at };
-            *self = SegmentCapture { path, recipient, last_part_at: timestamp, ..SegmentCapture::default() };
+            let timestamp = if self.path.is_empty() {
+                self.last_part_at.max(last_part_time(archive_dir, &path)?)
+            } else {
+                self.last_part_at
+            };
+            *self = SegmentCapture {
+                path,
+                recipient,
+                last_part_at: timestamp,
+                ..SegmentCapture::default()
+            };
         }
         // Take the timestamp before reading. The part then holds everything written until this time, so a backup with
         // an earlier timestamp has no change that the part lacks.
         let timestamp = wall_time();
         let hashes = page_hashes(&file, &header, self.offset)?;
-        let unchanged_pages = hashes.iter().zip(&self.captured_hashes).take_while(|(current, captured)| current == captured).count();
+        let unchanged_pages = hashes
+            .iter()
+            .zip(&self.captured_hashes)
+            .take_while(|(current, captured)| current == captured)
+            .count();
         if unchanged_pages == hashes.len() {
             return Ok(());
         }
@@ -127,7 +157,11 @@ impl SegmentCapture {
         seal(&self.recipient, &mut file.take(length), &mut sealed)?;
         wal_files::put(
             archive_dir,
-            &WalFile { at: self.last_part_at, path: format!("{}{part_suffix}{ENCRYPTED_SUFFIX}", self.path), size: 0 },
+            &WalFile {
+                at: self.last_part_at,
+                path: format!("{}{part_suffix}{ENCRYPTED_SUFFIX}", self.path),
+                size: 0,
+            },
             &sealed,
         )?;
         self.offset = start_offset;
@@ -141,8 +175,13 @@ impl SegmentCapture {
 fn find_data_dir(request: &WalWatchParams) -> io::Result<Option<(SourceRoot, PathBuf)>> {
     for volume in request.volumes.iter().filter(|volume| volume.path.is_dir()) {
         if let Some(data_dir) = find_data_dirs(&volume.path, 0)?.first() {
-            let relative_path = data_dir.strip_prefix(&volume.path).map_err(io::Error::other)?;
-            return Ok(Some((SourceRoot::new(&volume.path)?, relative_path.to_owned())));
+            let relative_path = data_dir
+                .strip_prefix(&volume.path)
+                .map_err(io::Error::other)?;
+            return Ok(Some((
+                SourceRoot::new(&volume.path)?,
+                relative_path.to_owned(),
+            )));
         }
     }
     Ok(None)
@@ -150,7 +189,9 @@ fn find_data_dir(request: &WalWatchParams) -> io::Result<Option<(SourceRoot, Pat
 
 /// Archives the files that a containerized replica has put in the inbox.
 fn drain_inbox(request: &WalWatchParams, root: &SourceRoot, data_dir: &Path) -> io::Result<()> {
-    let Some(inbox) = &request.inbox else { return Ok(()) };
+    let Some(inbox) = &request.inbox else {
+        return Ok(());
+    };
     let is_complete = |file: fs::DirEntry| !file.file_name().to_string_lossy().starts_with('.');
     if !fs::read_dir(inbox).is_ok_and(|mut files| files.any(|file| file.is_ok_and(is_complete))) {
         return Ok(()); // the common case
@@ -168,7 +209,12 @@ fn drain_inbox(request: &WalWatchParams, root: &SourceRoot, data_dir: &Path) -> 
 
 /// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
-pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
+pub fn follow(
+    request: &WalWatchParams,
+    stop: &AtomicBool,
+    clock: &dyn Clock,
+    report: &mut dyn FnMut(Option<&UnarchivedChanges>),
+) {
     let mut server = None;
     let mut segment_capture = SegmentCapture::default();
     let mut archived_until = wall_time();
@@ -187,9 +233,15 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
             if server.is_none() && is_capture_due {
                 server = find_data_dir(request)?; // `None` until the data directory exists
             }
-            let Some((root, data_dir)) = &server else { return Ok(()) };
+            let Some((root, data_dir)) = &server else {
+                return Ok(());
+            };
             drain_inbox(request, root, data_dir)?;
-            if is_capture_due { segment_capture.capture(&request.wal_dir, root, data_dir) } else { Ok(()) }
+            if is_capture_due {
+                segment_capture.capture(&request.wal_dir, root, data_dir)
+            } else {
+                Ok(())
+            }
         };
         let unarchived = match poll() {
             Ok(()) => {
@@ -198,7 +250,10 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
             }
             Err(error) => {
                 server = None; // the data directory may have moved
-                Some(UnarchivedChanges { since: archived_until, why: format!("failed to archive the current WAL segment: {error}") })
+                Some(UnarchivedChanges {
+                    since: archived_until,
+                    why: format!("failed to archive the current WAL segment: {error}"),
+                })
             }
         };
         if is_capture_due {
@@ -231,10 +286,22 @@ mod tests {
     fn page(position: u64, content: u8) -> Vec<u8> {
         let mut page = vec![content; PAGE_SIZE];
         let flags = u16::from(position.is_multiple_of(SIZE)) * 2;
-        let header = [&[0x10, 0xd1][..], &flags.to_le_bytes(), &1u32.to_le_bytes(), &position.to_le_bytes(), &[0; 8]].concat();
+        let header = [
+            &[0x10, 0xd1][..],
+            &flags.to_le_bytes(),
+            &1u32.to_le_bytes(),
+            &position.to_le_bytes(),
+            &[0; 8],
+        ]
+        .concat();
         page[..24].copy_from_slice(&header);
         if flags > 0 {
-            let file = [&7u64.to_le_bytes()[..], &(SIZE as u32).to_le_bytes(), &(PAGE_SIZE as u32).to_le_bytes()].concat();
+            let file = [
+                &7u64.to_le_bytes()[..],
+                &(SIZE as u32).to_le_bytes(),
+                &(PAGE_SIZE as u32).to_le_bytes(),
+            ]
+            .concat();
             page[24..40].copy_from_slice(&file);
         }
         page
@@ -247,11 +314,23 @@ mod tests {
         }
         fs::write(data_dir.join(VERSION), "16").unwrap();
         fs::write(data_dir.join(CONTROL), 7u64.to_le_bytes()).unwrap();
-        File::options().read(true).write(true).create_new(true).open(data_dir.join("pg_wal/000000010000000000000005")).unwrap()
+        File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(data_dir.join("pg_wal/000000010000000000000005"))
+            .unwrap()
     }
 
     fn write_pages(file: &File, segment_position: u64, mut pages: Range<u64>, content: u8) {
-        pages.try_for_each(|n| file.write_all_at(&page(segment_position + n * PAGE_SIZE as u64, content), n * PAGE_SIZE as u64)).unwrap();
+        pages
+            .try_for_each(|n| {
+                file.write_all_at(
+                    &page(segment_position + n * PAGE_SIZE as u64, content),
+                    n * PAGE_SIZE as u64,
+                )
+            })
+            .unwrap();
     }
 
     #[test]
@@ -265,11 +344,21 @@ mod tests {
         segment.write_all_at(&4096u32.to_le_bytes(), 36).unwrap(); // an unsupported page size
         let stop = AtomicBool::new(false);
         let clock = FakeClock::new(|now| stop.store(now > ARCHIVE_INTERVAL * 3, Ordering::Relaxed));
-        let volumes = vec![optimus_common::backup::BackupSource { name: "data".into(), path: data_dir }];
+        let volumes = vec![optimus_common::backup::BackupSource {
+            name: "data".into(),
+            path: data_dir,
+        }];
         let mut at_risk = Vec::new();
-        follow(&WalWatchParams { wal_dir: archive_dir, volumes, inbox: None }, &stop, &clock, &mut |changes| {
-            at_risk.push(changes.is_some())
-        });
+        follow(
+            &WalWatchParams {
+                wal_dir: archive_dir,
+                volumes,
+                inbox: None,
+            },
+            &stop,
+            &clock,
+            &mut |changes| at_risk.push(changes.is_some()),
+        );
         assert_eq!(at_risk, [true]);
     }
 
@@ -296,7 +385,15 @@ mod tests {
             let files = archived_parts();
             let assembled = tempfile::tempfile().unwrap();
             let parts: Vec<_> = files.iter().collect();
-            assemble_segment(&WalArchive::read(&archive_dir, None).unwrap(), &key, &parts, 5 * SIZE, SIZE as u32, &assembled).unwrap();
+            assemble_segment(
+                &WalArchive::read(&archive_dir, None).unwrap(),
+                &key,
+                &parts,
+                5 * SIZE,
+                SIZE as u32,
+                &assembled,
+            )
+            .unwrap();
             let mut content = vec![0; SIZE as usize];
             assembled.read_exact_at(&mut content, 0).unwrap();
             content
@@ -307,7 +404,10 @@ mod tests {
             let mut written = vec![0; SIZE as usize];
             file.read_exact_at(&mut written[..end], 0).unwrap();
             if restored() != written {
-                assert!(now - last_write <= ARCHIVE_INTERVAL + POLL_INTERVAL, "written at {last_write:?}, missing at {now:?}");
+                assert!(
+                    now - last_write <= ARCHIVE_INTERVAL + POLL_INTERVAL,
+                    "written at {last_write:?}, missing at {now:?}"
+                );
             } else if now - last_write > Duration::from_secs(20) {
                 match steps.pop() {
                     Some((pages, content)) => {
@@ -319,17 +419,41 @@ mod tests {
                 }
             }
         });
-        let volumes = vec![optimus_common::backup::BackupSource { name: "data".into(), path: data_dir.clone() }];
-        let request = WalWatchParams { wal_dir: archive_dir.clone(), volumes, inbox: None };
-        follow(&request, &stop, &clock, &mut |unarchived| panic!("{unarchived:?}"));
+        let volumes = vec![optimus_common::backup::BackupSource {
+            name: "data".into(),
+            path: data_dir.clone(),
+        }];
+        let request = WalWatchParams {
+            wal_dir: archive_dir.clone(),
+            volumes,
+            inbox: None,
+        };
+        follow(&request, &stop, &clock, &mut |unarchived| {
+            panic!("{unarchived:?}")
+        });
         let names: Vec<String> = archived_parts().into_iter().map(|file| file.name).collect();
-        assert!(names.len() == 5 && names[0].contains(UNFINISHED_INFIX), "no part may be archived while the server is idle: {names:?}");
-        assert!(names[1].ends_with("-2") && names[2].ends_with("-4"), "a part must start at the first changed page: {names:?}");
+        assert!(
+            names.len() == 5 && names[0].contains(UNFINISHED_INFIX),
+            "no part may be archived while the server is idle: {names:?}"
+        );
+        assert!(
+            names[1].ends_with("-2") && names[2].ends_with("-4"),
+            "a part must start at the first changed page: {names:?}"
+        );
 
         // A restored server has only the backup's version of this segment.
         fs::write(data_dir.join(RECOVERY_SIGNAL), "").unwrap();
-        follow(&request, &stop, &FakeClock::new(|_| ()), &mut |unarchived| panic!("{unarchived:?}"));
-        assert_eq!(archived_parts().len(), 5, "a restored segment must not replace the archived one");
+        follow(
+            &request,
+            &stop,
+            &FakeClock::new(|_| ()),
+            &mut |unarchived| panic!("{unarchived:?}"),
+        );
+        assert_eq!(
+            archived_parts().len(),
+            5,
+            "a restored segment must not replace the archived one"
+        );
     }
 
     #[test]
@@ -344,13 +468,19 @@ mod tests {
         for (key, pages) in keys.iter().zip([0..3, 3..5]) {
             set_recipient(&archive_dir, &key.recipient()).unwrap();
             write_pages(&file, 5 * SIZE, pages, 1);
-            segment_capture.capture(&archive_dir, &root, Path::new("")).unwrap();
+            segment_capture
+                .capture(&archive_dir, &root, Path::new(""))
+                .unwrap();
         }
         let archive = WalArchive::read(&archive_dir, None).unwrap();
         let files = archive.files(7);
         let last = files.iter().max_by_key(|file| file.at).unwrap();
         let mut content = Vec::new();
-        archive.open(&keys[1], last).unwrap().read_to_end(&mut content).unwrap();
+        archive
+            .open(&keys[1], last)
+            .unwrap()
+            .read_to_end(&mut content)
+            .unwrap();
         assert_eq!((files.len(), content.len()), (2, 5 * PAGE_SIZE));
     }
 
@@ -360,7 +490,11 @@ mod tests {
         let mut content = Vec::new();
         let files = archive.files(7);
         let last = files.iter().max_by_key(|file| file.at).unwrap();
-        archive.open(key, last).unwrap().read_to_end(&mut content).unwrap();
+        archive
+            .open(key, last)
+            .unwrap()
+            .read_to_end(&mut content)
+            .unwrap();
         (files.len(), content.len() / PAGE_SIZE)
     }
 
@@ -373,10 +507,15 @@ mod tests {
         let file = create_data_dir(&data_dir);
         let root = SourceRoot::new(&data_dir).unwrap();
         set_recipient(&archive_dir, &key.recipient()).unwrap();
-        let ahead = SegmentCapture { last_part_at: wall_time() + Span::secs(3600), ..SegmentCapture::default() };
+        let ahead = SegmentCapture {
+            last_part_at: wall_time() + Span::secs(3600),
+            ..SegmentCapture::default()
+        };
         for (mut segment_capture, pages) in [(ahead, 0..3), (SegmentCapture::default(), 3..5)] {
             write_pages(&file, 5 * SIZE, pages, 1);
-            segment_capture.capture(&archive_dir, &root, Path::new("")).unwrap();
+            segment_capture
+                .capture(&archive_dir, &root, Path::new(""))
+                .unwrap();
         }
         assert_eq!(part_stats(&archive_dir, &key), (2, 5));
     }
@@ -392,12 +531,25 @@ mod tests {
         let mut segment_capture = SegmentCapture::default();
         set_recipient(&archive_dir, &key.recipient()).unwrap();
         write_pages(&file, 5 * SIZE, 0..3, 1);
-        segment_capture.capture(&archive_dir, &root, Path::new("")).unwrap();
+        segment_capture
+            .capture(&archive_dir, &root, Path::new(""))
+            .unwrap();
         segment_capture.part_count = MAX_PARTS_PER_CAPTURE;
-        segment_capture.capture(&archive_dir, &root, Path::new("")).unwrap();
-        assert_eq!(part_stats(&archive_dir, &key), (1, 3), "an unchanged segment must not be captured again");
+        segment_capture
+            .capture(&archive_dir, &root, Path::new(""))
+            .unwrap();
+        assert_eq!(
+            part_stats(&archive_dir, &key),
+            (1, 3),
+            "an unchanged segment must not be captured again"
+        );
         write_pages(&file, 5 * SIZE, 3..4, 1);
-        segment_capture.capture(&archive_dir, &root, Path::new("")).unwrap();
-        assert_eq!((part_stats(&archive_dir, &key), segment_capture.part_count), ((2, 4), 1));
+        segment_capture
+            .capture(&archive_dir, &root, Path::new(""))
+            .unwrap();
+        assert_eq!(
+            (part_stats(&archive_dir, &key), segment_capture.part_count),
+            ((2, 4), 1)
+        );
     }
 }

@@ -37,8 +37,13 @@ const LEVEL: i32 = 3;
 /// # Errors
 /// Fails on an I/O error or an invalid recipient.
 pub fn seal(recipient: &str, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
-    let recipient: Recipient = recipient.trim().parse().map_err(|why| io::Error::other(format!("invalid age recipient: {why}")))?;
-    let encryptor = age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient)).map_err(io::Error::other)?;
+    let recipient: Recipient = recipient
+        .trim()
+        .parse()
+        .map_err(|why| io::Error::other(format!("invalid age recipient: {why}")))?;
+    let encryptor =
+        age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient))
+            .map_err(io::Error::other)?;
     let mut encoder = zstd::Encoder::new(encryptor.wrap_output(out)?, LEVEL)?;
     encoder.include_checksum(true)?;
     io::copy(content, &mut encoder)?;
@@ -56,8 +61,13 @@ impl WalKey {
 
     /// Parses one or more concatenated outputs of [`WalKey::text`].
     pub fn parse(text: &str) -> Option<Self> {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let all = lines.map(|line| line.parse().ok()).collect::<Option<Vec<_>>>()?;
+        let lines = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let all = lines
+            .map(|line| line.parse().ok())
+            .collect::<Option<Vec<_>>>()?;
         (!all.is_empty()).then_some(WalKey(all))
     }
 
@@ -73,7 +83,10 @@ impl WalKey {
 
     /// Returns the public key for which new files are encrypted.
     pub fn recipient(&self) -> String {
-        self.0.first().map(|identity| identity.to_public().to_string()).unwrap_or_default()
+        self.0
+            .first()
+            .map(|identity| identity.to_public().to_string())
+            .unwrap_or_default()
     }
 
     /// Opens an encrypted file for reading.
@@ -81,10 +94,12 @@ impl WalKey {
     /// # Errors
     /// Fails if the file is damaged or was encrypted for another key.
     pub fn open(&self, path: &Path) -> io::Result<impl Read + use<>> {
-        let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        let with_path =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let sealed = age::Decryptor::new(BufReader::new(File::open(path).map_err(with_path)?))
             .map_err(|error| with_path(io::Error::other(error)))?;
-        let compressed = sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
+        let compressed =
+            sealed.decrypt(self.0.iter().map(|identity| identity as &dyn age::Identity));
         zstd::Decoder::new(compressed.map_err(|error| with_path(io::Error::other(error)))?)
     }
 }
@@ -123,23 +138,47 @@ impl WalArchive {
     pub fn read(dir: &Path, remote_source: Option<(Arc<dyn Storage>, String)>) -> io::Result<Self> {
         let local_files = wal_files::list(dir)?;
         let list_remote = |(storage, name): (Arc<dyn Storage>, String)| {
-            let mut files: BTreeMap<String, WalFile> = storage.list_wal(&name)?.into_iter().map(|file| (file.path.clone(), file)).collect();
-            local_files.iter().for_each(|file| drop(files.remove(&file.path)));
-            Ok::<_, io::Error>(RemoteArchive { storage, name, files })
+            let mut files: BTreeMap<String, WalFile> = storage
+                .list_wal(&name)?
+                .into_iter()
+                .map(|file| (file.path.clone(), file))
+                .collect();
+            local_files
+                .iter()
+                .for_each(|file| drop(files.remove(&file.path)));
+            Ok::<_, io::Error>(RemoteArchive {
+                storage,
+                name,
+                files,
+            })
         };
         let remote_source = remote_source.map(list_remote).transpose()?;
-        Ok(WalArchive { dir: dir.to_owned(), local: local_files, remote: remote_source })
+        Ok(WalArchive {
+            dir: dir.to_owned(),
+            local: local_files,
+            remote: remote_source,
+        })
     }
 
     fn all(&self) -> impl Iterator<Item = &WalFile> {
-        self.local.iter().chain(self.remote.iter().flat_map(|remote| remote.files.values()))
+        self.local
+            .iter()
+            .chain(self.remote.iter().flat_map(|remote| remote.files.values()))
     }
 
     /// Returns the files of one database, sorted by name.
     pub fn files(&self, system: u64) -> Vec<ArchivedFile> {
         let to_archived = |file: &WalFile| {
-            let name = file.path.strip_prefix(&format!("{system}/"))?.strip_suffix(ENCRYPTED_SUFFIX)?.to_owned();
-            Some(ArchivedFile { name, at: file.at, file: file.clone() })
+            let name = file
+                .path
+                .strip_prefix(&format!("{system}/"))?
+                .strip_suffix(ENCRYPTED_SUFFIX)?
+                .to_owned();
+            Some(ArchivedFile {
+                name,
+                at: file.at,
+                file: file.clone(),
+            })
         };
         let mut found: Vec<ArchivedFile> = self.all().filter_map(to_archived).collect();
         found.sort_by(|a, b| a.name.cmp(&b.name));
@@ -148,7 +187,9 @@ impl WalArchive {
 
     /// Returns the IDs of all databases in the archive.
     pub fn systems(&self) -> BTreeSet<u64> {
-        self.all().filter_map(|file| file.path.split_once('/')?.0.parse().ok()).collect()
+        self.all()
+            .filter_map(|file| file.path.split_once('/')?.0.parse().ok())
+            .collect()
     }
 
     /// Returns the times at which an earlier state was restored.
@@ -158,13 +199,21 @@ impl WalArchive {
 
     /// Returns the start and end time of each restore that was later undone.
     pub fn undone(&self) -> Vec<(Timestamp, Timestamp)> {
-        let to_range = |(number, to)| Some((self.markers(RESTORED_PREFIX).find(|(restore, _)| *restore == number)?.1, to));
+        let to_range = |(number, to)| {
+            Some((
+                self.markers(RESTORED_PREFIX)
+                    .find(|(restore, _)| *restore == number)?
+                    .1,
+                to,
+            ))
+        };
         self.markers(UNDONE_PREFIX).filter_map(to_range).collect()
     }
 
     /// Returns the marker files of one kind, as restore number and time.
     fn markers(&self, kind: &'static str) -> impl Iterator<Item = (&str, Timestamp)> {
-        self.all().filter_map(move |file| Some((file.path.strip_prefix(kind)?, file.at)))
+        self.all()
+            .filter_map(move |file| Some((file.path.strip_prefix(kind)?, file.at)))
     }
 
     /// Opens a file for reading, downloading it first if necessary.
@@ -175,9 +224,16 @@ impl WalArchive {
         if let Some(remote) = &self.remote {
             // Download the checksum too, so that the file is recognized if archiving continues in this directory.
             let checksum_path = file.file.path.replace(ENCRYPTED_SUFFIX, ".sha256");
-            for file in [checksum_path, file.file.path.clone()].iter().filter_map(|path| remote.files.get(path)) {
+            for file in [checksum_path, file.file.path.clone()]
+                .iter()
+                .filter_map(|path| remote.files.get(path))
+            {
                 if !self.dir.join(&file.path).exists() {
-                    wal_files::put(&self.dir, file, &remote.storage.read_wal(&remote.name, file)?)?;
+                    wal_files::put(
+                        &self.dir,
+                        file,
+                        &remote.storage.read_wal(&remote.name, file)?,
+                    )?;
                 }
             }
         }
@@ -219,8 +275,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let key = WalKey::generate();
         let content = b"a change of data".repeat(10_000);
-        let path = dir.path().join(format!("000000010000000000000001{ENCRYPTED_SUFFIX}"));
-        seal(&key.recipient(), &mut &content[..], &mut File::create(&path).unwrap()).unwrap();
+        let path = dir
+            .path()
+            .join(format!("000000010000000000000001{ENCRYPTED_SUFFIX}"));
+        seal(
+            &key.recipient(),
+            &mut &content[..],
+            &mut File::create(&path).unwrap(),
+        )
+        .unwrap();
         let read = |key: &WalKey| {
             let mut read = Vec::new();
             key.open(&path)?.read_to_end(&mut read).map(|_| read)
@@ -243,18 +306,38 @@ mod tests {
         let storage = LocalStorage::new(remote.path());
         let mut sealed = Vec::new();
         seal(&key.recipient(), &mut &b"a change"[..], &mut sealed).unwrap();
-        for (path, content) in
-            [("7/1.zst.age", &sealed[..]), ("7/1.sha256", &b"sum"[..]), ("8/1.zst.age", &b""[..]), ("restored-2", &b""[..])]
-        {
-            let file = WalFile { at: Timestamp(5), path: path.into(), size: content.len() as u64 };
-            storage.write_wal("db", &file, content.to_vec().into()).unwrap();
+        for (path, content) in [
+            ("7/1.zst.age", &sealed[..]),
+            ("7/1.sha256", &b"sum"[..]),
+            ("8/1.zst.age", &b""[..]),
+            ("restored-2", &b""[..]),
+        ] {
+            let file = WalFile {
+                at: Timestamp(5),
+                path: path.into(),
+                size: content.len() as u64,
+            };
+            storage
+                .write_wal("db", &file, content.to_vec().into())
+                .unwrap();
         }
         let log = WalArchive::read(local.path(), Some((Arc::new(storage), "db".into()))).unwrap();
-        assert_eq!((log.files(7).len(), log.restores()), (1, vec![Timestamp(5)]));
+        assert_eq!(
+            (log.files(7).len(), log.restores()),
+            (1, vec![Timestamp(5)])
+        );
         let mut read = String::new();
-        log.open(&key, &log.files(7)[0]).unwrap().read_to_string(&mut read).unwrap();
+        log.open(&key, &log.files(7)[0])
+            .unwrap()
+            .read_to_string(&mut read)
+            .unwrap();
         assert_eq!(read, "a change");
         assert_eq!(wal_files::list(local.path()).unwrap().len(), 2);
-        assert!(WalArchive::read(&local.path().join("none"), None).unwrap().files(7).is_empty());
+        assert!(
+            WalArchive::read(&local.path().join("none"), None)
+                .unwrap()
+                .files(7)
+                .is_empty()
+        );
     }
 }

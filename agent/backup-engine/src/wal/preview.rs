@@ -34,7 +34,11 @@ fn segments(files: &[ArchivedFile]) -> Vec<(Timestamp, ArchivedSegment<'_>)> {
     for mut parts in parts_by_name.into_values() {
         parts.sort_by_key(|file| file.at);
         // A part that starts at the first page supersedes all earlier ones.
-        if let Some((first, last)) = parts.iter().rposition(|file| file.name.contains(UNFINISHED_INFIX)).zip(parts.last().copied()) {
+        if let Some((first, last)) = parts
+            .iter()
+            .rposition(|file| file.name.contains(UNFINISHED_INFIX))
+            .zip(parts.last().copied())
+        {
             segments.push((last.at, ArchivedSegment::Parts(parts.split_off(first))));
         }
     }
@@ -55,8 +59,11 @@ fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<
                 done => done?,
             }
             // Pages past the written ones are left over from a recycled segment.
-            let offset = page_position(&page).and_then(|position| position.checked_sub(*segment_start.get_or_insert(position)));
-            let Some(offset) = offset.filter(|offset| *offset <= segment.len() as u64) else { break };
+            let offset = page_position(&page)
+                .and_then(|position| position.checked_sub(*segment_start.get_or_insert(position)));
+            let Some(offset) = offset.filter(|offset| *offset <= segment.len() as u64) else {
+                break;
+            };
             let start = offset as usize;
             let end = offset as usize + PAGE_SIZE;
             segment.resize(segment.len().max(end), 0);
@@ -70,22 +77,46 @@ fn join_parts(parts: impl Iterator<Item = io::Result<impl Read>>) -> io::Result<
 ///
 /// # Errors
 /// Fails if the archive cannot be read.
-pub fn preview(archive: &WalArchive, system: u64, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+pub fn preview(
+    archive: &WalArchive,
+    system: u64,
+    key: &WalKey,
+    from: Timestamp,
+    until: Timestamp,
+) -> io::Result<WalReplayEnd> {
     let files = archive.files(system);
     let mut segments = segments(&files);
     segments.retain(|(at, _)| *at >= from);
     let target = WalTime::from_timestamp(until);
-    let scan = |segment: &ArchivedSegment<'_>, reader: &mut RecordReader, reached: &mut WalReplayEnd| match segment {
-        ArchivedSegment::Complete(file) => scan_segment(&mut archive.open(key, file)?, reader, target, reached, &mut io::sink()),
+    let scan = |segment: &ArchivedSegment<'_>,
+                reader: &mut RecordReader,
+                reached: &mut WalReplayEnd| match segment {
+        ArchivedSegment::Complete(file) => scan_segment(
+            &mut archive.open(key, file)?,
+            reader,
+            target,
+            reached,
+            &mut io::sink(),
+        ),
         ArchivedSegment::Parts(parts) => {
             let content = join_parts(parts.iter().map(|part| archive.open(key, part)))?;
-            let scanned = scan_segment(&mut content.as_slice(), reader, target, reached, &mut io::sink());
+            let scanned = scan_segment(
+                &mut content.as_slice(),
+                reader,
+                target,
+                reached,
+                &mut io::sink(),
+            );
             *reader = RecordReader::default(); // no later segment continues an incomplete one
             scanned
         }
     };
     // A segment archived before the target time holds nothing after it.
-    let (before, after) = segments.split_at(segments.partition_point(|(at, _)| *at < until).saturating_sub(1));
+    let (before, after) = segments.split_at(
+        segments
+            .partition_point(|(at, _)| *at < until)
+            .saturating_sub(1),
+    );
     let mut reached = WalReplayEnd::default();
     let mut reader = RecordReader::default();
     for (_, segment) in after {

@@ -20,31 +20,62 @@ const IO_TIMEOUT: Duration = Duration::from_secs(120);
 /// # Errors
 /// Fails if the file cannot be read or the agent is unreachable.
 pub fn push(socket: &Path, path: &Path) -> io::Result<WalResponse> {
-    let with_path = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let with_path = |path: &Path, error: io::Error| {
+        io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    };
     let mut file = File::open(path).map_err(|error| with_path(path, error))?;
     // The server passes `pg_wal/FILE`, relative to its data directory.
-    let control = path.parent().and_then(Path::parent).unwrap_or(Path::new("")).join(CONTROL);
+    let control = path
+        .parent()
+        .and_then(Path::parent)
+        .unwrap_or(Path::new(""))
+        .join(CONTROL);
     let control = fs::read(&control).map_err(|error| with_path(&control, error))?;
-    let system = system_identifier(&control).ok_or_else(|| io::Error::other("the server's pg_control is empty"))?;
-    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let system = system_identifier(&control)
+        .ok_or_else(|| io::Error::other("the server's pg_control is empty"))?;
+    let name = path
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
     let mut hash = Sha256::new();
     let bytes = io::copy(&mut file, &mut hash)?;
-    let sha256 = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    let agent = UnixStream::connect(socket)
-        .map_err(|error| io::Error::new(error.kind(), format!("cannot connect to the agent at {}: {error}", socket.display())))?;
+    let sha256 = hash
+        .finalize()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let agent = UnixStream::connect(socket).map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!(
+                "cannot connect to the agent at {}: {error}",
+                socket.display()
+            ),
+        )
+    })?;
     agent.set_read_timeout(Some(IO_TIMEOUT))?;
     agent.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut reader = BufReader::new(agent.try_clone()?);
     let mut out = agent;
-    let mut offer = serde_json::to_vec(&WalOffer { system, name, bytes, sha256 })?;
+    let mut offer = serde_json::to_vec(&WalOffer {
+        system,
+        name,
+        bytes,
+        sha256,
+    })?;
     offer.push(b'\n');
     out.write_all(&offer)?;
     let reply = read_reply(&mut reader)?;
-    let WalResponse::Send { recipient } = reply else { return Ok(reply) };
+    let WalResponse::Send { recipient } = reply else {
+        return Ok(reply);
+    };
     file.rewind()?;
     let mut chunk_writer = BufWriter::with_capacity(WAL_CHUNK_MAX, ChunkedWriter(out));
     seal(&recipient, &mut file, &mut chunk_writer)?;
-    let ChunkedWriter(mut out) = chunk_writer.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let ChunkedWriter(mut out) = chunk_writer
+        .into_inner()
+        .map_err(io::IntoInnerError::into_error)?;
     out.write_all(&0u32.to_le_bytes())?;
     read_reply(&mut reader)
 }
@@ -53,7 +84,10 @@ fn read_reply(reader: &mut BufReader<UnixStream>) -> io::Result<WalResponse> {
     let mut line = String::new();
     reader.by_ref().take(LINE_MAX as u64).read_line(&mut line)?;
     if line.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the agent closed the connection unexpectedly"));
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the agent closed the connection unexpectedly",
+        ));
     }
     Ok(serde_json::from_str(&line)?)
 }

@@ -29,7 +29,11 @@ pub struct WalTime(pub i64);
 
 impl WalTime {
     pub fn from_timestamp(time: Timestamp) -> Self {
-        WalTime(i64::try_from(time.0).unwrap_or(i64::MAX).saturating_mul(1000))
+        WalTime(
+            i64::try_from(time.0)
+                .unwrap_or(i64::MAX)
+                .saturating_mul(1000),
+        )
     }
     pub fn timestamp(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 / 1000).unwrap_or(0))
@@ -64,14 +68,22 @@ impl SegmentHeader {
         let system = u64::from_le_bytes(bytes_at(page, 24)?);
         let size = u32::from_le_bytes(bytes_at(page, 32)?);
         let page = u32::from_le_bytes(bytes_at(page, 36)?);
-        (size.is_power_of_two() && size >= 1 << 20).then_some(SegmentHeader { timeline, system, position, size, page_size: page })
+        (size.is_power_of_two() && size >= 1 << 20).then_some(SegmentHeader {
+            timeline,
+            system,
+            position,
+            size,
+            page_size: page,
+        })
     }
 }
 
 /// Returns a page's WAL position, or `None` if the page was never written.
 pub fn page_position(page: &[u8]) -> Option<u64> {
     let is_written = bytes_at::<2>(page, 0)? != [0, 0];
-    bytes_at(page, 8).filter(|_| is_written).map(u64::from_le_bytes)
+    bytes_at(page, 8)
+        .filter(|_| is_written)
+        .map(u64::from_le_bytes)
 }
 
 /// Parses consecutive WAL pages.
@@ -87,7 +99,10 @@ impl RecordReader {
     /// Parses one page and calls `on_transaction_end` for each transaction end completed in it. Returns false if the
     /// segment has no more records.
     pub fn parse_page(&mut self, page: &[u8], on_transaction_end: &mut dyn FnMut(WalTime)) -> bool {
-        let Some((flags, rest)) = bytes_at(page, 2).map(u16::from_le_bytes).zip(bytes_at(page, 16).map(u32::from_le_bytes)) else {
+        let Some((flags, rest)) = bytes_at(page, 2)
+            .map(u16::from_le_bytes)
+            .zip(bytes_at(page, 16).map(u32::from_le_bytes))
+        else {
             return false;
         };
         if page[..2] == [0, 0] {
@@ -99,7 +114,11 @@ impl RecordReader {
             self.remaining = rest as usize;
             self.prefix = None;
         }
-        let mut offset = if flags & FLAG_LONG_HEADER == 0 { PAGE_HEADER_LEN } else { SEGMENT_HEADER_LEN };
+        let mut offset = if flags & FLAG_LONG_HEADER == 0 {
+            PAGE_HEADER_LEN
+        } else {
+            SEGMENT_HEADER_LEN
+        };
         loop {
             if self.remaining > 0 {
                 let available = self.remaining.min(page.len().saturating_sub(offset));
@@ -117,7 +136,9 @@ impl RecordReader {
                 }
                 offset = offset.next_multiple_of(8);
             }
-            let Some(length) = bytes_at(page, offset).map(u32::from_le_bytes) else { return true };
+            let Some(length) = bytes_at(page, offset).map(u32::from_le_bytes) else {
+                return true;
+            };
             if (length as usize) < RECORD_HEADER_LEN {
                 return false; // zeros: the segment was switched early
             }
@@ -168,9 +189,17 @@ mod tests {
     /// Lays out records on pages as PostgreSQL does.
     fn pages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let new = |first: bool, rest: usize| {
-            let mut page = vec![0; if first { SEGMENT_HEADER_LEN } else { PAGE_HEADER_LEN }];
+            let mut page = vec![
+                0;
+                if first {
+                    SEGMENT_HEADER_LEN
+                } else {
+                    PAGE_HEADER_LEN
+                }
+            ];
             page[..2].copy_from_slice(&0xd110u16.to_le_bytes());
-            let flags = if first { FLAG_LONG_HEADER } else { 0 } | if rest > 0 { FLAG_CONTINUATION } else { 0 };
+            let flags = if first { FLAG_LONG_HEADER } else { 0 }
+                | if rest > 0 { FLAG_CONTINUATION } else { 0 };
             page[2..4].copy_from_slice(&flags.to_le_bytes());
             page[16..20].copy_from_slice(&(rest as u32).to_le_bytes());
             page
@@ -225,16 +254,24 @@ mod tests {
     fn corrupt_pages_do_not_panic() {
         let mut state = 1u64;
         let mut random = || {
-            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            state = state
+                .wrapping_mul(6364136223846793005)
+                .wrapping_add(1442695040888963407);
             (state >> 56) as u8
         };
         let valid_pages = pages(&[record(RM_XACT, 0x00, 1, 9000)]);
         for round in 0..2000 {
             let mut page = valid_pages[round % valid_pages.len()].clone();
-            page.truncate(if round % 7 == 0 { usize::from(random()) } else { PAGE_SIZE });
+            page.truncate(if round % 7 == 0 {
+                usize::from(random())
+            } else {
+                PAGE_SIZE
+            });
             for _ in 0..8 {
-                let offset = (usize::from(random()) << 8 | usize::from(random())) % page.len().max(1);
-                if let Some(byte) = page.get_mut(if round % 2 == 0 { offset % 64 } else { offset }) {
+                let offset =
+                    (usize::from(random()) << 8 | usize::from(random())) % page.len().max(1);
+                if let Some(byte) = page.get_mut(if round % 2 == 0 { offset % 64 } else { offset })
+                {
                     *byte = random();
                 }
             }

@@ -18,12 +18,19 @@ pub(super) const RECOVERY_SETTINGS: &str = "optimus_wal/recovery.conf";
 pub(super) const SETTINGS: &str = "postgresql.auto.conf";
 const SETTINGS_MAX: u64 = 16 << 20;
 /// The starts of the lines that an earlier restore may have left in [`SETTINGS`].
-const LEFTOVERS: [&str; 4] = ["# How a restore by Optimus", "restore_command", "recovery_end_command", "recovery_target_"];
+const LEFTOVERS: [&str; 4] = [
+    "# How a restore by Optimus",
+    "restore_command",
+    "recovery_end_command",
+    "recovery_target_",
+];
 
 /// Renders the recovery settings. Without `until`, recovery runs to the end of the WAL.
 pub(super) fn render(timeline: u32, until: Option<Timestamp>) -> String {
     // The server reads this before it knows time zone names, including `Z`.
-    let until = until.map(|until| until.to_string().replace('T', " ").replace('Z', "+00")).unwrap_or_default();
+    let until = until
+        .map(|until| until.to_string().replace('T', " ").replace('Z', "+00"))
+        .unwrap_or_default();
     format!(
         "restore_command = 'cp {RESTORE_DIR}/%f \"%p\"'\n\
          recovery_end_command = 'rm -rf {RESTORE_DIR}'\n\
@@ -39,11 +46,20 @@ pub(super) fn include(data: &Path) -> io::Result<()> {
     // This process writes as root, and the workload controls the data.
     let flags = (rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK).bits() as i32;
     let mut options = OpenOptions::new();
-    let mut file = options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(flags).open(data.join(SETTINGS))?;
+    let mut file = options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .custom_flags(flags)
+        .open(data.join(SETTINGS))?;
     let meta = file.metadata()?;
     let mut text = Vec::new();
     if !meta.is_file() || meta.len() > SETTINGS_MAX {
-        return Err(io::Error::other(format!("{SETTINGS} must be a regular file of at most {SETTINGS_MAX} bytes")));
+        return Err(io::Error::other(format!(
+            "{SETTINGS} must be a regular file of at most {SETTINGS_MAX} bytes"
+        )));
     }
     file.read_to_end(&mut text)?;
     let text = with_include(&text);
@@ -55,9 +71,19 @@ pub(super) fn include(data: &Path) -> io::Result<()> {
 fn with_include(text: &[u8]) -> Vec<u8> {
     let was_restored = String::from_utf8_lossy(text).contains(&format!("cp {RESTORE_DIR}/"));
     let directive = format!("include_if_exists '{RECOVERY_SETTINGS}'\n");
-    let is_leftover =
-        |line: &[u8]| line == directive.as_bytes() || (was_restored && LEFTOVERS.iter().any(|start| line.starts_with(start.as_bytes())));
-    let mut kept: Vec<u8> = text.split_inclusive(|byte| *byte == b'\n').filter(|line| !is_leftover(line)).flatten().copied().collect();
+    let is_leftover = |line: &[u8]| {
+        line == directive.as_bytes()
+            || (was_restored
+                && LEFTOVERS
+                    .iter()
+                    .any(|start| line.starts_with(start.as_bytes())))
+    };
+    let mut kept: Vec<u8> = text
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter(|line| !is_leftover(line))
+        .flatten()
+        .copied()
+        .collect();
     if kept.last().is_some_and(|byte| *byte != b'\n') {
         kept.push(b'\n');
     }
@@ -72,17 +98,28 @@ mod tests {
     #[test]
     fn recovery_target_time_is_in_postgres_format() {
         let settings = render(2, Some(Timestamp(1_777_897_800_250)));
-        assert!(settings.contains("recovery_target_time = '2026-05-04 12:30:00.250+00'\n"), "{settings}");
+        assert!(
+            settings.contains("recovery_target_time = '2026-05-04 12:30:00.250+00'\n"),
+            "{settings}"
+        );
         assert!(render(2, None).contains("recovery_target_time = ''\n"));
     }
 
     #[test]
     fn only_the_settings_of_earlier_restores_are_removed() {
-        let included = |text: &str| String::from_utf8_lossy(&with_include(text.as_bytes())).into_owned();
+        let included =
+            |text: &str| String::from_utf8_lossy(&with_include(text.as_bytes())).into_owned();
         let expected = "work_mem = '5MB'\ninclude_if_exists 'optimus_wal/recovery.conf'\n";
-        for text in ["work_mem = '5MB'", expected, &format!("{}work_mem = '5MB'\n", render(1, None))] {
+        for text in [
+            "work_mem = '5MB'",
+            expected,
+            &format!("{}work_mem = '5MB'\n", render(1, None)),
+        ] {
             assert_eq!(included(text), expected);
         }
-        assert!(included("restore_command = 'fetch %f'\n").starts_with("restore_command = 'fetch %f'\n"));
+        assert!(
+            included("restore_command = 'fetch %f'\n")
+                .starts_with("restore_command = 'fetch %f'\n")
+        );
     }
 }

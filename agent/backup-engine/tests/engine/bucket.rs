@@ -17,7 +17,11 @@ pub const KEY: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 pub const BUCKET: &str = "backups";
 
 pub fn access_key(id: &str, key: &str) -> S3Credentials {
-    S3Credentials::Key { id: secret(id), secret: secret(key), token: None }
+    S3Credentials::Key {
+        id: secret(id),
+        secret: secret(key),
+        token: None,
+    }
 }
 
 pub struct Server {
@@ -27,22 +31,38 @@ pub struct Server {
 
 /// Returns the Python interpreter in which `scripts/setup test` installs the server's dependencies.
 fn python() -> PathBuf {
-    let cache =
-        std::env::var_os("OPTIMUS_CACHE").or_else(|| std::env::var_os("XDG_CACHE_HOME").map(|dir| Path::new(&dir).join("optimus").into()));
+    let cache = std::env::var_os("OPTIMUS_CACHE").or_else(|| {
+        std::env::var_os("XDG_CACHE_HOME").map(|dir| Path::new(&dir).join("optimus").into())
+    });
     let home = || Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".cache/optimus");
-    cache.map_or_else(home, PathBuf::from).join("tools/bin/python")
+    cache
+        .map_or_else(home, PathBuf::from)
+        .join("tools/bin/python")
 }
 
 impl Server {
     pub fn new() -> Self {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("agent/backup-engine/tests/engine/s3_server.py"));
+        let script = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .ancestors()
+            .map(|dir| dir.join("agent/backup-engine/tests/engine/s3_server.py"));
         let script = script.into_iter().find(|path| path.exists()).unwrap();
         let mut command = Command::new(python());
-        command.arg(script).args([BUCKET, KEY_ID, KEY]).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().expect("the Python environment must be installed (scripts/setup test)");
+        command
+            .arg(script)
+            .args([BUCKET, KEY_ID, KEY])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        let mut child = command
+            .spawn()
+            .expect("the Python environment must be installed (scripts/setup test)");
         let mut port = String::new();
-        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut port).unwrap();
-        let port = port.trim().parse().expect("the S3 server must print its port");
+        BufReader::new(child.stdout.as_mut().unwrap())
+            .read_line(&mut port)
+            .unwrap();
+        let port = port
+            .trim()
+            .parse()
+            .expect("the S3 server must print its port");
         Server { child, port }
     }
 
@@ -73,10 +93,25 @@ impl Server {
 
     pub fn restic(&self, args: &[&str]) -> String {
         let mut restic = Command::new("restic");
-        restic.env("RESTIC_PASSWORD", PASSWORD).env("AWS_ACCESS_KEY_ID", KEY_ID).env("AWS_SECRET_ACCESS_KEY", KEY);
-        restic.args(["--no-cache", "-r", &format!("s3:{}/{BUCKET}/optimus/shop/prod", self.endpoint())]).args(args);
-        let output = restic.output().expect("restic is installed (scripts/setup test)");
-        let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        restic
+            .env("RESTIC_PASSWORD", PASSWORD)
+            .env("AWS_ACCESS_KEY_ID", KEY_ID)
+            .env("AWS_SECRET_ACCESS_KEY", KEY);
+        restic
+            .args([
+                "--no-cache",
+                "-r",
+                &format!("s3:{}/{BUCKET}/optimus/shop/prod", self.endpoint()),
+            ])
+            .args(args);
+        let output = restic
+            .output()
+            .expect("restic is installed (scripts/setup test)");
+        let text = format!(
+            "{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
         assert!(output.status.success(), "{text}");
         text
     }
@@ -91,7 +126,9 @@ impl Server {
         // The thread ends with the process. No connections arrive after the test.
         std::thread::spawn(move || {
             for (n, client) in listener.incoming().enumerate() {
-                let (Ok(client), count) = (client, count.clone()) else { return };
+                let (Ok(client), count) = (client, count.clone()) else {
+                    return;
+                };
                 std::thread::spawn(move || drop(proxy_request(client, server, n, &count)));
             }
         });
@@ -107,7 +144,12 @@ impl Drop for Server {
 }
 
 /// Proxies one request and its response.
-fn proxy_request(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUsize) -> io::Result<()> {
+fn proxy_request(
+    mut client: TcpStream,
+    server: u16,
+    n: usize,
+    faults: &AtomicUsize,
+) -> io::Result<()> {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
@@ -115,14 +157,22 @@ fn proxy_request(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUs
         head.push(byte[0]);
     }
     let text = String::from_utf8_lossy(&head).to_lowercase();
-    let length = text.split("content-length: ").nth(1).and_then(|rest| rest.split("\r\n").next()?.parse().ok()).unwrap_or(0);
+    let length = text
+        .split("content-length: ")
+        .nth(1)
+        .and_then(|rest| rest.split("\r\n").next()?.parse().ok())
+        .unwrap_or(0);
     let mut body = vec![0; length];
     client.read_exact(&mut body)?;
     let failed = || faults.fetch_add(1, Ordering::Relaxed);
     if n % 4 == 1 {
         failed();
         let body = "<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>";
-        return write!(client, "HTTP/1.1 503 Slow Down\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        return write!(
+            client,
+            "HTTP/1.1 503 Slow Down\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
     }
     let mut server = TcpStream::connect(("127.0.0.1", server))?;
     // One request per connection.

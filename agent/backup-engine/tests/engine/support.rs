@@ -9,7 +9,9 @@ use std::sync::Arc;
 use optimus_backup_engine::engine::Engine as _;
 use optimus_backup_engine::restic::Restic;
 use optimus_backup_engine::storage::local::LocalStorage;
-use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, RepositoryConfig, RestoreParams};
+use optimus_common::backup::{
+    BackupFailure, BackupParams, BackupSource, RepositoryConfig, RestoreParams,
+};
 use optimus_common::secret::SecretValue;
 
 pub const PASSWORD: &str = "correct horse battery staple";
@@ -37,7 +39,11 @@ impl Fixture {
     /// Creates various files, including 3 MiB of incompressible data.
     pub fn create_files(&self) {
         fs::write(self.data.join("random"), random_bytes(1, 3 << 20)).unwrap();
-        fs::write(self.data.join("log"), "the same line again\n".repeat(10_000)).unwrap();
+        fs::write(
+            self.data.join("log"),
+            "the same line again\n".repeat(10_000),
+        )
+        .unwrap();
         fs::create_dir_all(self.data.join("sub/deep")).unwrap();
         fs::write(self.data.join("sub/deep/leaf"), "leaf").unwrap();
         fs::create_dir(self.data.join("many")).unwrap();
@@ -52,12 +58,21 @@ impl Fixture {
     }
 
     pub fn open(&self) -> Restic {
-        Restic::open(&self.config(), Arc::new(LocalStorage::new(&self.repo)), true, Arc::default()).unwrap()
+        Restic::open(
+            &self.config(),
+            Arc::new(LocalStorage::new(&self.repo)),
+            true,
+            Arc::default(),
+        )
+        .unwrap()
     }
 
     /// Returns a request that backs up the volume as `/data`.
     pub fn backup_params(&self) -> BackupParams {
-        let sources = vec![BackupSource { name: "data".into(), path: self.data.clone() }];
+        let sources = vec![BackupSource {
+            name: "data".into(),
+            path: self.data.clone(),
+        }];
         BackupParams {
             id: String::new(),
             workload: "shop/prod/db".into(),
@@ -73,7 +88,9 @@ impl Fixture {
 
     pub fn restore(&self, snapshot: &str) -> Result<PathBuf, BackupFailure> {
         let target = self.dir.path().join(format!("restored-{snapshot}"));
-        self.open().restore(&restore_params(snapshot, &target)).map(|_| target)
+        self.open()
+            .restore(&restore_params(snapshot, &target))
+            .map(|_| target)
     }
 
     /// Runs restic and returns its output. Panics if it fails.
@@ -83,17 +100,38 @@ impl Fixture {
 
     pub fn restic_with(&self, password: &str, args: &[&str]) -> Result<String, String> {
         let mut restic = Command::new("restic");
-        restic.env("RESTIC_PASSWORD", password).env("RESTIC_REPOSITORY", &self.repo).args(["--no-cache"]).args(args);
-        let output = restic.output().expect("restic is installed (scripts/setup test)");
-        let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        if output.status.success() { Ok(text) } else { Err(text) }
+        restic
+            .env("RESTIC_PASSWORD", password)
+            .env("RESTIC_REPOSITORY", &self.repo)
+            .args(["--no-cache"])
+            .args(args);
+        let output = restic
+            .output()
+            .expect("restic is installed (scripts/setup test)");
+        let text = format!(
+            "{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(text)
+        }
     }
 }
 
 pub fn restore_params(snapshot: &str, target: &Path) -> RestoreParams {
     let snapshot = snapshot.to_owned();
     let target = target.to_owned();
-    RestoreParams { snapshot, paths: vec![], target, dry_run: false, replay: None, durable: true }
+    RestoreParams {
+        snapshot,
+        paths: vec![],
+        target,
+        dry_run: false,
+        replay: None,
+        durable: true,
+    }
 }
 
 /// Returns deterministic bytes that neither compress nor repeat.
@@ -114,7 +152,11 @@ pub fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() { found.extend(files_below(&path)) } else { found.push(path) }
+        if path.is_dir() {
+            found.extend(files_below(&path))
+        } else {
+            found.push(path)
+        }
     }
     found.sort();
     found
@@ -131,10 +173,17 @@ pub fn assert_same_tree(a: &Path, b: &Path) {
                 let meta = fs::symlink_metadata(&path).unwrap();
                 let content = match () {
                     () if meta.is_file() => fs::read(&path).unwrap(),
-                    () if meta.is_symlink() => fs::read_link(&path).unwrap().into_os_string().into_encoded_bytes(),
+                    () if meta.is_symlink() => fs::read_link(&path)
+                        .unwrap()
+                        .into_os_string()
+                        .into_encoded_bytes(),
                     () => vec![],
                 };
-                let time = if meta.is_symlink() { (0, 0) } else { (meta.mtime(), meta.mtime_nsec()) };
+                let time = if meta.is_symlink() {
+                    (0, 0)
+                } else {
+                    (meta.mtime(), meta.mtime_nsec())
+                };
                 let name = path.strip_prefix(top).unwrap().to_owned();
                 entries.push((name, meta.mode(), meta.uid(), meta.gid(), time, content));
                 if meta.is_dir() {
@@ -147,9 +196,18 @@ pub fn assert_same_tree(a: &Path, b: &Path) {
     };
     let a = list(a);
     let b = list(b);
-    assert_eq!(a.iter().map(|e| &e.0).collect::<Vec<_>>(), b.iter().map(|e| &e.0).collect::<Vec<_>>());
+    assert_eq!(
+        a.iter().map(|e| &e.0).collect::<Vec<_>>(),
+        b.iter().map(|e| &e.0).collect::<Vec<_>>()
+    );
     for (a, b) in a.iter().zip(&b) {
-        assert!(a == b, "{} differs: {:?} {:?}", a.0.display(), (a.1, a.2, a.3, a.4, a.5.len()), (b.1, b.2, b.3, b.4, b.5.len()));
+        assert!(
+            a == b,
+            "{} differs: {:?} {:?}",
+            a.0.display(),
+            (a.1, a.2, a.3, a.4, a.5.len()),
+            (b.1, b.2, b.3, b.4, b.5.len())
+        );
     }
 }
 
@@ -161,7 +219,11 @@ impl SmallDisk {
         let mount_point = parent.join("small");
         fs::create_dir(&mount_point).unwrap();
         let size = format!("size={mebibytes}m");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "small"]).arg(&mount_point).status().unwrap();
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "small"])
+            .arg(&mount_point)
+            .status()
+            .unwrap();
         mounted.success().then_some(SmallDisk(mount_point))
     }
 
@@ -171,7 +233,14 @@ impl SmallDisk {
 
     pub fn grow(&self, mebibytes: u32) {
         let size = format!("remount,size={mebibytes}m");
-        assert!(Command::new("mount").args(["-o", &size]).arg(&self.0).status().unwrap().success());
+        assert!(
+            Command::new("mount")
+                .args(["-o", &size])
+                .arg(&self.0)
+                .status()
+                .unwrap()
+                .success()
+        );
     }
 }
 

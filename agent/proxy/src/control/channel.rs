@@ -7,7 +7,10 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use optimus_common::codec;
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
@@ -39,17 +42,27 @@ fn short_path(dir: &File, name: &str) -> PathBuf {
 }
 
 /// Writes a MessagePack value, prefixed by its length.
-pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
+pub async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
     let payload = codec::to_msgpack(message);
-    stream.write_all(&[&(payload.len() as u32).to_be_bytes()[..], &payload].concat()).await?;
+    stream
+        .write_all(&[&(payload.len() as u32).to_be_bytes()[..], &payload].concat())
+        .await?;
     stream.flush().await
 }
 
 /// Reads a value written by [`send`], and nothing after it.
-pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin), max: usize) -> io::Result<T> {
+pub async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    max: usize,
+) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > max {
-        return Err(io::Error::other(format!("a message of {length} bytes exceeds the limit of {max}")));
+        return Err(io::Error::other(format!(
+            "a message of {length} bytes exceeds the limit of {max}"
+        )));
     }
     let mut payload = vec![0; length];
     stream.read_exact(&mut payload).await?;
@@ -62,7 +75,12 @@ pub async fn send_fd(stream: &UnixStream, fd: BorrowedFd<'_>) -> io::Result<()> 
         let fds = [fd];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&fds));
-        Ok(rustix::net::sendmsg(stream, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?)
+        Ok(rustix::net::sendmsg(
+            stream,
+            &[IoSlice::new(&[0])],
+            &mut control,
+            SendFlags::NOSIGNAL,
+        )?)
     };
     stream.async_io(Interest::WRITABLE, send).await.map(drop)
 }
@@ -71,7 +89,12 @@ pub async fn receive_fd(stream: &UnixStream) -> io::Result<OwnedFd> {
     let receive = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
-        rustix::net::recvmsg(stream, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        rustix::net::recvmsg(
+            stream,
+            &mut [IoSliceMut::new(&mut [0])],
+            &mut control,
+            RecvFlags::CMSG_CLOEXEC,
+        )?;
         let fd = control.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
             _ => None,

@@ -76,7 +76,11 @@ impl Client {
     }
 
     async fn call(&self, request: Request) -> io::Result<Response> {
-        let wait = if let Request::Drain(_, limit) = &request { limit.as_duration() } else { Duration::ZERO };
+        let wait = if let Request::Drain(_, limit) = &request {
+            limit.as_duration()
+        } else {
+            Duration::ZERO
+        };
         let exchange = async {
             let mut stream = channel::connect(&self.dir).await?;
             channel::send(&mut stream, &request).await?;

@@ -176,14 +176,27 @@ pub(crate) enum Purpose {
 /// Identifies the executable of this process. A proxy with another ID is outdated.
 pub fn build_id() -> String {
     let file = std::fs::metadata("/proc/self/exe");
-    file.map(|file| format!("{}-{}-{}.{}", file.ino(), file.len(), file.mtime(), file.mtime_nsec())).unwrap_or_default()
+    file.map(|file| {
+        format!(
+            "{}-{}-{}.{}",
+            file.ino(),
+            file.len(),
+            file.mtime(),
+            file.mtime_nsec()
+        )
+    })
+    .unwrap_or_default()
 }
 
 /// Returns a subnet for service addresses that no other proxy on this host uses. `seed` chooses among them.
 pub fn free_subnet(seed: usize) -> u8 {
     let mut subnets: Vec<u8> = SUBNETS.collect();
     subnets.rotate_left(seed % SUBNETS.count());
-    subnets.iter().copied().find(|subnet| TcpListener::bind(steering_address(*subnet)).is_ok()).unwrap_or(subnets[0])
+    subnets
+        .iter()
+        .copied()
+        .find(|subnet| TcpListener::bind(steering_address(*subnet)).is_ok())
+        .unwrap_or(subnets[0])
 }
 
 /// Returns the address of the steering listener, which also marks the subnet as taken. No service has this address.

@@ -51,7 +51,11 @@ enum AttemptError {
 }
 
 /// Forwards a request whose headers are final. Its version selects the protocol to the replica.
-pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Request<RequestBody>) -> Result<Response<ReplicaBody>, Failure> {
+pub async fn forward(
+    shared: &Shared,
+    mut attempts: Attempts,
+    mut request: Request<RequestBody>,
+) -> Result<Response<ReplicaBody>, Failure> {
     let upload = request.body().upload();
     let is_repeatable = upload.is_none() && request.method().is_idempotent();
     let mut repeats = 0;
@@ -59,7 +63,13 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
     while let Some(lease) = attempts.next(shared).await {
         let endpoint = &lease.0;
         let backend = Arc::clone(&attempts.backend);
-        let fail = |status, reason| Err(Failure { status, reason, endpoint: Some(endpoint.clone()) });
+        let fail = |status, reason| {
+            Err(Failure {
+                status,
+                reason,
+                endpoint: Some(endpoint.clone()),
+            })
+        };
         let pooled = take_connection(endpoint, request.version(), is_repeatable);
         let is_reused = pooled.is_some();
         let mut sender = match pooled {
@@ -77,11 +87,33 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
             },
         };
         let copy = (is_repeatable && repeats < REPEATS_MAX).then(|| copy_head(&request));
-        let error = match exchange(shared, &backend, endpoint, &mut sender, request, upload.as_deref()).await {
+        let error = match exchange(
+            shared,
+            &backend,
+            endpoint,
+            &mut sender,
+            request,
+            upload.as_deref(),
+        )
+        .await
+        {
             Ok(response) => {
-                endpoint.report(if matches!(response.status().as_u16(), 502..=504) { Outcome::Failure } else { Outcome::Success });
-                let connection = if let Sender::Http1(connection) = sender { Some(connection) } else { None };
-                return Ok(response.map(|body| ReplicaBody { body, lease, connection, has_ended: false }));
+                endpoint.report(if matches!(response.status().as_u16(), 502..=504) {
+                    Outcome::Failure
+                } else {
+                    Outcome::Success
+                });
+                let connection = if let Sender::Http1(connection) = sender {
+                    Some(connection)
+                } else {
+                    None
+                };
+                return Ok(response.map(|body| ReplicaBody {
+                    body,
+                    lease,
+                    connection,
+                    has_ended: false,
+                }));
             }
             Err(error) => error,
         };
@@ -95,18 +127,36 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
                 attempts.failed(shared, endpoint);
                 *request
             }
-            AttemptError::TimedOut if upload.as_ref().is_some_and(|upload| upload.awaits_client.load(Ordering::Relaxed)) => {
-                return fail(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time");
+            AttemptError::TimedOut
+                if upload
+                    .as_ref()
+                    .is_some_and(|upload| upload.awaits_client.load(Ordering::Relaxed)) =>
+            {
+                return fail(
+                    StatusCode::REQUEST_TIMEOUT,
+                    "the request body did not arrive in time",
+                );
             }
             AttemptError::TimedOut => {
                 endpoint.report(Outcome::Failure);
-                return fail(StatusCode::GATEWAY_TIMEOUT, "the service did not respond in time");
+                return fail(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "the service did not respond in time",
+                );
             }
             AttemptError::Broken | AttemptError::NodeLost => {
-                endpoint.report(if matches!(error, AttemptError::NodeLost) { Outcome::Unreachable } else { Outcome::Failure });
-                let may_retry = copy.is_some() && backend.activity.records.lock().retries.try_retry();
+                endpoint.report(if matches!(error, AttemptError::NodeLost) {
+                    Outcome::Unreachable
+                } else {
+                    Outcome::Failure
+                });
+                let may_retry =
+                    copy.is_some() && backend.activity.records.lock().retries.try_retry();
                 let Some(copy) = copy.filter(|_| may_retry) else {
-                    return fail(StatusCode::BAD_GATEWAY, "the connection to the service failed");
+                    return fail(
+                        StatusCode::BAD_GATEWAY,
+                        "the connection to the service failed",
+                    );
                 };
                 repeats += 1;
                 if backend.endpoints.len() > 1 {
@@ -118,28 +168,51 @@ pub async fn forward(shared: &Shared, mut attempts: Attempts, mut request: Reque
         last = Some(endpoint.clone());
     }
     Err(match last {
-        Some(_) => Failure { status: StatusCode::BAD_GATEWAY, reason: "no replica of the service could be reached", endpoint: last },
-        None => Failure { status: StatusCode::SERVICE_UNAVAILABLE, reason: "the service has no ready replica", endpoint: None },
+        Some(_) => Failure {
+            status: StatusCode::BAD_GATEWAY,
+            reason: "no replica of the service could be reached",
+            endpoint: last,
+        },
+        None => Failure {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            reason: "the service has no ready replica",
+            endpoint: None,
+        },
     })
 }
 
 fn take_connection(endpoint: &Endpoint, version: Version, is_repeatable: bool) -> Option<Sender> {
     let mut pool = endpoint.health.pool.lock();
     match version {
-        Version::HTTP_2 => pool.http2.clone().filter(|sender| !sender.is_closed()).map(Sender::Http2),
+        Version::HTTP_2 => pool
+            .http2
+            .clone()
+            .filter(|sender| !sender.is_closed())
+            .map(Sender::Http2),
         _ => pool.take(is_repeatable, Instant::now()).map(Sender::Http1),
     }
 }
 
-async fn connect(shared: &Shared, backend: &Backend, endpoint: &Endpoint, version: Version) -> io::Result<Sender> {
+async fn connect(
+    shared: &Shared,
+    backend: &Backend,
+    endpoint: &Endpoint,
+    version: Version,
+) -> io::Result<Sender> {
     let io = TokioIo::new(upstream::dial_http(shared, backend, endpoint).await?);
     if version == Version::HTTP_2 {
-        let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.map_err(io::Error::other)?;
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), io)
+            .await
+            .map_err(io::Error::other)?;
         tokio::spawn(connection);
         endpoint.health.pool.lock().share(&sender);
         return Ok(Sender::Http2(sender));
     }
-    let (sender, connection) = http1::Builder::new().max_buf_size(BUFFER_MAX).handshake(io).await.map_err(io::Error::other)?;
+    let (sender, connection) = http1::Builder::new()
+        .max_buf_size(BUFFER_MAX)
+        .handshake(io)
+        .await
+        .map_err(io::Error::other)?;
     tokio::spawn(connection.with_upgrades());
     Ok(Sender::Http1(sender))
 }
@@ -159,7 +232,11 @@ async fn exchange(
             Sender::Http2(sender) => sender.try_send_request(request).await,
         };
         sent.map_err(|mut error: TrySendError<_>| {
-            error.take_message().map_or(AttemptError::Broken, |request| AttemptError::NotSent(Box::new(request)))
+            error
+                .take_message()
+                .map_or(AttemptError::Broken, |request| {
+                    AttemptError::NotSent(Box::new(request))
+                })
         })
     };
     let watch = async {
@@ -172,8 +249,11 @@ async fn exchange(
             } else if since.elapsed() >= timeout {
                 return AttemptError::TimedOut;
             }
-            let remote = endpoint.replica().filter(|replica| !shared.is_local(replica.node));
-            let node = remote.and_then(|replica| shared.table.load().nodes.get(&replica.node).cloned());
+            let remote = endpoint
+                .replica()
+                .filter(|replica| !shared.is_local(replica.node));
+            let node =
+                remote.and_then(|replica| shared.table.load().nodes.get(&replica.node).cloned());
             if let Some(node) = node
                 && !Box::pin(node.is_alive()).await
             {

@@ -52,7 +52,8 @@ impl Scanner {
             }
             let end = bytes.iter().position(|byte| *byte == b'\n');
             let part = &bytes[..end.unwrap_or(bytes.len())];
-            self.line.extend_from_slice(&part[..part.len().min(LINE_MAX - self.line.len())]);
+            self.line
+                .extend_from_slice(&part[..part.len().min(LINE_MAX - self.line.len())]);
             let Some(end) = end else { return };
             self.end_line();
             self.line.clear();
@@ -62,8 +63,11 @@ impl Scanner {
 
     fn end_line(&mut self) {
         let line = self.line.strip_suffix(b"\r").unwrap_or(&self.line);
-        let value_of =
-            |name: &[u8]| line.split_at_checked(name.len()).filter(|(start, _)| start.eq_ignore_ascii_case(name)).map(|(_, value)| value);
+        let value_of = |name: &[u8]| {
+            line.split_at_checked(name.len())
+                .filter(|(start, _)| start.eq_ignore_ascii_case(name))
+                .map(|(_, value)| value)
+        };
         if !self.in_head {
             self.in_head = !line.is_empty();
             self.is_done = line == b"PRI * HTTP/2.0";
@@ -73,7 +77,10 @@ impl Scanner {
             self.in_head = false;
             self.body_remaining = self.content_length.take().unwrap_or(0);
         } else if let Some(value) = value_of(b"content-length:") {
-            let length = str::from_utf8(value).ok().and_then(|value| value.trim().parse().ok()).filter(|_| self.line.len() < LINE_MAX);
+            let length = str::from_utf8(value)
+                .ok()
+                .and_then(|value| value.trim().parse().ok())
+                .filter(|_| self.line.len() < LINE_MAX);
             self.is_ambiguous |= length.is_none();
             self.content_length = length;
         } else if value_of(b"transfer-encoding:").is_some() {
@@ -97,22 +104,42 @@ pub struct FramingGuard<T> {
 
 impl<T> FramingGuard<T> {
     pub fn new(io: T, flags: Arc<FramingFlags>) -> Self {
-        FramingGuard { io, scanner: Scanner::default(), flags, deadline: None }
+        FramingGuard {
+            io,
+            scanner: Scanner::default(),
+            flags,
+            deadline: None,
+        }
     }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for FramingGuard<T> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let FramingGuard { io, scanner, flags, deadline } = self.get_mut();
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let FramingGuard {
+            io,
+            scanner,
+            flags,
+            deadline,
+        } = self.get_mut();
         let before = buffer.filled().len();
         let polled = Pin::new(io).poll_read(cx, buffer);
         scanner.is_done |= flags.is_upgraded.load(Ordering::Relaxed);
         scanner.scan(&buffer.filled()[before..]);
-        flags.is_ambiguous.store(scanner.is_ambiguous, Ordering::Relaxed);
+        flags
+            .is_ambiguous
+            .store(scanner.is_ambiguous, Ordering::Relaxed);
         if !scanner.is_inside_head() {
             *deadline = None;
         } else if polled.is_pending()
-            && deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_TIMEOUT))).as_mut().poll(cx).is_ready()
+            && deadline
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_TIMEOUT)))
+                .as_mut()
+                .poll(cx)
+                .is_ready()
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -121,11 +148,19 @@ impl<T: AsyncRead + Unpin> AsyncRead for FramingGuard<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for FramingGuard<T> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write_vectored(cx, slices)
     }
 
@@ -150,7 +185,10 @@ mod tests {
     fn is_ambiguous(input: &str) -> bool {
         let results = (1..=input.len()).map(|size| {
             let mut scanner = Scanner::default();
-            input.as_bytes().chunks(size).for_each(|piece| scanner.scan(piece));
+            input
+                .as_bytes()
+                .chunks(size)
+                .for_each(|piece| scanner.scan(piece));
             scanner.is_ambiguous
         });
         let results: std::collections::BTreeSet<bool> = results.collect();
@@ -160,20 +198,33 @@ mod tests {
 
     #[test]
     fn both_framing_headers_in_one_request_are_ambiguous() {
-        assert!(is_ambiguous("POST / HTTP/1.1\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n"));
-        assert!(is_ambiguous("POST / HTTP/1.1\ntransfer-encoding: chunked\nCONTENT-LENGTH:4\n\n"));
-        let padded = format!("POST / HTTP/1.1\r\nContent-Length: {}41\r\n\r\n", "0".repeat(LINE_MAX));
+        assert!(is_ambiguous(
+            "POST / HTTP/1.1\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n"
+        ));
+        assert!(is_ambiguous(
+            "POST / HTTP/1.1\ntransfer-encoding: chunked\nCONTENT-LENGTH:4\n\n"
+        ));
+        let padded = format!(
+            "POST / HTTP/1.1\r\nContent-Length: {}41\r\n\r\n",
+            "0".repeat(LINE_MAX)
+        );
         assert!(is_ambiguous(&padded));
-        let second =
-            "POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nab\r\nPOST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Length: 0\r\n\r\n";
+        let second = "POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nab\r\nPOST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Length: 0\r\n\r\n";
         assert!(is_ambiguous(second));
     }
 
     #[test]
     fn headers_of_separate_requests_and_text_in_bodies_are_not_ambiguous() {
         let body = "x\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n";
-        let first = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        assert!(!is_ambiguous(&format!("{first}POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{body}")));
-        assert!(!is_ambiguous(&format!("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n{body}")));
+        let first = format!(
+            "POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        assert!(!is_ambiguous(&format!(
+            "{first}POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{body}"
+        )));
+        assert!(!is_ambiguous(&format!(
+            "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n{body}"
+        )));
     }
 }

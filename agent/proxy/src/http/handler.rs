@@ -42,52 +42,101 @@ struct Routed {
     is_trusted_peer: bool,
 }
 
-pub async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> Result<Response<ResponseBody>, Infallible> {
+pub async fn handle(
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Result<Response<ResponseBody>, Infallible> {
     let is_http1 = request.version() != Version::HTTP_2;
     let is_ambiguous = connection.framing.is_ambiguous.load(Ordering::Relaxed);
     // The framing guard cannot follow a chunked body, so it could not check the next request.
     let is_last = is_ambiguous || request.headers().contains_key(header::TRANSFER_ENCODING);
     let routed = match is_ambiguous {
-        true => Err(Box::new(error(StatusCode::BAD_REQUEST, "the request's length is ambiguous"))),
+        true => Err(Box::new(error(
+            StatusCode::BAD_REQUEST,
+            "the request's length is ambiguous",
+        ))),
         false => route(&connection, &connection.shared.table.load(), &request),
     };
     let mut response = match routed {
         Ok(routed) => serve(&connection, routed, request).await,
         Err(response) => *response,
     };
-    if is_http1 && (is_last || connection.shared.replaced.is_cancelled()) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    if is_http1
+        && (is_last || connection.shared.replaced.is_cancelled())
+        && response.status() != StatusCode::SWITCHING_PROTOCOLS
+    {
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
 }
 
 /// Finds the request's route, or returns the response that the proxy gives itself.
-fn route(connection: &Connection, table: &Table, request: &Request<Incoming>) -> Result<Routed, Box<Response<ResponseBody>>> {
+fn route(
+    connection: &Connection,
+    table: &Table,
+    request: &Request<Incoming>,
+) -> Result<Routed, Box<Response<ResponseBody>>> {
     if request.method() == Method::CONNECT {
-        return Err(Box::new(error(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported")));
+        return Err(Box::new(error(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "CONNECT is not supported",
+        )));
     }
-    let authority = authority(request).ok_or_else(|| error(StatusCode::BAD_REQUEST, "the request needs exactly one valid Host header"))?;
+    let authority = authority(request).ok_or_else(|| {
+        error(
+            StatusCode::BAD_REQUEST,
+            "the request needs exactly one valid Host header",
+        )
+    })?;
     let host = normalize(authority.host());
     let path = request.uri().path();
     if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
-        && let Some((challenge, _)) = table.challenges.get(&*host).filter(|(challenge, _)| challenge.token == token)
+        && let Some((challenge, _)) = table
+            .challenges
+            .get(&*host)
+            .filter(|(challenge, _)| challenge.token == token)
     {
-        return Err(Box::new(text(StatusCode::OK, challenge.key_authorization.clone())));
+        return Err(Box::new(text(
+            StatusCode::OK,
+            challenge.key_authorization.clone(),
+        )));
     }
-    let (prefix, backend) =
-        table.routes.find(&host, path).ok_or_else(|| error(StatusCode::NOT_FOUND, "no service has this host and path"))?;
-    let origin = headers::origin(request.headers(), connection.peer, |address| table.is_trusted_proxy(address));
+    let (prefix, backend) = table
+        .routes
+        .find(&host, path)
+        .ok_or_else(|| error(StatusCode::NOT_FOUND, "no service has this host and path"))?;
+    let origin = headers::origin(request.headers(), connection.peer, |address| {
+        table.is_trusted_proxy(address)
+    });
     let https_port = connection.shared.https_port.load(Ordering::Relaxed);
     // Without a certificate, a redirect would lead to an error.
     if !origin.is_https && https_port != 0 && table.certificates.get(&host).is_some() {
         // A client that used the default port is behind a port mapping, if this proxy's port is another.
-        let port = if authority.port().is_some() && https_port != 443 { format!(":{https_port}") } else { String::new() };
-        let location = format!("https://{host}{port}{}", request.uri().path_and_query().map_or("/", |target| target.as_str()));
+        let port = if authority.port().is_some() && https_port != 443 {
+            format!(":{https_port}")
+        } else {
+            String::new()
+        };
+        let location = format!(
+            "https://{host}{port}{}",
+            request
+                .uri()
+                .path_and_query()
+                .map_or("/", |target| target.as_str())
+        );
         let mut response = text(StatusCode::PERMANENT_REDIRECT, "");
-        response.headers_mut().extend(HeaderValue::try_from(location).map(|location| (header::LOCATION, location)));
+        response
+            .headers_mut()
+            .extend(HeaderValue::try_from(location).map(|location| (header::LOCATION, location)));
         return Err(Box::new(response));
     }
-    let api = table.settings.api.as_ref().filter(|_| backend.service.is_none());
+    let api = table
+        .settings
+        .api
+        .as_ref()
+        .filter(|_| backend.service.is_none());
     Ok(Routed {
         backend: Arc::clone(backend),
         origin,
@@ -100,52 +149,108 @@ fn route(connection: &Connection, table: &Table, request: &Request<Incoming>) ->
 
 fn authority(request: &Request<Incoming>) -> Option<Authority> {
     let mut hosts = request.headers().get_all(header::HOST).iter();
-    let (first, None) = (hosts.next(), hosts.next()) else { return None };
-    let authority = request.uri().authority().cloned().or_else(|| Authority::try_from(first?.as_bytes()).ok())?;
+    let (first, None) = (hosts.next(), hosts.next()) else {
+        return None;
+    };
+    let authority = request
+        .uri()
+        .authority()
+        .cloned()
+        .or_else(|| Authority::try_from(first?.as_bytes()).ok())?;
     (!authority.as_str().contains('@')).then_some(authority)
 }
 
 fn normalize(host: &str) -> Cow<'_, str> {
     let host = host.strip_suffix('.').unwrap_or(host);
-    if host.bytes().any(|byte| byte.is_ascii_uppercase()) { host.to_ascii_lowercase().into() } else { host.into() }
+    if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        host.to_ascii_lowercase().into()
+    } else {
+        host.into()
+    }
 }
 
-async fn serve(connection: &Connection, routed: Routed, mut request: Request<Incoming>) -> Response<ResponseBody> {
+async fn serve(
+    connection: &Connection,
+    routed: Routed,
+    mut request: Request<Incoming>,
+) -> Response<ResponseBody> {
     let shared = &connection.shared;
     let backend = &routed.backend;
     let started = Instant::now();
     let method = request.method().clone();
     let uri = request.uri().clone();
     let finish = |response: Response<ResponseBody>, endpoint: Option<&Endpoint>| {
-        record(shared, &routed, (&method, &uri), response.status(), endpoint, started);
+        record(
+            shared,
+            &routed,
+            (&method, &uri),
+            response.status(),
+            endpoint,
+            started,
+        );
         response
     };
     if let Some(refusal) = check_policy(&routed, &request, started) {
         return finish(refusal, None);
     }
-    let known_key = backend.policy.sticky.then(|| headers::sticky_key(request.headers())).flatten();
-    let sticky_key = backend.policy.sticky.then(|| known_key.unwrap_or_else(rand::random));
-    let protocol = headers::requested_upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
+    let known_key = backend
+        .policy
+        .sticky
+        .then(|| headers::sticky_key(request.headers()))
+        .flatten();
+    let sticky_key = backend
+        .policy
+        .sticky
+        .then(|| known_key.unwrap_or_else(rand::random));
+    let protocol = headers::requested_upgrade(request.headers())
+        .filter(|_| request.version() == Version::HTTP_11);
     let client_upgrade = protocol.is_some().then(|| hyper::upgrade::on(&mut request));
     let Some(request) = rewrite(connection, &routed, request, protocol) else {
-        return finish(error(StatusCode::BAD_REQUEST, "the request target is invalid"), None);
+        return finish(
+            error(StatusCode::BAD_REQUEST, "the request target is invalid"),
+            None,
+        );
     };
 
-    let mut response = match forward(shared, Attempts::new(Arc::clone(backend), sticky_key, started), request).await {
+    let mut response = match forward(
+        shared,
+        Attempts::new(Arc::clone(backend), sticky_key, started),
+        request,
+    )
+    .await
+    {
         Ok(response) => response,
-        Err(failure) => return finish(error(failure.status, failure.reason), failure.endpoint.as_ref()),
+        Err(failure) => {
+            return finish(
+                error(failure.status, failure.reason),
+                failure.endpoint.as_ref(),
+            );
+        }
     };
     let endpoint = response.body().lease.0.clone();
-    let switched_to = (response.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| response.headers().get(header::UPGRADE).cloned());
+    let switched_to = (response.status() == StatusCode::SWITCHING_PROTOCOLS)
+        .then(|| response.headers().get(header::UPGRADE).cloned());
     headers::remove_hop_by_hop(response.headers_mut());
     if let Some(switched_to) = switched_to {
         let (Some(protocol), Some(client_upgrade)) = (switched_to, client_upgrade) else {
-            return finish(error(StatusCode::BAD_GATEWAY, "the service switched protocols unasked"), Some(&endpoint));
+            return finish(
+                error(
+                    StatusCode::BAD_GATEWAY,
+                    "the service switched protocols unasked",
+                ),
+                Some(&endpoint),
+            );
         };
         headers::set_upgrade(response.headers_mut(), protocol);
-        connection.framing.is_upgraded.store(true, Ordering::Relaxed);
+        connection
+            .framing
+            .is_upgraded
+            .store(true, Ordering::Relaxed);
         let replica_upgrade = hyper::upgrade::on(&mut response);
-        let guards = (Arc::clone(&connection.permit), Arc::clone(&backend.activity.upgrades));
+        let guards = (
+            Arc::clone(&connection.permit),
+            Arc::clone(&backend.activity.upgrades),
+        );
         shared.connections.spawn(async move {
             if let Ok((client, replica)) = tokio::try_join!(client_upgrade, replica_upgrade) {
                 relay(TokioIo::new(client), TokioIo::new(replica)).await;
@@ -162,19 +267,39 @@ async fn serve(connection: &Connection, routed: Routed, mut request: Request<Inc
 }
 
 /// Returns the refusal if the route's policy does not admit the request.
-fn check_policy(routed: &Routed, request: &Request<Incoming>, now: Instant) -> Option<Response<ResponseBody>> {
+fn check_policy(
+    routed: &Routed,
+    request: &Request<Incoming>,
+    now: Instant,
+) -> Option<Response<ResponseBody>> {
     let backend = &routed.backend;
     let client = routed.origin.client;
     if !backend.allows_client(client) {
         return Some(error(StatusCode::FORBIDDEN, "your address is not allowed"));
     }
-    if let Some(Err(wait)) = backend.policy.rate_limit.map(|limit| backend.activity.rate_limiter.lock().check(limit, client, now)) {
+    if let Some(Err(wait)) = backend.policy.rate_limit.map(|limit| {
+        backend
+            .activity
+            .rate_limiter
+            .lock()
+            .check(limit, client, now)
+    }) {
         let mut response = error(StatusCode::TOO_MANY_REQUESTS, "the rate limit is exceeded");
-        response.headers_mut().insert(header::RETRY_AFTER, (wait.as_secs() + 1).into());
+        response
+            .headers_mut()
+            .insert(header::RETRY_AFTER, (wait.as_secs() + 1).into());
         return Some(response);
     }
-    let is_too_large = backend.policy.max_body.is_some_and(|limit| request.body().size_hint().lower() > limit.0);
-    is_too_large.then(|| error(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large"))
+    let is_too_large = backend
+        .policy
+        .max_body
+        .is_some_and(|limit| request.body().size_hint().lower() > limit.0);
+    is_too_large.then(|| {
+        error(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "the request body is too large",
+        )
+    })
 }
 
 /// Converts the request to the form that replicas receive: HTTP/2 for gRPC, and HTTP/1.1 for everything else.
@@ -187,14 +312,25 @@ fn rewrite(
     let (mut head, body) = request.into_parts();
     let policy = &routed.backend.policy;
     let headers = &mut head.headers;
-    let is_grpc_type =
-        |value: &HeaderValue| value.as_bytes().strip_prefix(b"application/grpc").is_some_and(|rest| !rest.starts_with(b"-web"));
-    let is_grpc = head.version == Version::HTTP_2 && headers.get(header::CONTENT_TYPE).is_some_and(is_grpc_type);
+    let is_grpc_type = |value: &HeaderValue| {
+        value
+            .as_bytes()
+            .strip_prefix(b"application/grpc")
+            .is_some_and(|rest| !rest.starts_with(b"-web"))
+    };
+    let is_grpc = head.version == Version::HTTP_2
+        && headers.get(header::CONTENT_TYPE).is_some_and(is_grpc_type);
     let host = HeaderValue::from_str(routed.authority.as_str()).ok()?;
     headers::remove_hop_by_hop(headers);
     // hyper answers `Expect: 100-continue` when the body is first read.
     headers.remove(header::EXPECT);
-    headers::set_forwarded(headers, &connection.peer_header, routed.is_trusted_peer, routed.origin, &host);
+    headers::set_forwarded(
+        headers,
+        &connection.peer_header,
+        routed.is_trusted_peer,
+        routed.origin,
+        &host,
+    );
     if let Some(token) = &routed.api_token {
         headers.insert(PROXY_TOKEN_HEADER, token.clone());
     }
@@ -203,16 +339,26 @@ fn rewrite(
     if policy.strip_prefix && routed.prefix_length > 0 {
         let (prefix, rest) = target.as_str().split_at_checked(routed.prefix_length)?;
         headers.insert(headers::FORWARDED_PREFIX, prefix.parse().ok()?);
-        target = format!("/{}", rest.strip_prefix('/').unwrap_or(rest)).parse().ok()?;
+        target = format!("/{}", rest.strip_prefix('/').unwrap_or(rest))
+            .parse()
+            .ok()?;
     }
     if is_grpc {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        head.uri = Uri::builder().scheme("http").authority(routed.authority.clone()).path_and_query(target).build().ok()?;
+        head.uri = Uri::builder()
+            .scheme("http")
+            .authority(routed.authority.clone())
+            .path_and_query(target)
+            .build()
+            .ok()?;
     } else {
         headers.insert(header::HOST, host);
         headers::join_cookies(headers);
         if body.size_hint().exact().is_none() && !body.is_end_stream() {
-            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            headers.insert(
+                header::TRANSFER_ENCODING,
+                HeaderValue::from_static("chunked"),
+            );
         }
         if let Some(protocol) = upgrade {
             headers::set_upgrade(headers, protocol);
@@ -220,7 +366,10 @@ fn rewrite(
         head.uri = target.into();
         head.version = Version::HTTP_11;
     }
-    Some(Request::from_parts(head, RequestBody::new(body, policy.max_body.map(|limit| limit.0))))
+    Some(Request::from_parts(
+        head,
+        RequestBody::new(body, policy.max_body.map(|limit| limit.0)),
+    ))
 }
 
 /// Counts a request and adds it to the access log. The query is left out, because it often holds tokens.
@@ -235,17 +384,32 @@ fn record(
     let backend = &routed.backend;
     let replica = endpoint.and_then(Endpoint::replica);
     let latency = started.elapsed();
-    let line = (backend.policy.access_log && shared.logged.fetch_add(1, Ordering::Relaxed) < ACCESS_LOG_MAX).then(|| {
-        let client = routed.origin.client;
-        let host = routed.authority.host();
-        let name = replica.map_or("-", |replica| &replica.name);
-        let path = &uri.path()[..uri.path().floor_char_boundary(LOGGED_PATH_MAX)];
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        (Timestamp(now.as_millis() as u64), format!("{client} {method} {host}{path} {} {}ms {name}", status.as_u16(), latency.as_millis()))
-    });
+    let line = (backend.policy.access_log
+        && shared.logged.fetch_add(1, Ordering::Relaxed) < ACCESS_LOG_MAX)
+        .then(|| {
+            let client = routed.origin.client;
+            let host = routed.authority.host();
+            let name = replica.map_or("-", |replica| &replica.name);
+            let path = &uri.path()[..uri.path().floor_char_boundary(LOGGED_PATH_MAX)];
+            let now = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default();
+            (
+                Timestamp(now.as_millis() as u64),
+                format!(
+                    "{client} {method} {host}{path} {} {}ms {name}",
+                    status.as_u16(),
+                    latency.as_millis()
+                ),
+            )
+        });
     let mut records = backend.activity.records.lock();
     records.retries.on_request();
-    records.counts.entry(replica.map(|replica| replica.alloc)).or_default().record(status.as_u16(), latency);
+    records
+        .counts
+        .entry(replica.map(|replica| replica.alloc))
+        .or_default()
+        .record(status.as_u16(), latency);
     records.unlogged += u64::from(backend.policy.access_log && line.is_none());
     records.access_log.extend(line);
 }

@@ -26,21 +26,33 @@ pub fn origin(headers: &HeaderMap, peer: Origin, is_trusted: impl Fn(IpAddr) -> 
     }
     let mut client = peer.client;
     // Each proxy appends its own peer, so everything left of the first untrusted address may be forged.
-    for hop in list(headers, &FORWARDED_FOR).rev().map_while(|hop| hop.parse().ok()) {
+    for hop in list(headers, &FORWARDED_FOR)
+        .rev()
+        .map_while(|hop| hop.parse().ok())
+    {
         client = hop;
         if !is_trusted(hop) {
             break;
         }
     }
-    let is_https = list(headers, &FORWARDED_PROTO).next().map_or(peer.is_https, |scheme| scheme.eq_ignore_ascii_case("https"));
+    let is_https = list(headers, &FORWARDED_PROTO)
+        .next()
+        .map_or(peer.is_https, |scheme| scheme.eq_ignore_ascii_case("https"));
     Origin { client, is_https }
 }
 
 /// Sets the forwarding headers, and removes those that an untrusted peer sent.
-pub fn set_forwarded(headers: &mut HeaderMap, peer: &HeaderValue, is_trusted: bool, origin: Origin, host: &HeaderValue) {
+pub fn set_forwarded(
+    headers: &mut HeaderMap,
+    peer: &HeaderValue,
+    is_trusted: bool,
+    origin: Origin,
+    host: &HeaderValue,
+) {
     let is_forged = |name: &HeaderName| {
         let name = name.as_str();
-        name == PROXY_TOKEN_HEADER || (!is_trusted && (name == "forwarded" || name.starts_with("x-forwarded-")))
+        name == PROXY_TOKEN_HEADER
+            || (!is_trusted && (name == "forwarded" || name.starts_with("x-forwarded-")))
     };
     remove_matching(headers, is_forged);
     let mut chain = peer.clone();
@@ -52,8 +64,13 @@ pub fn set_forwarded(headers: &mut HeaderMap, peer: &HeaderValue, is_trusted: bo
     }
     headers.insert(FORWARDED_FOR, chain);
     headers.insert(REAL_IP, client);
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if origin.is_https { "https" } else { "http" }));
-    headers.entry(FORWARDED_HOST).or_insert_with(|| host.clone());
+    headers.insert(
+        FORWARDED_PROTO,
+        HeaderValue::from_static(if origin.is_https { "https" } else { "http" }),
+    );
+    headers
+        .entry(FORWARDED_HOST)
+        .or_insert_with(|| host.clone());
 }
 
 pub fn address_value(address: IpAddr) -> HeaderValue {
@@ -62,10 +79,13 @@ pub fn address_value(address: IpAddr) -> HeaderValue {
 
 /// Removes the headers that concern only one connection (RFC 9110, section 7.6.1).
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let listed: Vec<HeaderName> = list(headers, &header::CONNECTION).filter_map(|name| name.parse().ok()).collect();
+    let listed: Vec<HeaderName> = list(headers, &header::CONNECTION)
+        .filter_map(|name| name.parse().ok())
+        .collect();
     let is_reframed = headers.contains_key(header::TRANSFER_ENCODING);
     remove_matching(headers, |name| match name.as_str() {
-        "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade" => true,
+        "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding"
+        | "upgrade" => true,
         "content-length" => is_reframed,
         _ => listed.contains(name),
     });
@@ -75,8 +95,10 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// connection would bypass the route's checks.
 pub fn requested_upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE)?;
-    let is_requested = list(headers, &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade"));
-    (is_requested && !list(headers, &header::UPGRADE).any(|name| name.eq_ignore_ascii_case("h2c"))).then(|| protocol.clone())
+    let is_requested =
+        list(headers, &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade"));
+    (is_requested && !list(headers, &header::UPGRADE).any(|name| name.eq_ignore_ascii_case("h2c")))
+        .then(|| protocol.clone())
 }
 
 pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
@@ -87,7 +109,11 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
 /// Joins the cookie headers of an HTTP/2 request, because HTTP/1.1 allows only one.
 pub fn join_cookies(headers: &mut HeaderMap) {
     if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
-        let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        let cookies: Vec<&[u8]> = headers
+            .get_all(header::COOKIE)
+            .iter()
+            .map(HeaderValue::as_bytes)
+            .collect();
         if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
             headers.insert(header::COOKIE, joined);
         }
@@ -95,25 +121,49 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 }
 
 pub fn sticky_key(headers: &HeaderMap) -> Option<u64> {
-    let mut cookies = headers.get_all(header::COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    let mut cookies = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
     cookies.find_map(|cookie| {
-        let value = str::from_utf8(cookie).ok()?.trim().strip_prefix(STICKY_COOKIE)?.strip_prefix('=')?;
+        let value = str::from_utf8(cookie)
+            .ok()?
+            .trim()
+            .strip_prefix(STICKY_COOKIE)?
+            .strip_prefix('=')?;
         u64::from_str_radix(value, 16).ok()
     })
 }
 
 pub fn set_sticky_key(headers: &mut HeaderMap, key: u64, is_https: bool) {
-    let cookie = format!("{STICKY_COOKIE}={key:016x}; Path=/; HttpOnly; SameSite=Lax{}", if is_https { "; Secure" } else { "" });
-    headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the cookie is printable ASCII"));
+    let cookie = format!(
+        "{STICKY_COOKIE}={key:016x}; Path=/; HttpOnly; SameSite=Lax{}",
+        if is_https { "; Secure" } else { "" }
+    );
+    headers.append(
+        header::SET_COOKIE,
+        HeaderValue::try_from(cookie).expect("the cookie is printable ASCII"),
+    );
 }
 
 /// Returns the comma-separated items of all headers with this name.
-fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl DoubleEndedIterator<Item = &'a str> + use<'a> {
-    headers.get_all(name).into_iter().flat_map(|value| value.to_str().unwrap_or("?").split(',')).map(str::trim)
+fn list<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl DoubleEndedIterator<Item = &'a str> + use<'a> {
+    headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|value| value.to_str().unwrap_or("?").split(','))
+        .map(str::trim)
 }
 
 fn remove_matching(headers: &mut HeaderMap, matches: impl Fn(&HeaderName) -> bool) {
-    let names: Vec<HeaderName> = headers.keys().filter(|name| matches(name)).cloned().collect();
+    let names: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| matches(name))
+        .cloned()
+        .collect();
     for name in names {
         headers.remove(name);
     }
@@ -125,27 +175,65 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()))
+            .collect()
     }
 
     fn forwarded(peer: &str, sent: &[(&str, &str)]) -> HeaderMap {
         let is_trusted = |address: IpAddr| address.to_string().starts_with("10.");
         let mut sent = headers(sent);
         let client = peer.parse().unwrap();
-        let origin = origin(&sent, Origin { client, is_https: false }, is_trusted);
-        set_forwarded(&mut sent, &address_value(client), is_trusted(client), origin, &HeaderValue::from_static("a.test"));
+        let origin = origin(
+            &sent,
+            Origin {
+                client,
+                is_https: false,
+            },
+            is_trusted,
+        );
+        set_forwarded(
+            &mut sent,
+            &address_value(client),
+            is_trusted(client),
+            origin,
+            &HeaderValue::from_static("a.test"),
+        );
         sent
     }
 
     #[test]
     fn forwarding_headers_are_believed_only_from_trusted_proxies() {
-        let sent = [("x-forwarded-for", "1.1.1.1, 192.0.2.7, 10.0.0.2"), ("x-forwarded-proto", "https"), ("x-optimus-proxy", "guess")];
+        let sent = [
+            ("x-forwarded-for", "1.1.1.1, 192.0.2.7, 10.0.0.2"),
+            ("x-forwarded-proto", "https"),
+            ("x-optimus-proxy", "guess"),
+        ];
         let expected = |chain, client, scheme| {
-            headers(&[("x-forwarded-for", chain), ("x-real-ip", client), ("x-forwarded-proto", scheme), ("x-forwarded-host", "a.test")])
+            headers(&[
+                ("x-forwarded-for", chain),
+                ("x-real-ip", client),
+                ("x-forwarded-proto", scheme),
+                ("x-forwarded-host", "a.test"),
+            ])
         };
-        assert_eq!(forwarded("192.0.2.9", &sent), expected("192.0.2.9", "192.0.2.9", "http"));
-        assert_eq!(forwarded("10.0.0.1", &sent), expected("1.1.1.1, 192.0.2.7, 10.0.0.2, 10.0.0.1", "192.0.2.7", "https"));
-        assert_eq!(forwarded("10.0.0.1", &[]), expected("10.0.0.1", "10.0.0.1", "http"));
+        assert_eq!(
+            forwarded("192.0.2.9", &sent),
+            expected("192.0.2.9", "192.0.2.9", "http")
+        );
+        assert_eq!(
+            forwarded("10.0.0.1", &sent),
+            expected(
+                "1.1.1.1, 192.0.2.7, 10.0.0.2, 10.0.0.1",
+                "192.0.2.7",
+                "https"
+            )
+        );
+        assert_eq!(
+            forwarded("10.0.0.1", &[]),
+            expected("10.0.0.1", "10.0.0.1", "http")
+        );
     }
 
     #[test]
@@ -163,8 +251,20 @@ mod tests {
 
     #[test]
     fn only_upgrades_other_than_h2c_are_forwarded() {
-        assert!(requested_upgrade(&headers(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")])).is_some());
-        assert!(requested_upgrade(&headers(&[("connection", "upgrade"), ("upgrade", "foo, h2c")])).is_none());
+        assert!(
+            requested_upgrade(&headers(&[
+                ("connection", "keep-alive, Upgrade"),
+                ("upgrade", "websocket")
+            ]))
+            .is_some()
+        );
+        assert!(
+            requested_upgrade(&headers(&[
+                ("connection", "upgrade"),
+                ("upgrade", "foo, h2c")
+            ]))
+            .is_none()
+        );
         assert!(requested_upgrade(&headers(&[("upgrade", "websocket")])).is_none());
     }
 }

@@ -66,30 +66,46 @@ struct Connection {
 
 impl Ingress {
     pub fn new(shared: Arc<Shared>) -> Result<Self, rustls::Error> {
-        let builder = rustls::ServerConfig::builder_with_provider(optimus_host::tls::provider()).with_safe_default_protocol_versions()?;
-        let mut tls = builder.with_no_client_auth().with_cert_resolver(Arc::new(CertificateResolver(Arc::clone(&shared))));
+        let builder = rustls::ServerConfig::builder_with_provider(optimus_host::tls::provider())
+            .with_safe_default_protocol_versions()?;
+        let mut tls = builder
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(CertificateResolver(Arc::clone(&shared))));
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), ACME_ALPN.to_vec()];
         tls.ticketer = rustls::crypto::ring::Ticketer::new()?;
         let mut http = auto::Builder::new(TokioExecutor::new());
         // The framing guard times the headers, because hyper's timeout also runs while a connection is idle.
-        http.http1().max_buf_size(HEADERS_MAX).header_read_timeout(None);
+        http.http1()
+            .max_buf_size(HEADERS_MAX)
+            .header_read_timeout(None);
         http.http2()
             .timer(TokioTimer::new())
             .keep_alive_interval(IDLE_TIMEOUT)
             .max_concurrent_streams(STREAMS_MAX)
             .max_header_list_size(HEADERS_MAX as u32)
             .max_send_buf_size(BUFFER_MAX);
-        Ok(Ingress { shared, tls: Arc::new(tls).into(), http })
+        Ok(Ingress {
+            shared,
+            tls: Arc::new(tls).into(),
+            http,
+        })
     }
 
-    pub async fn serve(&self, stream: TcpStream, is_https: bool, permit: OwnedSemaphorePermit) -> io::Result<()> {
+    pub async fn serve(
+        &self,
+        stream: TcpStream,
+        is_https: bool,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<()> {
         let mut stream = tune(stream);
         rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIMEOUT_MS)?;
         let client = client_address(&self.shared, &mut stream).await?;
         let stream = match is_https {
             true => {
                 // Boxed, so that an established connection does not keep the handshake's memory.
-                let stream = tokio::time::timeout(HEADER_TIMEOUT, Box::pin(self.tls.accept(stream))).await??;
+                let stream =
+                    tokio::time::timeout(HEADER_TIMEOUT, Box::pin(self.tls.accept(stream)))
+                        .await??;
                 if stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN) {
                     return Ok(()); // the certificate was the answer
                 }
@@ -152,7 +168,11 @@ pub async fn client_address(shared: &Shared, stream: &mut TcpStream) -> io::Resu
     if !has_header {
         return Ok(peer);
     }
-    Ok(tokio::time::timeout(HEADER_TIMEOUT, proxy_protocol::read_client(stream)).await??.unwrap_or(peer))
+    Ok(
+        tokio::time::timeout(HEADER_TIMEOUT, proxy_protocol::read_client(stream))
+            .await??
+            .unwrap_or(peer),
+    )
 }
 
 /// Chooses the certificate by server name. The handshake fails if there is none.
@@ -162,8 +182,14 @@ impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let table = self.0.table.load();
         let host = hello.server_name()?;
-        match hello.alpn().is_some_and(|protocols| protocols.eq([ACME_ALPN])) {
-            true => table.challenges.get(host).map(|(_, certificate)| Arc::clone(certificate)),
+        match hello
+            .alpn()
+            .is_some_and(|protocols| protocols.eq([ACME_ALPN]))
+        {
+            true => table
+                .challenges
+                .get(host)
+                .map(|(_, certificate)| Arc::clone(certificate)),
             false => table.certificates.get(host).cloned(),
         }
     }

@@ -31,7 +31,10 @@ pub struct ReplicaBody {
 pub fn text(status: StatusCode, message: impl Into<Bytes>) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::Text(Some(message.into())));
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
     response
 }
 
@@ -44,7 +47,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         match self.get_mut() {
             ResponseBody::Text(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             ResponseBody::Replica(replica) => {
@@ -64,7 +70,9 @@ impl Body for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            ResponseBody::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
+            ResponseBody::Text(text) => {
+                SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64))
+            }
             ResponseBody::Replica(replica) => replica.body.size_hint(),
         }
     }
@@ -72,8 +80,17 @@ impl Body for ResponseBody {
 
 impl Drop for ReplicaBody {
     fn drop(&mut self) {
-        if let Some(connection) = self.connection.take().filter(|_| self.has_ended || self.body.is_end_stream()) {
-            self.lease.0.health.pool.lock().put(connection, Instant::now());
+        if let Some(connection) = self
+            .connection
+            .take()
+            .filter(|_| self.has_ended || self.body.is_end_stream())
+        {
+            self.lease
+                .0
+                .health
+                .pool
+                .lock()
+                .put(connection, Instant::now());
         }
     }
 }

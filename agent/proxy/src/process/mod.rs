@@ -46,10 +46,17 @@ pub fn run(dir: PathBuf) -> std::pin::Pin<Box<dyn Future<Output = io::Result<()>
         let shared = Shared::new();
         let mut controller = Controller::new(Arc::clone(&shared))?;
         let socket = match channel::connect(&dir).await {
-            Ok(old) => tokio::time::timeout(HANDOVER_TIMEOUT, take_over(&mut controller, old, &dir)).await??,
+            Ok(old) => {
+                tokio::time::timeout(HANDOVER_TIMEOUT, take_over(&mut controller, old, &dir))
+                    .await??
+            }
             Err(_) => channel::bind(&dir)?,
         };
-        let process = Arc::new(Process { shared, controller: Mutex::new(controller), stop: CancellationToken::new() });
+        let process = Arc::new(Process {
+            shared,
+            controller: Mutex::new(controller),
+            stop: CancellationToken::new(),
+        });
         tokio::select! {
             () = process.serve_control(socket) => {}
             () = process.sweep(&dir) => {}
@@ -61,7 +68,11 @@ pub fn run(dir: PathBuf) -> std::pin::Pin<Box<dyn Future<Output = io::Result<()>
 }
 
 /// Starts serving with the state and sockets of the old proxy, and then tells it to stop accepting.
-async fn take_over(controller: &mut Controller, mut old: UnixStream, dir: &Path) -> io::Result<UnixListener> {
+async fn take_over(
+    controller: &mut Controller,
+    mut old: UnixStream,
+    dir: &Path,
+) -> io::Result<UnixListener> {
     channel::send(&mut old, &Request::Handover).await?;
     let Response::Handover(snapshot) = channel::receive(&mut old, MESSAGE_MAX).await? else {
         return Err(io::Error::other("the running proxy refused the handover"));
@@ -101,9 +112,20 @@ impl Process {
         let mut controller = self.controller.lock().await;
         let is_shutdown = matches!(request, Request::Shutdown);
         let response = match request {
-            _ if self.shared.replaced.is_cancelled() => Response::Error("this proxy has been replaced".into()),
-            Request::Handover => return tokio::time::timeout(HANDOVER_TIMEOUT, self.hand_over(&mut controller, stream)).await?,
-            request => controller.handle(request).await.unwrap_or_else(|error| Response::Error(error.to_string())),
+            _ if self.shared.replaced.is_cancelled() => {
+                Response::Error("this proxy has been replaced".into())
+            }
+            Request::Handover => {
+                return tokio::time::timeout(
+                    HANDOVER_TIMEOUT,
+                    self.hand_over(&mut controller, stream),
+                )
+                .await?;
+            }
+            request => controller
+                .handle(request)
+                .await
+                .unwrap_or_else(|error| Response::Error(error.to_string())),
         };
         drop(controller);
         let sent = channel::send(&mut stream, &response).await;
@@ -122,18 +144,27 @@ impl Process {
         new.read_u8().await?;
         controller.close_listeners();
         self.shared.replaced.cancel();
-        tracing::info!(connections = self.shared.connections.len(), "replaced by a new proxy; finishing open connections");
+        tracing::info!(
+            connections = self.shared.connections.len(),
+            "replaced by a new proxy; finishing open connections"
+        );
         Ok(())
     }
 
     async fn drain(&self, alloc: AllocId, limit: Span) {
-        let Some(local) = self.shared.runs.get(alloc) else { return };
+        let Some(local) = self.shared.runs.get(alloc) else {
+            return;
+        };
         local.is_draining.store(true, Ordering::Relaxed);
         let until = Instant::now() + limit.as_duration();
         while !local.ingress_connections.is_empty() && Instant::now() < until {
             // The replica may still be in the table, in which case its idle connections are pooled.
             if let Some(backend) = self.shared.table.load().services.get(&local.run.workload) {
-                let endpoint = backend.endpoints.iter().find(|endpoint| endpoint.replica().is_some_and(|replica| replica.alloc == alloc));
+                let endpoint = backend.endpoints.iter().find(|endpoint| {
+                    endpoint
+                        .replica()
+                        .is_some_and(|replica| replica.alloc == alloc)
+                });
                 endpoint.inspect(|endpoint| endpoint.health.pool.lock().clear());
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;

@@ -77,33 +77,83 @@ impl Backend {
     /// Creates the backend of a service. Replicas that `previous` also has keep their state.
     pub fn for_service(service: Service, previous: Option<&Backend>) -> Self {
         // Idle connections lead to the HTTP port, so they are useless if that has changed.
-        let reusable = previous.filter(|old| old.service.as_ref().is_some_and(|old| old.http_port == service.http_port));
-        let mut known: BTreeMap<AllocId, &Endpoint> =
-            reusable.iter().flat_map(|old| &old.endpoints).filter_map(|endpoint| Some((endpoint.replica()?.alloc, endpoint))).collect();
+        let reusable = previous.filter(|old| {
+            old.service
+                .as_ref()
+                .is_some_and(|old| old.http_port == service.http_port)
+        });
+        let mut known: BTreeMap<AllocId, &Endpoint> = reusable
+            .iter()
+            .flat_map(|old| &old.endpoints)
+            .filter_map(|endpoint| Some((endpoint.replica()?.alloc, endpoint)))
+            .collect();
         let endpoint = |replica: &Replica| Endpoint {
             destination: Arc::new(Destination::Replica(replica.clone())),
-            health: known.remove(&replica.alloc).map(|old| Arc::clone(&old.health)).unwrap_or_default(),
+            health: known
+                .remove(&replica.alloc)
+                .map(|old| Arc::clone(&old.health))
+                .unwrap_or_default(),
         };
-        let mut endpoints: Vec<Endpoint> = service.replicas.iter().filter(|replica| replica.weight > 0).map(endpoint).collect();
+        let mut endpoints: Vec<Endpoint> = service
+            .replicas
+            .iter()
+            .filter(|replica| replica.weight > 0)
+            .map(endpoint)
+            .collect();
         endpoints.sort_by_key(|endpoint| std::cmp::Reverse(endpoint.release()));
-        known.values().for_each(|removed| removed.health.pool.lock().retire());
-        let activity = previous.map(|old| Arc::clone(&old.activity)).unwrap_or_default();
-        Backend { policy: service.policy.clone(), service: Some(service), endpoints, activity }
+        known
+            .values()
+            .for_each(|removed| removed.health.pool.lock().retire());
+        let activity = previous
+            .map(|old| Arc::clone(&old.activity))
+            .unwrap_or_default();
+        Backend {
+            policy: service.policy.clone(),
+            service: Some(service),
+            endpoints,
+            activity,
+        }
     }
 
     pub fn for_api(route: &ApiRoute) -> Self {
-        let endpoint = |address: &String| Endpoint { destination: Arc::new(Destination::Server(address.clone())), health: Arc::default() };
-        let policy = IngressPolicy { timeout: API_TIMEOUT, access_log: false, ..IngressPolicy::default() };
-        Backend { service: None, policy, endpoints: route.servers.iter().map(endpoint).collect(), activity: Arc::default() }
+        let endpoint = |address: &String| Endpoint {
+            destination: Arc::new(Destination::Server(address.clone())),
+            health: Arc::default(),
+        };
+        let policy = IngressPolicy {
+            timeout: API_TIMEOUT,
+            access_log: false,
+            ..IngressPolicy::default()
+        };
+        Backend {
+            service: None,
+            policy,
+            endpoints: route.servers.iter().map(endpoint).collect(),
+            activity: Arc::default(),
+        }
     }
 
     /// Chooses an endpoint that is not in `tried`. If all their breakers are open, they are ignored, because a replica
     /// that may fail is better than none.
-    pub fn choose(&self, sticky_key: Option<u64>, tried: &[Endpoint], now: Instant) -> Option<Lease> {
-        let balanced = || Selector::Balanced { turn: self.activity.turn.fetch_add(1, Ordering::Relaxed), random: rand::random() };
+    pub fn choose(
+        &self,
+        sticky_key: Option<u64>,
+        tried: &[Endpoint],
+        now: Instant,
+    ) -> Option<Lease> {
+        let balanced = || Selector::Balanced {
+            turn: self.activity.turn.fetch_add(1, Ordering::Relaxed),
+            random: rand::random(),
+        };
         let selector = sticky_key.map_or_else(balanced, Selector::Sticky);
-        let is_new = |endpoint: &Endpoint| !tried.iter().any(|other| Arc::ptr_eq(&other.health, &endpoint.health));
-        let healthy = balance::choose(&self.endpoints, selector, |endpoint| is_new(endpoint) && endpoint.health.breaker.lock().admits(now));
+        let is_new = |endpoint: &Endpoint| {
+            !tried
+                .iter()
+                .any(|other| Arc::ptr_eq(&other.health, &endpoint.health))
+        };
+        let healthy = balance::choose(&self.endpoints, selector, |endpoint| {
+            is_new(endpoint) && endpoint.health.breaker.lock().admits(now)
+        });
         let endpoint = healthy.or_else(|| balance::choose(&self.endpoints, selector, is_new))?;
         endpoint.health.breaker.lock().on_request(now);
         endpoint.health.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -111,7 +161,12 @@ impl Backend {
     }
 
     pub fn allows_client(&self, client: std::net::IpAddr) -> bool {
-        self.policy.allow.is_empty() || self.policy.allow.iter().any(|network| network.contains(client))
+        self.policy.allow.is_empty()
+            || self
+                .policy
+                .allow
+                .iter()
+                .any(|network| network.contains(client))
     }
 
     /// Whether a request that finds no replica should wait for one.
@@ -120,7 +175,9 @@ impl Backend {
     }
 
     fn scales_to_zero(&self) -> bool {
-        self.service.as_ref().is_some_and(|service| service.scales_to_zero)
+        self.service
+            .as_ref()
+            .is_some_and(|service| service.scales_to_zero)
     }
 
     /// Records that a request or connection needs a replica now.
@@ -135,7 +192,10 @@ impl Backend {
         self.scales_to_zero()
             && (self.activity.was_requested.swap(false, Ordering::Relaxed)
                 || Arc::strong_count(&self.activity.upgrades) > 1
-                || self.endpoints.iter().any(|endpoint| endpoint.in_flight() > 0))
+                || self
+                    .endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.in_flight() > 0))
     }
 }
 
@@ -148,7 +208,10 @@ impl Endpoint {
     }
 
     pub fn report(&self, outcome: Outcome) {
-        self.health.breaker.lock().on_outcome(outcome, Instant::now());
+        self.health
+            .breaker
+            .lock()
+            .on_outcome(outcome, Instant::now());
         if outcome == Outcome::Unreachable {
             self.health.pool.lock().clear();
         }
@@ -157,7 +220,8 @@ impl Endpoint {
 
 impl Candidate for Endpoint {
     fn id(&self) -> u64 {
-        self.replica().map_or(0, |replica| replica.alloc.0.as_u64_pair().1)
+        self.replica()
+            .map_or(0, |replica| replica.alloc.0.as_u64_pair().1)
     }
 
     fn release(&self) -> u64 {

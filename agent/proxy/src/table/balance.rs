@@ -23,8 +23,15 @@ pub enum Selector {
 
 /// Chooses among the replicas for which `usable` is true. `replicas` must be sorted by release, newest first: a sticky
 /// client then stays on the new release as its weight grows.
-pub fn choose<C: Candidate>(replicas: &[C], selector: Selector, usable: impl Fn(&C) -> bool) -> Option<&C> {
-    let total: u64 = replicas.iter().map(|replica| u64::from(replica.weight())).sum();
+pub fn choose<C: Candidate>(
+    replicas: &[C],
+    selector: Selector,
+    usable: impl Fn(&C) -> bool,
+) -> Option<&C> {
+    let total: u64 = replicas
+        .iter()
+        .map(|replica| u64::from(replica.weight()))
+        .sum();
     let (Selector::Balanced { random, .. } | Selector::Sticky(random)) = selector;
     let mut point = ((u128::from(random) * u128::from(total)) >> 64) as u64;
     let release = replicas.iter().find(|replica| {
@@ -33,15 +40,24 @@ pub fn choose<C: Candidate>(replicas: &[C], selector: Selector, usable: impl Fn(
         point = point.saturating_sub(weight);
         is_hit
     })?;
-    let group = replicas.chunk_by(|a, b| a.release() == b.release()).find(|group| group[0].release() == release.release())?;
+    let group = replicas
+        .chunk_by(|a, b| a.release() == b.release())
+        .find(|group| group[0].release() == release.release())?;
     let usable = |replica: &C| replica.weight() > 0 && usable(replica);
     choose_in(group, selector, &usable).or_else(|| choose_in(replicas, selector, &usable))
 }
 
-fn choose_in<'a, C: Candidate>(group: &'a [C], selector: Selector, usable: &impl Fn(&C) -> bool) -> Option<&'a C> {
+fn choose_in<'a, C: Candidate>(
+    group: &'a [C],
+    selector: Selector,
+    usable: &impl Fn(&C) -> bool,
+) -> Option<&'a C> {
     match selector {
         // Rendezvous hashing: only the clients of a replica that leaves are moved.
-        Selector::Sticky(key) => group.iter().filter(|replica| usable(replica)).max_by_key(|replica| mix(key ^ replica.id())),
+        Selector::Sticky(key) => group
+            .iter()
+            .filter(|replica| usable(replica))
+            .max_by_key(|replica| mix(key ^ replica.id())),
         Selector::Balanced { turn, random } => {
             let next_from = |start: u64| {
                 let (before, after) = group.split_at((start % group.len() as u64) as usize);
@@ -49,7 +65,11 @@ fn choose_in<'a, C: Candidate>(group: &'a [C], selector: Selector, usable: &impl
             };
             let first = next_from(turn)?;
             let second = next_from(random)?;
-            Some(if second.in_flight() < first.in_flight() { second } else { first })
+            Some(if second.in_flight() < first.in_flight() {
+                second
+            } else {
+                first
+            })
         }
     }
 }
@@ -87,7 +107,16 @@ mod tests {
     fn shares(replicas: &[Fake], usable: impl Fn(&Fake) -> bool) -> Vec<usize> {
         let mut counts = vec![0; replicas.len()];
         for turn in 0..10_000 {
-            counts[choose(replicas, Selector::Balanced { turn, random: mix(turn + 1) }, &usable).unwrap().0 as usize] += 1;
+            counts[choose(
+                replicas,
+                Selector::Balanced {
+                    turn,
+                    random: mix(turn + 1),
+                },
+                &usable,
+            )
+            .unwrap()
+            .0 as usize] += 1;
         }
         counts
     }
@@ -100,23 +129,37 @@ mod tests {
 
     #[test]
     fn idle_replicas_take_turns_and_busy_ones_are_avoided() {
-        assert_eq!(shares(&[(0, 1, 1, 0), (1, 1, 1, 0)], |_| true), [5000, 5000]);
+        assert_eq!(
+            shares(&[(0, 1, 1, 0), (1, 1, 1, 0)], |_| true),
+            [5000, 5000]
+        );
         let counts = shares(&[(0, 1, 1, 9), (1, 1, 1, 0)], |_| true);
         assert!(counts[0] < 2700, "{counts:?}");
     }
 
     #[test]
     fn another_release_serves_if_one_is_unusable_but_never_at_weight_zero() {
-        assert_eq!(shares(&[(0, 2, 1, 0), (1, 1, 1, 0)], |replica| replica.0 == 1), [0, 10_000]);
+        assert_eq!(
+            shares(&[(0, 2, 1, 0), (1, 1, 1, 0)], |replica| replica.0 == 1),
+            [0, 10_000]
+        );
         let selector = Selector::Balanced { turn: 0, random: 0 };
-        assert_eq!(choose(&[(0, 2, 0, 0), (1, 1, 1, 0)], selector, |replica: &Fake| replica.0 == 0), None);
+        assert_eq!(
+            choose(
+                &[(0, 2, 0, 0), (1, 1, 1, 0)],
+                selector,
+                |replica: &Fake| replica.0 == 0
+            ),
+            None
+        );
         assert_eq!(choose(&[] as &[Fake], selector, |_| true), None);
     }
 
     #[test]
     fn sticky_clients_stay_on_the_canary_as_it_grows_and_keep_their_replica() {
         for key in (1..500).map(mix) {
-            let id = |replicas: &[Fake]| choose(replicas, Selector::Sticky(key), |_| true).unwrap().0;
+            let id =
+                |replicas: &[Fake]| choose(replicas, Selector::Sticky(key), |_| true).unwrap().0;
             let early = id(&[(0, 2, 2, 0), (1, 1, 9, 0), (2, 1, 9, 0)]);
             let late = id(&[(0, 2, 2, 7), (1, 1, 1, 3), (2, 1, 1, 0)]);
             assert!(late == early || late == 0, "moved from {early} to {late}");

@@ -33,12 +33,18 @@ struct Streaming {
 
 impl RequestBody {
     pub fn new(body: Incoming, limit: Option<u64>) -> Self {
-        RequestBody((!body.is_end_stream()).then(|| Streaming { body, remaining: limit.unwrap_or(u64::MAX), upload: Arc::default() }))
+        RequestBody((!body.is_end_stream()).then(|| Streaming {
+            body,
+            remaining: limit.unwrap_or(u64::MAX),
+            upload: Arc::default(),
+        }))
     }
 
     /// Returns `None` if the body is empty.
     pub fn upload(&self) -> Option<Arc<Upload>> {
-        self.0.as_ref().map(|streaming| Arc::clone(&streaming.upload))
+        self.0
+            .as_ref()
+            .map(|streaming| Arc::clone(&streaming.upload))
     }
 }
 
@@ -46,13 +52,27 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let Some(Streaming { body, remaining, upload }) = &mut self.0 else { return Poll::Ready(None) };
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let Some(Streaming {
+            body,
+            remaining,
+            upload,
+        }) = &mut self.0
+        else {
+            return Poll::Ready(None);
+        };
         let polled = Pin::new(body).poll_frame(cx);
-        upload.awaits_client.store(polled.is_pending(), Ordering::Relaxed);
+        upload
+            .awaits_client
+            .store(polled.is_pending(), Ordering::Relaxed);
         let fail = |status: StatusCode| {
             upload.failure.get_or_init(|| status);
-            Poll::Ready(Some(Err(io::Error::other("the request body was not received in full"))))
+            Poll::Ready(Some(Err(io::Error::other(
+                "the request body was not received in full",
+            ))))
         };
         let frame = match ready!(polled) {
             Some(Ok(frame)) => frame,
@@ -68,10 +88,16 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|streaming| streaming.body.is_end_stream())
+        self.0
+            .as_ref()
+            .is_none_or(|streaming| streaming.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or(SizeHint::with_exact(0), |streaming| streaming.body.size_hint())
+        self.0
+            .as_ref()
+            .map_or(SizeHint::with_exact(0), |streaming| {
+                streaming.body.size_hint()
+            })
     }
 }

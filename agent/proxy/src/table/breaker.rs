@@ -57,7 +57,10 @@ impl Breaker {
             Outcome::Unreachable => FAILURES_MAX,
         };
         if self.failures >= FAILURES_MAX {
-            self.open.get_or_insert(Open { until: now + PENALTY_FIRST, penalty: PENALTY_FIRST });
+            self.open.get_or_insert(Open {
+                until: now + PENALTY_FIRST,
+                penalty: PENALTY_FIRST,
+            });
         }
     }
 }
@@ -71,7 +74,13 @@ mod tests {
         let mut breaker = Breaker::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        for outcome in [[Outcome::Failure; 4].as_slice(), &[Outcome::Success], &[Outcome::Failure; 4]].concat() {
+        for outcome in [
+            [Outcome::Failure; 4].as_slice(),
+            &[Outcome::Success],
+            &[Outcome::Failure; 4],
+        ]
+        .concat()
+        {
             breaker.on_outcome(outcome, at(0));
             assert!(breaker.admits(at(0)));
         }
@@ -81,7 +90,10 @@ mod tests {
         breaker.on_request(at(1));
         assert!(!breaker.admits(at(1)), "only one trial request is admitted");
         breaker.on_outcome(Outcome::Failure, at(1));
-        assert!(!breaker.admits(at(2)) && breaker.admits(at(3)), "the penalty doubles");
+        assert!(
+            !breaker.admits(at(2)) && breaker.admits(at(3)),
+            "the penalty doubles"
+        );
 
         breaker.on_request(at(3));
         breaker.on_outcome(Outcome::Success, at(3));

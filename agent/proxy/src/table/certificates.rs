@@ -10,7 +10,12 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 pub fn load(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Error> {
-    let chain = certificate.chain.iter().cloned().map(CertificateDer::from).collect();
+    let chain = certificate
+        .chain
+        .iter()
+        .cloned()
+        .map(CertificateDer::from)
+        .collect();
     certified(chain, PrivateKeyDer::try_from(certificate.key.0.to_vec())?)
 }
 
@@ -18,16 +23,34 @@ pub fn load(certificate: &Certificate) -> Result<Arc<CertifiedKey>, Error> {
 pub fn for_challenge(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
     let mut params = rcgen::CertificateParams::new([challenge.host.clone()])?;
     let key = Key::generate()?;
-    params.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&tls::sha256(challenge.key_authorization.as_bytes())));
-    certified(vec![params.self_signed(key.pair())?.der().clone()], key.private_der())
+    params
+        .custom_extensions
+        .push(rcgen::CustomExtension::new_acme_identifier(&tls::sha256(
+            challenge.key_authorization.as_bytes(),
+        )));
+    certified(
+        vec![params.self_signed(key.pair())?.der().clone()],
+        key.private_der(),
+    )
 }
 
-fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Arc<CertifiedKey>, Error> {
-    Ok(Arc::new(CertifiedKey::new(chain, tls::provider().key_provider.load_private_key(key)?)))
+fn certified(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<CertifiedKey>, Error> {
+    Ok(Arc::new(CertifiedKey::new(
+        chain,
+        tls::provider().key_provider.load_private_key(key)?,
+    )))
 }
 
 /// Creates the client configuration that verifies the cluster's servers.
 pub fn api_client(route: &ApiRoute) -> Result<Arc<rustls::ClientConfig>, Error> {
-    let builder = rustls::ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(builder.with_root_certificates(TrustRoots::new(&route.roots)?.current()).with_no_client_auth()))
+    let builder = rustls::ClientConfig::builder_with_provider(tls::provider())
+        .with_safe_default_protocol_versions()?;
+    Ok(Arc::new(
+        builder
+            .with_root_certificates(TrustRoots::new(&route.roots)?.current())
+            .with_no_client_auth(),
+    ))
 }

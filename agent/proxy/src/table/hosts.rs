@@ -13,7 +13,10 @@ pub struct HostMap<T> {
 
 impl<T> Default for HostMap<T> {
     fn default() -> Self {
-        HostMap { exact: HashMap::new(), wildcards: HashMap::new() }
+        HostMap {
+            exact: HashMap::new(),
+            wildcards: HashMap::new(),
+        }
     }
 }
 
@@ -27,7 +30,9 @@ impl<T> HostMap<T> {
 
     /// Returns the value for a lowercase host name. An exact entry wins over a wildcard.
     pub fn get(&self, host: &str) -> Option<&T> {
-        self.exact.get(host).or_else(|| self.wildcards.get(host.split_once('.')?.1))
+        self.exact
+            .get(host)
+            .or_else(|| self.wildcards.get(host.split_once('.')?.1))
     }
 }
 
@@ -50,9 +55,17 @@ impl<T> Router<T> {
     /// Returns the longest matching prefix and its target. A host that has routes of its own never falls back to a
     /// wildcard, which may belong to another service.
     pub fn find(&self, host: &str, path: &str) -> Option<(&str, &T)> {
-        let matches =
-            |prefix: &str| prefix.is_empty() || path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        self.0.get(host)?.iter().find(|(prefix, _)| matches(prefix)).map(|(prefix, target)| (prefix.as_str(), target))
+        let matches = |prefix: &str| {
+            prefix.is_empty()
+                || path
+                    .strip_prefix(prefix)
+                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        self.0
+            .get(host)?
+            .iter()
+            .find(|(prefix, _)| matches(prefix))
+            .map(|(prefix, target)| (prefix.as_str(), target))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -67,10 +80,20 @@ mod tests {
     #[test]
     fn longest_whole_segment_prefix_of_the_most_specific_host_wins() {
         let mut router = Router::default();
-        for (host, path, target) in
-            [("a.test", "", 1), ("a.test", "/api/v2", 3), ("a.test", "/api", 2), ("*.a.test", "", 4), ("x.a.test", "/x", 5)]
-        {
-            router.insert(&Route { host: host.into(), path: path.into() }, target);
+        for (host, path, target) in [
+            ("a.test", "", 1),
+            ("a.test", "/api/v2", 3),
+            ("a.test", "/api", 2),
+            ("*.a.test", "", 4),
+            ("x.a.test", "/x", 5),
+        ] {
+            router.insert(
+                &Route {
+                    host: host.into(),
+                    path: path.into(),
+                },
+                target,
+            );
         }
         for (host, path, target) in [
             ("a.test", "/", Some(1)),
@@ -84,7 +107,11 @@ mod tests {
             ("x.a.test", "/", None),
             ("test", "/", None),
         ] {
-            assert_eq!(router.find(host, path).map(|(_, target)| *target), target, "{host}{path}");
+            assert_eq!(
+                router.find(host, path).map(|(_, target)| *target),
+                target,
+                "{host}{path}"
+            );
         }
     }
 }

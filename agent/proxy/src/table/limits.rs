@@ -19,7 +19,12 @@ pub struct RateLimiter(HashMap<IpAddr, Instant>);
 
 impl RateLimiter {
     /// Admits a request, or returns the time until the next one is admitted.
-    pub fn check(&mut self, limit: RateLimit, client: IpAddr, now: Instant) -> Result<(), Duration> {
+    pub fn check(
+        &mut self,
+        limit: RateLimit,
+        client: IpAddr,
+        now: Instant,
+    ) -> Result<(), Duration> {
         let mut client = client_prefix(client);
         if self.0.len() >= CLIENTS_MAX && !self.0.contains_key(&client) {
             client = Ipv4Addr::UNSPECIFIED.into();
@@ -70,12 +75,24 @@ mod tests {
     fn a_client_gets_a_burst_and_then_the_steady_rate() {
         let mut limiter = RateLimiter::default();
         let now = Instant::now();
-        let limit = RateLimit { requests: 4, per: Span::secs(2) };
+        let limit = RateLimit {
+            requests: 4,
+            per: Span::secs(2),
+        };
         let client = IpAddr::from([192, 0, 2, 1]);
         assert!((0..4).all(|_| limiter.check(limit, client, now).is_ok()));
-        assert_eq!(limiter.check(limit, client, now), Err(Duration::from_millis(500)));
-        assert_eq!(limiter.check(limit, IpAddr::from([192, 0, 2, 2]), now), Ok(()));
-        assert_eq!(limiter.check(limit, client, now + Duration::from_millis(500)), Ok(()));
+        assert_eq!(
+            limiter.check(limit, client, now),
+            Err(Duration::from_millis(500))
+        );
+        assert_eq!(
+            limiter.check(limit, IpAddr::from([192, 0, 2, 2]), now),
+            Ok(())
+        );
+        assert_eq!(
+            limiter.check(limit, client, now + Duration::from_millis(500)),
+            Ok(())
+        );
         limiter.prune(now + Duration::from_secs(3));
         assert!(limiter.0.is_empty());
     }
@@ -84,9 +101,17 @@ mod tests {
     fn the_number_of_tracked_clients_is_bounded() {
         let mut limiter = RateLimiter::default();
         let now = Instant::now();
-        let limit = RateLimit { requests: 1, per: Span::secs(1) };
-        let admitted = (1..CLIENTS_MAX as u32 + 100).filter(|n| limiter.check(limit, Ipv4Addr::from(*n).into(), now).is_ok()).count();
-        assert_eq!((admitted, limiter.0.len()), (CLIENTS_MAX + 1, CLIENTS_MAX + 1));
+        let limit = RateLimit {
+            requests: 1,
+            per: Span::secs(1),
+        };
+        let admitted = (1..CLIENTS_MAX as u32 + 100)
+            .filter(|n| limiter.check(limit, Ipv4Addr::from(*n).into(), now).is_ok())
+            .count();
+        assert_eq!(
+            (admitted, limiter.0.len()),
+            (CLIENTS_MAX + 1, CLIENTS_MAX + 1)
+        );
     }
 
     #[test]

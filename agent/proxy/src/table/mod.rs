@@ -48,52 +48,110 @@ impl Table {
                 tracing::error!(entry = ?entry.key(), %error, "skipping an invalid entry of the routing table");
             }
         }
-        for (_, removed) in previous.services.iter().filter(|(key, _)| !table.services.contains_key(key)) {
-            removed.endpoints.iter().for_each(|endpoint| endpoint.health.pool.lock().retire());
+        for (_, removed) in previous
+            .services
+            .iter()
+            .filter(|(key, _)| !table.services.contains_key(key))
+        {
+            removed
+                .endpoints
+                .iter()
+                .for_each(|endpoint| endpoint.health.pool.lock().retire());
         }
         table
     }
 
-    fn add(&mut self, entry: &Entry, previous: &Table) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    fn add(
+        &mut self,
+        entry: &Entry,
+        previous: &Table,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         match entry {
             Entry::Settings(settings) => {
                 self.settings = settings.clone();
-                let Some(api) = &settings.api else { return Ok(()) };
+                let Some(api) = &settings.api else {
+                    return Ok(());
+                };
                 (self.api, self.api_tls) = match previous.settings.api == settings.api {
                     true => (previous.api.clone(), previous.api_tls.clone()),
-                    false => (Some(Arc::new(Backend::for_api(api))), Some(certificates::api_client(api)?)),
+                    false => (
+                        Some(Arc::new(Backend::for_api(api))),
+                        Some(certificates::api_client(api)?),
+                    ),
                 };
-                for (host, backend) in api.hosts.iter().filter_map(|host| Some((host.clone(), self.api.clone()?))) {
-                    self.routes.insert(&Route { host, path: String::new() }, backend);
+                for (host, backend) in api
+                    .hosts
+                    .iter()
+                    .filter_map(|host| Some((host.clone(), self.api.clone()?)))
+                {
+                    self.routes.insert(
+                        &Route {
+                            host,
+                            path: String::new(),
+                        },
+                        backend,
+                    );
                 }
             }
             Entry::Node(peer) => {
-                let unchanged = previous.nodes.get(&peer.id).filter(|old| old.peer == *peer).cloned();
-                self.nodes.insert(peer.id, unchanged.unwrap_or_else(|| Arc::new(Node::new(peer.clone()))));
+                let unchanged = previous
+                    .nodes
+                    .get(&peer.id)
+                    .filter(|old| old.peer == *peer)
+                    .cloned();
+                self.nodes.insert(
+                    peer.id,
+                    unchanged.unwrap_or_else(|| Arc::new(Node::new(peer.clone()))),
+                );
             }
             Entry::Service(service) => {
                 let backend = match previous.services.get(&service.key) {
                     Some(old) if old.service.as_ref() == Some(service) => Arc::clone(old),
                     old => Arc::new(Backend::for_service(service.clone(), old.map(|old| &**old))),
                 };
-                service.routes.iter().for_each(|route| self.routes.insert(route, Arc::clone(&backend)));
-                self.published.extend(service.published.iter().map(|port| (port.number, (service.key.clone(), port.name.clone()))));
+                service
+                    .routes
+                    .iter()
+                    .for_each(|route| self.routes.insert(route, Arc::clone(&backend)));
+                self.published.extend(
+                    service
+                        .published
+                        .iter()
+                        .map(|port| (port.number, (service.key.clone(), port.name.clone()))),
+                );
                 self.services.insert(service.key.clone(), backend);
             }
             Entry::Certificate(certificate) => {
-                let is_unchanged =
-                    |old: &&Arc<CertifiedKey>| old.cert.iter().map(|der| &der[..]).eq(certificate.chain.iter().map(|der| &der[..]));
-                let unchanged = previous.loaded.get(&certificate.name).filter(is_unchanged).cloned();
+                let is_unchanged = |old: &&Arc<CertifiedKey>| {
+                    old.cert
+                        .iter()
+                        .map(|der| &der[..])
+                        .eq(certificate.chain.iter().map(|der| &der[..]))
+                };
+                let unchanged = previous
+                    .loaded
+                    .get(&certificate.name)
+                    .filter(is_unchanged)
+                    .cloned();
                 let loaded = unchanged.map_or_else(|| certificates::load(certificate), Ok)?;
                 for host in &certificate.hosts {
-                    self.certificates.entry(host).or_insert_with(|| Arc::clone(&loaded));
+                    self.certificates
+                        .entry(host)
+                        .or_insert_with(|| Arc::clone(&loaded));
                 }
                 self.loaded.insert(certificate.name.clone(), loaded);
             }
             Entry::Challenge(challenge) => {
-                let unchanged = previous.challenges.get(&challenge.host).filter(|(old, _)| old == challenge);
-                let certificate = unchanged.map_or_else(|| certificates::for_challenge(challenge), |(_, old)| Ok(Arc::clone(old)))?;
-                self.challenges.insert(challenge.host.clone(), (challenge.clone(), certificate));
+                let unchanged = previous
+                    .challenges
+                    .get(&challenge.host)
+                    .filter(|(old, _)| old == challenge);
+                let certificate = unchanged.map_or_else(
+                    || certificates::for_challenge(challenge),
+                    |(_, old)| Ok(Arc::clone(old)),
+                )?;
+                self.challenges
+                    .insert(challenge.host.clone(), (challenge.clone(), certificate));
             }
         }
         Ok(())
@@ -101,10 +159,17 @@ impl Table {
 
     /// Returns this table's version of a backend from an older table.
     pub fn current(&self, backend: &Backend) -> Option<Arc<Backend>> {
-        backend.service.as_ref().map_or(self.api.as_ref(), |service| self.services.get(&service.key)).cloned()
+        backend
+            .service
+            .as_ref()
+            .map_or(self.api.as_ref(), |service| self.services.get(&service.key))
+            .cloned()
     }
 
     pub fn is_trusted_proxy(&self, address: std::net::IpAddr) -> bool {
-        self.settings.trusted_proxies.iter().any(|network| network.contains(address))
+        self.settings
+            .trusted_proxies
+            .iter()
+            .any(|network| network.contains(address))
     }
 }

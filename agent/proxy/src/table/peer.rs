@@ -20,23 +20,35 @@ pub struct Node {
 
 impl Node {
     pub fn new(peer: Peer) -> Self {
-        Node { peer, last_probe: Mutex::default() }
+        Node {
+            peer,
+            last_probe: Mutex::default(),
+        }
     }
 
     pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         let ip: IpAddr = self.peer.address.parse().map_err(io::Error::other)?;
-        tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(SocketAddr::new(ip, port))).await?
+        tokio::time::timeout(
+            CONNECT_TIMEOUT,
+            TcpStream::connect(SocketAddr::new(ip, port)),
+        )
+        .await?
     }
 
     /// Whether the node's kernel still answers. A host that has lost power closes no connection, so a request that
     /// waits for it looks like a slow one.
     pub async fn is_alive(&self) -> bool {
-        let Some(port) = self.peer.tunnel_port else { return true };
+        let Some(port) = self.peer.tunnel_port else {
+            return true;
+        };
         let mut last_probe = self.last_probe.lock().await;
         if let Some((_, is_alive)) = last_probe.filter(|(at, _)| at.elapsed() < PROBE_INTERVAL) {
             return is_alive;
         }
-        let is_alive = !self.connect(port).await.is_err_and(|error| is_network_failure(&error));
+        let is_alive = !self
+            .connect(port)
+            .await
+            .is_err_and(|error| is_network_failure(&error));
         *last_probe = Some((Instant::now(), is_alive));
         is_alive
     }
@@ -44,5 +56,10 @@ impl Node {
 
 /// Whether a connection failed because the host did not answer, as opposed to refusing it.
 pub fn is_network_failure(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
+    matches!(
+        error.kind(),
+        io::ErrorKind::TimedOut
+            | io::ErrorKind::HostUnreachable
+            | io::ErrorKind::NetworkUnreachable
+    )
 }

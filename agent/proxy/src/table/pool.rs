@@ -24,9 +24,15 @@ pub struct Pool {
 }
 
 impl Pool {
-    pub fn take(&mut self, is_repeatable: bool, now: Instant) -> Option<http1::SendRequest<RequestBody>> {
+    pub fn take(
+        &mut self,
+        is_repeatable: bool,
+        now: Instant,
+    ) -> Option<http1::SendRequest<RequestBody>> {
         let idle_max = if is_repeatable { IDLE_TIMEOUT } else { RECENT };
-        let at = self.idle.iter().rposition(|(sender, since)| sender.is_ready() && now.saturating_duration_since(*since) < idle_max)?;
+        let at = self.idle.iter().rposition(|(sender, since)| {
+            sender.is_ready() && now.saturating_duration_since(*since) < idle_max
+        })?;
         Some(self.idle.remove(at).0)
     }
 
@@ -44,7 +50,9 @@ impl Pool {
     }
 
     pub fn prune(&mut self, now: Instant) {
-        self.idle.retain(|(sender, since)| !sender.is_closed() && now.saturating_duration_since(*since) < IDLE_TIMEOUT);
+        self.idle.retain(|(sender, since)| {
+            !sender.is_closed() && now.saturating_duration_since(*since) < IDLE_TIMEOUT
+        });
     }
 
     /// Closes each connection as soon as it carries no request.

@@ -22,7 +22,12 @@ pub struct Attempts {
 
 impl Attempts {
     pub fn new(backend: Arc<Backend>, sticky_key: Option<u64>, now: Instant) -> Self {
-        Attempts { hold_until: now + backend.policy.hold.as_duration(), backend, sticky_key, tried: vec![] }
+        Attempts {
+            hold_until: now + backend.policy.hold.as_duration(),
+            backend,
+            sticky_key,
+            tried: vec![],
+        }
     }
 
     pub async fn next(&mut self, shared: &Shared) -> Option<Lease> {
@@ -42,7 +47,11 @@ impl Attempts {
             if permit.is_none() {
                 permit = Some(shared.held.try_acquire().ok()?);
             }
-            let _ = tokio::time::timeout(ROUND_PAUSE.min(self.hold_until - now), shared.table_changed.notified()).await;
+            let _ = tokio::time::timeout(
+                ROUND_PAUSE.min(self.hold_until - now),
+                shared.table_changed.notified(),
+            )
+            .await;
             self.backend = shared.table.load().current(&self.backend)?;
             self.tried.clear();
         }

@@ -31,13 +31,24 @@ pub struct Open {
     pub caller: Caller,
 }
 
-pub(super) async fn open(shared: &Shared, node: &Node, port: u16, request: &Open) -> io::Result<Stream> {
+pub(super) async fn open(
+    shared: &Shared,
+    node: &Node,
+    port: u16,
+    request: &Open,
+) -> io::Result<Stream> {
     let identity = shared.identity.load_full().ok_or_else(refused)?;
     // The name is not verified, and an IP address is not sent.
     let name = ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into());
-    let mut stream = identity.connector.connect(name, tune(node.connect(port).await?)).await?;
+    let mut stream = identity
+        .connector
+        .connect(name, tune(node.connect(port).await?))
+        .await?;
     if !is_one_of(stream.get_ref().1, [&node.peer].into_iter()) {
-        return Err(io::Error::other(format!("the proxy at {} does not have the key of node {}", node.peer.address, node.peer.id)));
+        return Err(io::Error::other(format!(
+            "the proxy at {} does not have the key of node {}",
+            node.peer.address, node.peer.id
+        )));
     }
     channel::send(&mut stream, request).await?;
     match stream.read_u8().await {
@@ -51,12 +62,23 @@ pub async fn serve(shared: &Shared, stream: TcpStream) -> io::Result<()> {
     let identity = shared.identity.load_full().ok_or_else(refused)?;
     let accept = async {
         let mut stream = identity.acceptor.accept(tune(stream)).await?;
-        if !is_one_of(stream.get_ref().1, shared.table.load().nodes.values().map(|node| &node.peer)) {
+        if !is_one_of(
+            stream.get_ref().1,
+            shared.table.load().nodes.values().map(|node| &node.peer),
+        ) {
             return Err(io::Error::other("the peer is not a node of this cluster"));
         }
         let request: Open = channel::receive(&mut stream, OPEN_MAX).await?;
-        let host_port = authorize(shared, &request).ok_or_else(|| io::Error::other(format!("not allowed: {request:?}")))?;
-        let replica = dial_local(shared, request.alloc, &request.port, host_port, &request.caller).await?;
+        let host_port = authorize(shared, &request)
+            .ok_or_else(|| io::Error::other(format!("not allowed: {request:?}")))?;
+        let replica = dial_local(
+            shared,
+            request.alloc,
+            &request.port,
+            host_port,
+            &request.caller,
+        )
+        .await?;
         stream.write_u8(CONNECTED).await?;
         stream.flush().await?;
         Ok((stream, replica))
@@ -69,17 +91,34 @@ pub async fn serve(shared: &Shared, stream: TcpStream) -> io::Result<()> {
 /// Checks a request against this node's table. Returns the replica's host port, if the table has one.
 fn authorize(shared: &Shared, request: &Open) -> Option<Option<u16>> {
     let table = shared.table.load();
-    let service = table.services.get(&request.service)?.service.as_ref().filter(|service| permits(service, request))?;
-    let listed = service.replicas.iter().find(|replica| replica.alloc == request.alloc && shared.is_local(replica.node));
+    let service = table
+        .services
+        .get(&request.service)?
+        .service
+        .as_ref()
+        .filter(|service| permits(service, request))?;
+    let listed = service
+        .replicas
+        .iter()
+        .find(|replica| replica.alloc == request.alloc && shared.is_local(replica.node));
     // The other node's table may be a moment ahead or behind, so any run of the service will do.
-    let is_running = || shared.runs.get(request.alloc).is_some_and(|local| local.run.workload == service.key);
-    (listed.is_some() || is_running()).then(|| listed?.host_ports.get(request.port.as_str()).copied())
+    let is_running = || {
+        shared
+            .runs
+            .get(request.alloc)
+            .is_some_and(|local| local.run.workload == service.key)
+    };
+    (listed.is_some() || is_running())
+        .then(|| listed?.host_ports.get(request.port.as_str()).copied())
 }
 
 fn permits(service: &Service, request: &Open) -> bool {
     match &request.caller {
         Caller::Ingress => !service.routes.is_empty() && service.http_port == request.port,
-        Caller::PublishedPort => service.published.iter().any(|port| port.name == request.port),
+        Caller::PublishedPort => service
+            .published
+            .iter()
+            .any(|port| port.name == request.port),
         Caller::Workload(caller) => service.admits(caller),
     }
 }

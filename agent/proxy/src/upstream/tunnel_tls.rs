@@ -20,28 +20,49 @@ use crate::shared::Identity;
 const ALPN: &[u8] = b"optimus-tunnel/1";
 
 /// Creates the TLS configurations from the node's PKCS#8 key.
-pub fn identity(node: NodeId, key: &[u8]) -> Result<Identity, Box<dyn std::error::Error + Send + Sync>> {
+pub fn identity(
+    node: NodeId,
+    key: &[u8],
+) -> Result<Identity, Box<dyn std::error::Error + Send + Sync>> {
     let key = Key::from_pkcs8(key)?;
-    let chain = vec![rcgen::CertificateParams::default().self_signed(key.pair())?.der().clone()];
+    let chain = vec![
+        rcgen::CertificateParams::default()
+            .self_signed(key.pair())?
+            .der()
+            .clone(),
+    ];
     let versions = [&rustls::version::TLS13];
 
-    let builder = rustls::ClientConfig::builder_with_provider(tls::provider()).with_protocol_versions(&versions)?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(KeyPossession));
+    let builder = rustls::ClientConfig::builder_with_provider(tls::provider())
+        .with_protocol_versions(&versions)?;
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(KeyPossession));
     let mut client = builder.with_client_auth_cert(chain.clone(), key.private_der())?;
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = rustls::client::Resumption::disabled();
 
-    let builder = rustls::ServerConfig::builder_with_provider(tls::provider()).with_protocol_versions(&versions)?;
-    let mut server = builder.with_client_cert_verifier(Arc::new(KeyPossession)).with_single_cert(chain, key.private_der())?;
+    let builder = rustls::ServerConfig::builder_with_provider(tls::provider())
+        .with_protocol_versions(&versions)?;
+    let mut server = builder
+        .with_client_cert_verifier(Arc::new(KeyPossession))
+        .with_single_cert(chain, key.private_der())?;
     server.alpn_protocols = vec![ALPN.to_vec()];
     server.send_tls13_tickets = 0;
-    Ok(Identity { node, connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+    Ok(Identity {
+        node,
+        connector: Arc::new(client).into(),
+        acceptor: Arc::new(server).into(),
+    })
 }
 
 /// Whether the other end of a completed handshake is one of `peers`. Both ends must check this before they use a tunnel.
 pub fn is_one_of<'a>(connection: &CommonState, mut peers: impl Iterator<Item = &'a Peer>) -> bool {
-    let certificate = connection.peer_certificates().and_then(|chain| ParsedCertificate::try_from(chain.first()?).ok());
-    let fingerprint = certificate.map(|certificate| tls::sha256(&certificate.subject_public_key_info()));
+    let certificate = connection
+        .peer_certificates()
+        .and_then(|chain| ParsedCertificate::try_from(chain.first()?).ok());
+    let fingerprint =
+        certificate.map(|certificate| tls::sha256(&certificate.subject_public_key_info()));
     fingerprint.is_some_and(|fingerprint| peers.any(|peer| peer.key_fingerprint == fingerprint))
 }
 
@@ -67,7 +88,12 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            rustls::crypto::verify_tls13_signature(message, certificate, signature, &tls::provider().signature_verification_algorithms)
+            rustls::crypto::verify_tls13_signature(
+                message,
+                certificate,
+                signature,
+                &tls::provider().signature_verification_algorithms,
+            )
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -96,7 +122,12 @@ impl ClientCertVerifier for KeyPossession {
         &[]
     }
 
-    fn verify_client_cert(&self, _: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime) -> Result<ClientCertVerified, Error> {
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
     }
 

@@ -47,17 +47,32 @@ impl SocketOwner {
             &[0xff; 8], // no cookie
         ]
         .concat();
-        let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?;
+        let socket = rustix::net::socket_with(
+            AddressFamily::NETLINK,
+            SocketType::DGRAM,
+            SocketFlags::CLOEXEC,
+            Some(netlink::SOCK_DIAG),
+        )?;
         rustix::net::send(&socket, &request, SendFlags::empty())?;
         // The kernel queues its reply before `send` returns.
         let mut reply = [0; 512];
         rustix::net::recv(&socket, &mut reply[..], RecvFlags::DONTWAIT)?;
         // If the connection is gone, the kernel may describe a listener on the client's port instead.
-        if reply[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() || reply[REPLY_PORTS..REPLY_PORTS + 4] != ports {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "the kernel does not report the client's socket"));
+        if reply[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes()
+            || reply[REPLY_PORTS..REPLY_PORTS + 4] != ports
+        {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the kernel does not report the client's socket",
+            ));
         }
-        let word = |at: usize| u32::from_ne_bytes([reply[at], reply[at + 1], reply[at + 2], reply[at + 3]]);
-        Ok(SocketOwner { uid: word(REPLY_UID), inode: word(REPLY_INODE) })
+        let word = |at: usize| {
+            u32::from_ne_bytes([reply[at], reply[at + 1], reply[at + 2], reply[at + 3]])
+        };
+        Ok(SocketOwner {
+            uid: word(REPLY_UID),
+            inode: word(REPLY_INODE),
+        })
     }
 
     /// Whether the socket belongs to the run's dedicated user.
@@ -67,23 +82,42 @@ impl SocketOwner {
 
     /// Whether one of the run's processes has the socket open. Blocks in proportion to their open files.
     pub fn is_open_in(&self, run: &Run) -> bool {
-        let RunNetwork::Host { dedicated_uid: None, procs_file } = &run.network else { return false };
-        let pids = procs_file.as_ref().map_or_else(|| descendants(run.pid), read_pids);
+        let RunNetwork::Host {
+            dedicated_uid: None,
+            procs_file,
+        } = &run.network
+        else {
+            return false;
+        };
+        let pids = procs_file
+            .as_ref()
+            .map_or_else(|| descendants(run.pid), read_pids);
         let socket = PathBuf::from(format!("socket:[{}]", self.inode));
-        let mut files = pids.into_iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd"))).flatten().flatten();
+        let mut files = pids
+            .into_iter()
+            .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")))
+            .flatten()
+            .flatten();
         files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
     }
 }
 
 fn read_pids(path: &PathBuf) -> Vec<u32> {
-    fs::read_to_string(path).unwrap_or_default().split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
+    fs::read_to_string(path)
+        .unwrap_or_default()
+        .split_whitespace()
+        .filter_map(|pid| pid.parse().ok())
+        .collect()
 }
 
 fn descendants(root: u32) -> Vec<u32> {
     let mut pids = vec![root];
     let mut next = 0;
     while let Some(pid) = pids.get(next).filter(|_| next < DESCENDANTS_MAX) {
-        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten()
+            .flatten();
         pids.extend(threads.flat_map(|thread| read_pids(&thread.path().join("children"))));
         next += 1;
     }

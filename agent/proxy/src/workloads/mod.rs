@@ -69,7 +69,12 @@ impl Runs {
     }
 
     pub fn matching(&self, filter: impl Fn(&LocalRun) -> bool) -> Vec<Arc<LocalRun>> {
-        self.0.read().values().filter(|local| filter(local)).cloned().collect()
+        self.0
+            .read()
+            .values()
+            .filter(|local| filter(local))
+            .cloned()
+            .collect()
     }
 
     pub fn insert(&self, local: Arc<LocalRun>) {

@@ -34,7 +34,10 @@ impl hyper::body::Body for ChannelBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         self.0.poll_recv(cx).map(|frame| frame.map(Ok))
     }
 }
@@ -49,7 +52,14 @@ where
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let connection = auto::Builder::new(TokioExecutor::new());
-            tokio::spawn(connection.serve_connection_with_upgrades(TokioIo::new(stream), service_fn(handler.clone())).into_owned());
+            tokio::spawn(
+                connection
+                    .serve_connection_with_upgrades(
+                        TokioIo::new(stream),
+                        service_fn(handler.clone()),
+                    )
+                    .into_owned(),
+            );
         }
     });
     port
@@ -68,14 +78,26 @@ async fn respond(name: &'static str, mut request: Request<Incoming>) -> io::Resu
     }
     if request.headers().contains_key(header::UPGRADE) {
         tokio::spawn(async move {
-            let (mut reader, mut writer) = tokio::io::split(TokioIo::new(hyper::upgrade::on(request).await.unwrap()));
+            let (mut reader, mut writer) =
+                tokio::io::split(TokioIo::new(hyper::upgrade::on(request).await.unwrap()));
             let _ = tokio::io::copy(&mut reader, &mut writer).await;
         });
-        let response = response.status(StatusCode::SWITCHING_PROTOCOLS).header(header::CONNECTION, "upgrade");
-        return Ok(response.header(header::UPGRADE, "websocket").body(full("")).unwrap());
+        let response = response
+            .status(StatusCode::SWITCHING_PROTOCOLS)
+            .header(header::CONNECTION, "upgrade");
+        return Ok(response
+            .header(header::UPGRADE, "websocket")
+            .body(full(""))
+            .unwrap());
     }
-    request.body_mut().collect().await.map_err(io::Error::other)?;
-    Ok(response.body(full(format!("{name} {}", request.uri()))).unwrap())
+    request
+        .body_mut()
+        .collect()
+        .await
+        .map_err(io::Error::other)?;
+    Ok(response
+        .body(full(format!("{name} {}", request.uri())))
+        .unwrap())
 }
 
 /// A request that the test answers. Dropping `respond` closes the connection instead.
@@ -87,11 +109,20 @@ pub struct Call {
 /// Starts a server that passes each request to the test.
 pub async fn scripted() -> (u16, mpsc::Receiver<Call>) {
     let (calls, receiver) = mpsc::channel(16);
-    (serve(move |request| pass_to_test(calls.clone(), request)).await, receiver)
+    (
+        serve(move |request| pass_to_test(calls.clone(), request)).await,
+        receiver,
+    )
 }
 
-async fn pass_to_test(calls: mpsc::Sender<Call>, request: Request<Incoming>) -> io::Result<Response<Body>> {
+async fn pass_to_test(
+    calls: mpsc::Sender<Call>,
+    request: Request<Incoming>,
+) -> io::Result<Response<Body>> {
     let (respond, response) = tokio::sync::oneshot::channel();
-    calls.send(Call { request, respond }).await.map_err(|_| io::Error::other("the test has ended"))?;
+    calls
+        .send(Call { request, respond })
+        .await
+        .map_err(|_| io::Error::other("the test has ended"))?;
     response.await.map_err(io::Error::other)
 }

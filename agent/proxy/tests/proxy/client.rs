@@ -25,19 +25,27 @@ pub fn request(host: &str, target: &str) -> http::request::Builder {
 }
 
 pub async fn connect(address: SocketAddr) -> http1::SendRequest<Body> {
-    let (sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(address).await.unwrap())).await.unwrap();
+    let (sender, connection) =
+        http1::handshake(TokioIo::new(TcpStream::connect(address).await.unwrap()))
+            .await
+            .unwrap();
     tokio::spawn(connection.with_upgrades());
     sender
 }
 
 /// Sends a request on a new HTTP/1.1 connection, and returns once the response headers have arrived.
 pub async fn send(address: SocketAddr, request: Request<Body>) -> Response<Incoming> {
-    within(connect(address).await.send_request(request)).await.unwrap()
+    within(connect(address).await.send_request(request))
+        .await
+        .unwrap()
 }
 
 pub async fn read(response: Response<Incoming>) -> Response<String> {
     let (head, body) = response.into_parts();
-    Response::from_parts(head, String::from_utf8(within(body.collect()).await.unwrap().to_bytes().to_vec()).unwrap())
+    Response::from_parts(
+        head,
+        String::from_utf8(within(body.collect()).await.unwrap().to_bytes().to_vec()).unwrap(),
+    )
 }
 
 /// Sends a request without a body and reads the whole response.
@@ -65,7 +73,14 @@ pub async fn raw(address: SocketAddr, bytes: &str) -> String {
 pub async fn expect_data(body: &mut Incoming, expected: &str) {
     let mut received = vec![];
     while received.len() < expected.len() {
-        received.extend(within(body.frame()).await.unwrap().unwrap().into_data().unwrap());
+        received.extend(
+            within(body.frame())
+                .await
+                .unwrap()
+                .unwrap()
+                .into_data()
+                .unwrap(),
+        );
     }
     assert_eq!(String::from_utf8(received).unwrap(), expected);
 }
@@ -73,8 +88,17 @@ pub async fn expect_data(body: &mut Incoming, expected: &str) {
 /// Opens a WebSocket to [`HOST`].
 pub async fn websocket(address: SocketAddr) -> TokioIo<Upgraded> {
     const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
-    let upgrade = request(HOST, "/").header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "websocket");
-    let response = send(address, upgrade.header(header::SEC_WEBSOCKET_KEY, KEY).body(full("")).unwrap()).await;
+    let upgrade = request(HOST, "/")
+        .header(header::CONNECTION, "Upgrade")
+        .header(header::UPGRADE, "websocket");
+    let response = send(
+        address,
+        upgrade
+            .header(header::SEC_WEBSOCKET_KEY, KEY)
+            .body(full(""))
+            .unwrap(),
+    )
+    .await;
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     assert_eq!(response.headers()["seen-sec-websocket-key"], KEY);
     TokioIo::new(within(hyper::upgrade::on(response)).await.unwrap())
@@ -89,9 +113,18 @@ pub async fn expect_echo(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     assert_eq!(received, frame);
 }
 
-pub async fn tls(address: SocketAddr, host: &str, protocol: &str) -> io::Result<TlsStream<TcpStream>> {
-    let builder = rustls::ClientConfig::builder_with_provider(optimus_host::tls::provider()).with_safe_default_protocol_versions().unwrap();
-    let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
+pub async fn tls(
+    address: SocketAddr,
+    host: &str,
+    protocol: &str,
+) -> io::Result<TlsStream<TcpStream>> {
+    let builder = rustls::ClientConfig::builder_with_provider(optimus_host::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let mut config = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate))
+        .with_no_client_auth();
     config.alpn_protocols = vec![protocol.into()];
     let name = ServerName::try_from(host.to_owned()).unwrap();
     let stream = TcpStream::connect(address).await?;
@@ -102,7 +135,9 @@ pub async fn tls(address: SocketAddr, host: &str, protocol: &str) -> io::Result<
 pub async fn connect_http2(address: SocketAddr) -> http2::SendRequest<Body> {
     let stream = tls(address, HOST, "h2").await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-    let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+        .await
+        .unwrap();
     tokio::spawn(connection);
     sender
 }

@@ -16,7 +16,12 @@ async fn get_is_retried_after_the_connection_breaks() {
     let proxy = Proxy::serving(port, IngressPolicy::default()).await;
     let response = tokio::spawn(get(proxy.http()));
     drop(within(calls.recv()).await.unwrap());
-    within(calls.recv()).await.unwrap().respond.send(Response::new(full("second try"))).unwrap();
+    within(calls.recv())
+        .await
+        .unwrap()
+        .respond
+        .send(Response::new(full("second try")))
+        .unwrap();
     assert_eq!(response.await.unwrap().body(), "second try");
 }
 
@@ -25,7 +30,10 @@ async fn post_that_was_sent_is_not_retried() {
     let (port, mut calls) = scripted().await;
     let proxy = Proxy::serving(port, IngressPolicy::default()).await;
     for body in ["", "order"] {
-        let response = tokio::spawn(send(proxy.http(), request(HOST, "/").method("POST").body(full(body)).unwrap()));
+        let response = tokio::spawn(send(
+            proxy.http(),
+            request(HOST, "/").method("POST").body(full(body)).unwrap(),
+        ));
         drop(within(calls.recv()).await.unwrap());
         assert_eq!(response.await.unwrap().status(), 502);
         assert!(calls.is_empty());
@@ -39,9 +47,21 @@ async fn post_goes_to_another_replica_if_the_connection_is_refused() {
     refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let mut proxy = Proxy::start().await;
     let port = echo("alive").await;
-    proxy.put([Entry::Service(web(vec![proxy.replica(refusing.local_addr().unwrap().port()), proxy.replica(port)]))]).await;
+    proxy
+        .put([Entry::Service(web(vec![
+            proxy.replica(refusing.local_addr().unwrap().port()),
+            proxy.replica(port),
+        ]))])
+        .await;
     for _ in 0..4 {
-        let response = send(proxy.http(), request(HOST, "/").method("POST").body(full("order")).unwrap()).await;
+        let response = send(
+            proxy.http(),
+            request(HOST, "/")
+                .method("POST")
+                .body(full("order"))
+                .unwrap(),
+        )
+        .await;
         assert_eq!(read(response).await.body(), "alive /");
     }
 }
@@ -50,22 +70,50 @@ async fn post_goes_to_another_replica_if_the_connection_is_refused() {
 async fn request_is_held_until_a_replica_appears() {
     let mut proxy = Proxy::start().await;
     let port = echo("web").await;
-    let policy = IngressPolicy { hold: Span::secs(600), ..IngressPolicy::default() };
-    let empty = Service { policy, ..web(vec![]) };
-    proxy.put([Entry::Service(Service { expected: false, ..empty.clone() })]).await;
-    assert_eq!(get(proxy.http()).await.status(), 503, "a stopped service holds nothing");
+    let policy = IngressPolicy {
+        hold: Span::secs(600),
+        ..IngressPolicy::default()
+    };
+    let empty = Service {
+        policy,
+        ..web(vec![])
+    };
+    proxy
+        .put([Entry::Service(Service {
+            expected: false,
+            ..empty.clone()
+        })])
+        .await;
+    assert_eq!(
+        get(proxy.http()).await.status(),
+        503,
+        "a stopped service holds nothing"
+    );
 
     proxy.put([Entry::Service(empty.clone())]).await;
     let mut response = tokio::spawn(get(proxy.http()));
     assert!(is_pending(&mut response).await);
-    proxy.put([Entry::Service(Service { replicas: vec![proxy.replica(port)], ..empty })]).await;
+    proxy
+        .put([Entry::Service(Service {
+            replicas: vec![proxy.replica(port)],
+            ..empty
+        })])
+        .await;
     assert_eq!(response.await.unwrap().body(), "web /");
 }
 
 #[tokio::test]
 async fn held_request_fails_after_the_hold_time() {
     let mut proxy = Proxy::start().await;
-    let policy = IngressPolicy { hold: Span::millis(100), ..IngressPolicy::default() };
-    proxy.put([Entry::Service(Service { policy, ..web(vec![]) })]).await;
+    let policy = IngressPolicy {
+        hold: Span::millis(100),
+        ..IngressPolicy::default()
+    };
+    proxy
+        .put([Entry::Service(Service {
+            policy,
+            ..web(vec![])
+        })])
+        .await;
     assert_eq!(get(proxy.http()).await.status(), 503);
 }

@@ -5,7 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use optimus_common::protocol::ProxyFacts;
-use optimus_common::routing::{Certificate, Entry, Peer, Replica, Service, ServicePort, TableUpdate};
+use optimus_common::routing::{
+    Certificate, Entry, Peer, Replica, Service, ServicePort, TableUpdate,
+};
 use optimus_common::spec::network::{IngressPolicy, Route};
 use optimus_common::{AllocId, Name, NodeId, WorkloadKey};
 use optimus_host::tls::Key;
@@ -51,8 +53,20 @@ impl Proxy {
         };
         let facts = control.configure(settings).await.unwrap().facts;
         let key_fingerprint = key.fingerprint().to_vec();
-        let peer = Peer { id: node, address: "127.0.0.1".into(), tunnel_port: facts.tunnel_port, key_fingerprint, ingress: true };
-        let mut proxy = Proxy { control, dir, task, peer: peer.clone(), facts };
+        let peer = Peer {
+            id: node,
+            address: "127.0.0.1".into(),
+            tunnel_port: facts.tunnel_port,
+            key_fingerprint,
+            ingress: true,
+        };
+        let mut proxy = Proxy {
+            control,
+            dir,
+            task,
+            peer: peer.clone(),
+            facts,
+        };
         proxy.put([Entry::Node(peer)]).await;
         proxy
     }
@@ -60,12 +74,21 @@ impl Proxy {
     /// Starts a proxy that routes [`HOST`] to one replica on `port`.
     pub async fn serving(port: u16, policy: IngressPolicy) -> Proxy {
         let mut proxy = Proxy::start().await;
-        proxy.put([Entry::Service(Service { policy, ..web(vec![proxy.replica(port)]) })]).await;
+        proxy
+            .put([Entry::Service(Service {
+                policy,
+                ..web(vec![proxy.replica(port)])
+            })])
+            .await;
         proxy
     }
 
     pub async fn put(&mut self, entries: impl IntoIterator<Item = Entry>) {
-        self.update(TableUpdate { put: entries.into_iter().collect(), ..TableUpdate::default() }).await;
+        self.update(TableUpdate {
+            put: entries.into_iter().collect(),
+            ..TableUpdate::default()
+        })
+        .await;
     }
 
     pub async fn update(&mut self, update: TableUpdate) {
@@ -75,15 +98,30 @@ impl Proxy {
     /// Returns a replica on this node whose host port `http` is `port`.
     pub fn replica(&self, port: u16) -> Replica {
         let host_ports = [("http".to_owned(), port)].into();
-        Replica { alloc: AllocId(Uuid::now_v7()), name: "web-0".into(), node: self.peer.id, release: 1, weight: 1, host_ports }
+        Replica {
+            alloc: AllocId(Uuid::now_v7()),
+            name: "web-0".into(),
+            node: self.peer.id,
+            release: 1,
+            weight: 1,
+            host_ports,
+        }
     }
 
     pub fn http(&self) -> SocketAddr {
-        (HTTP_IP, self.facts.http_port.expect("the HTTP port is open")).into()
+        (
+            HTTP_IP,
+            self.facts.http_port.expect("the HTTP port is open"),
+        )
+            .into()
     }
 
     pub fn https(&self) -> SocketAddr {
-        (HTTPS_IP, self.facts.https_port.expect("the HTTPS port is open")).into()
+        (
+            HTTPS_IP,
+            self.facts.https_port.expect("the HTTPS port is open"),
+        )
+            .into()
     }
 }
 
@@ -94,10 +132,20 @@ pub fn name(text: &str) -> Name {
 /// Returns a service with one route.
 pub fn service(workload: &str, host: &str, path: &str, replicas: Vec<Replica>) -> Service {
     Service {
-        key: WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(workload) },
-        ports: vec![ServicePort { number: 80, name: name("http") }],
+        key: WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name(workload),
+        },
+        ports: vec![ServicePort {
+            number: 80,
+            name: name("http"),
+        }],
         allow_from: vec![],
-        routes: vec![Route { host: host.into(), path: path.into() }],
+        routes: vec![Route {
+            host: host.into(),
+            path: path.into(),
+        }],
         http_port: name("http"),
         published: vec![],
         policy: IngressPolicy::default(),
@@ -115,13 +163,23 @@ pub fn web(replicas: Vec<Replica>) -> Service {
 /// Returns a self-signed certificate.
 pub fn certificate(host: &str) -> Certificate {
     let key = Key::generate().unwrap();
-    let leaf = rcgen::CertificateParams::new([host.to_owned()]).unwrap().self_signed(key.pair()).unwrap();
-    Certificate { name: host.into(), hosts: vec![host.into()], chain: vec![leaf.der().to_vec()], key: key.to_pkcs8().to_vec().into() }
+    let leaf = rcgen::CertificateParams::new([host.to_owned()])
+        .unwrap()
+        .self_signed(key.pair())
+        .unwrap();
+    Certificate {
+        name: host.into(),
+        hosts: vec![host.into()],
+        chain: vec![leaf.der().to_vec()],
+        key: key.to_pkcs8().to_vec().into(),
+    }
 }
 
 /// Awaits a future, and fails the test if it hangs.
 pub async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
+    tokio::time::timeout(PATIENCE, future)
+        .await
+        .expect("timed out")
 }
 
 pub async fn eventually(condition: impl AsyncFn() -> bool) {
@@ -135,5 +193,7 @@ pub async fn eventually(condition: impl AsyncFn() -> bool) {
 
 /// Whether a future that must not finish yet is still waiting after a moment.
 pub async fn is_pending(future: impl Future) -> bool {
-    tokio::time::timeout(Duration::from_millis(300), future).await.is_err()
+    tokio::time::timeout(Duration::from_millis(300), future)
+        .await
+        .is_err()
 }

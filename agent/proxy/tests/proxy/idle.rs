@@ -10,8 +10,15 @@ use crate::client::{expect_echo, get, read, request, send, websocket};
 use crate::harness::{HOST, Proxy, eventually, web, within};
 
 fn scaled_to(replicas: Vec<Replica>) -> [Entry; 1] {
-    let policy = IngressPolicy { hold: Span::secs(600), ..IngressPolicy::default() };
-    [Entry::Service(Service { scales_to_zero: true, policy, ..web(replicas) })]
+    let policy = IngressPolicy {
+        hold: Span::secs(600),
+        ..IngressPolicy::default()
+    };
+    [Entry::Service(Service {
+        scales_to_zero: true,
+        policy,
+        ..web(replicas)
+    })]
 }
 
 async fn is_in_use(proxy: &Proxy) -> bool {
@@ -24,7 +31,13 @@ async fn held_request_is_reported_repeatedly_until_a_replica_serves_it() {
     let port = echo("web").await;
     proxy.put(scaled_to(vec![])).await;
     assert!(!is_in_use(&proxy).await);
-    let response = tokio::spawn(send(proxy.http(), request(HOST, "/").method("POST").body(full("order")).unwrap()));
+    let response = tokio::spawn(send(
+        proxy.http(),
+        request(HOST, "/")
+            .method("POST")
+            .body(full("order"))
+            .unwrap(),
+    ));
     for _ in 0..2 {
         eventually(async || is_in_use(&proxy).await).await;
     }
@@ -41,7 +54,10 @@ async fn removing_the_last_replica_fails_no_request() {
     proxy.put(scaled_to(vec![proxy.replica(port)])).await;
     let in_flight = tokio::spawn(get(proxy.http()));
     let call = within(calls.recv()).await.unwrap();
-    assert!(is_in_use(&proxy).await && is_in_use(&proxy).await, "a request counts for as long as it runs");
+    assert!(
+        is_in_use(&proxy).await && is_in_use(&proxy).await,
+        "a request counts for as long as it runs"
+    );
 
     proxy.put(scaled_to(vec![])).await;
     let held = tokio::spawn(get(proxy.http()));
@@ -67,8 +83,17 @@ async fn open_websocket_keeps_the_service_in_use() {
 #[tokio::test]
 async fn refused_request_wakes_nothing() {
     let mut proxy = Proxy::start().await;
-    let policy = IngressPolicy { allow: vec!["192.0.2.0/24".parse().unwrap()], ..IngressPolicy::default() };
-    proxy.put([Entry::Service(Service { scales_to_zero: true, policy, ..web(vec![]) })]).await;
+    let policy = IngressPolicy {
+        allow: vec!["192.0.2.0/24".parse().unwrap()],
+        ..IngressPolicy::default()
+    };
+    proxy
+        .put([Entry::Service(Service {
+            scales_to_zero: true,
+            policy,
+            ..web(vec![])
+        })])
+        .await;
     assert_eq!(get(proxy.http()).await.status(), 403);
     assert!(!is_in_use(&proxy).await);
 }

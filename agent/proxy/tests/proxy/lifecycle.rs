@@ -26,8 +26,15 @@ async fn drain_refuses_new_requests_and_waits_for_running_ones() {
         alloc: old.alloc,
         workload: web(vec![]).key,
         pid: std::process::id(),
-        network: RunNetwork::Host { dedicated_uid: None, procs_file: None },
-        ports: vec![RunPort { name: name("http"), inner: old_port, host: Some(old_port) }],
+        network: RunNetwork::Host {
+            dedicated_uid: None,
+            procs_file: None,
+        },
+        ports: vec![RunPort {
+            name: name("http"),
+            inner: old_port,
+            host: Some(old_port),
+        }],
         bind: None,
     };
     proxy.control.attach(run).await.unwrap();
@@ -36,8 +43,14 @@ async fn drain_refuses_new_requests_and_waits_for_running_ones() {
     let call = within(calls.recv()).await.unwrap();
 
     // This drain ends at its limit, although the request is still running.
-    proxy.control.drain(old.alloc, Span::millis(10)).await.unwrap();
-    proxy.put([Entry::Service(web(vec![old.clone(), new]))]).await;
+    proxy
+        .control
+        .drain(old.alloc, Span::millis(10))
+        .await
+        .unwrap();
+    proxy
+        .put([Entry::Service(web(vec![old.clone(), new]))])
+        .await;
     for _ in 0..20 {
         assert_eq!(get(proxy.http()).await.body(), "new /");
     }
@@ -60,7 +73,10 @@ async fn send_requests(address: SocketAddr, keep_alive: bool, load: Arc<Load>) {
     let mut sender = connect(address).await;
     while !load.is_stopped.load(Ordering::Relaxed) {
         sender.ready().await.unwrap();
-        let post = request(HOST, "/").method("POST").body(full("order")).unwrap();
+        let post = request(HOST, "/")
+            .method("POST")
+            .body(full("order"))
+            .unwrap();
         let response = read(sender.send_request(post).await.unwrap()).await;
         assert_eq!(response.body(), "web /");
         load.served.fetch_add(1, Ordering::Relaxed);
@@ -77,7 +93,9 @@ async fn handover_under_load_fails_no_request_and_keeps_a_websocket_open() {
     let load = Arc::new(Load::default());
     let dir = proxy.dir.path().to_owned();
     let mut socket = websocket(address).await;
-    let clients: Vec<_> = (0..8).map(|number| tokio::spawn(send_requests(address, number > 1, Arc::clone(&load)))).collect();
+    let clients: Vec<_> = (0..8)
+        .map(|number| tokio::spawn(send_requests(address, number > 1, Arc::clone(&load))))
+        .collect();
     let serve_more = async || {
         let goal = load.served.load(Ordering::Relaxed) + 200;
         eventually(async || load.served.load(Ordering::Relaxed) >= goal).await;
@@ -90,7 +108,10 @@ async fn handover_under_load_fails_no_request_and_keeps_a_websocket_open() {
     eventually(async || control_socket() != old_socket).await;
     serve_more().await;
     expect_echo(&mut socket).await;
-    assert!(!proxy.task.is_finished(), "the old proxy stays for its WebSocket");
+    assert!(
+        !proxy.task.is_finished(),
+        "the old proxy stays for its WebSocket"
+    );
 
     drop(socket);
     within(&mut proxy.task).await.unwrap().unwrap();
@@ -99,7 +120,10 @@ async fn handover_under_load_fails_no_request_and_keeps_a_websocket_open() {
     for client in clients {
         within(client).await.unwrap();
     }
-    assert_eq!(proxy.control.status().await.unwrap().facts.http_port, Some(address.port()));
+    assert_eq!(
+        proxy.control.status().await.unwrap().facts.http_port,
+        Some(address.port())
+    );
     proxy.control.shutdown().await.unwrap();
     within(new).await.unwrap().unwrap();
 }

@@ -14,29 +14,56 @@ use crate::harness::{HOST, Proxy};
 const POST: &str = "POST / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n";
 
 fn trust_loopback(proxy_protocol: bool) -> Entry {
-    Entry::Settings(Settings { trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()], proxy_protocol, api: None })
+    Entry::Settings(Settings {
+        trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()],
+        proxy_protocol,
+        api: None,
+    })
 }
 
 #[track_caller]
 fn assert_status(response: &str, status: u16) {
-    assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response:?}");
+    assert!(
+        response.starts_with(&format!("HTTP/1.1 {status} ")),
+        "{response:?}"
+    );
 }
 
 #[tokio::test]
 async fn replica_that_does_not_respond_times_out() {
     let (port, _unanswered) = scripted().await;
-    let proxy = Proxy::serving(port, IngressPolicy { timeout: Span::millis(100), ..IngressPolicy::default() }).await;
+    let proxy = Proxy::serving(
+        port,
+        IngressPolicy {
+            timeout: Span::millis(100),
+            ..IngressPolicy::default()
+        },
+    )
+    .await;
     assert_eq!(get(proxy.http()).await.status(), 504);
 }
 
 #[tokio::test]
 async fn body_limit_applies_to_declared_and_chunked_bodies() {
-    let proxy = Proxy::serving(echo("web").await, IngressPolicy { max_body: Some(Bytes(4)), ..IngressPolicy::default() }).await;
+    let proxy = Proxy::serving(
+        echo("web").await,
+        IngressPolicy {
+            max_body: Some(Bytes(4)),
+            ..IngressPolicy::default()
+        },
+    )
+    .await;
     for (rest, status) in [
         ("Content-Length: 4\r\n\r\nabcd", 200),
         ("Content-Length: 5\r\n\r\n", 413),
-        ("Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n2\r\ncd\r\n0\r\n\r\n", 200),
-        ("Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n3\r\ncde\r\n0\r\n\r\n", 413),
+        (
+            "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n2\r\ncd\r\n0\r\n\r\n",
+            200,
+        ),
+        (
+            "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n3\r\ncde\r\n0\r\n\r\n",
+            413,
+        ),
     ] {
         assert_status(&raw(proxy.http(), &format!("{POST}{rest}")).await, status);
     }
@@ -44,25 +71,59 @@ async fn body_limit_applies_to_declared_and_chunked_bodies() {
 
 #[tokio::test]
 async fn rate_limit_is_per_client() {
-    let rate_limit = Some(RateLimit { requests: 2, per: Span::secs(3600) });
-    let mut proxy = Proxy::serving(echo("web").await, IngressPolicy { rate_limit, ..IngressPolicy::default() }).await;
+    let rate_limit = Some(RateLimit {
+        requests: 2,
+        per: Span::secs(3600),
+    });
+    let mut proxy = Proxy::serving(
+        echo("web").await,
+        IngressPolicy {
+            rate_limit,
+            ..IngressPolicy::default()
+        },
+    )
+    .await;
     proxy.put([trust_loopback(false)]).await;
-    for (client, status) in [("192.0.2.1", 200), ("192.0.2.1", 200), ("192.0.2.1", 429), ("192.0.2.2", 200)] {
-        let response = fetch(proxy.http(), request(HOST, "/").header("x-forwarded-for", client)).await;
+    for (client, status) in [
+        ("192.0.2.1", 200),
+        ("192.0.2.1", 200),
+        ("192.0.2.1", 429),
+        ("192.0.2.2", 200),
+    ] {
+        let response = fetch(
+            proxy.http(),
+            request(HOST, "/").header("x-forwarded-for", client),
+        )
+        .await;
         assert_eq!(response.status(), status);
-        assert_eq!(response.headers().contains_key(header::RETRY_AFTER), status == 429);
+        assert_eq!(
+            response.headers().contains_key(header::RETRY_AFTER),
+            status == 429
+        );
     }
 }
 
 #[tokio::test]
 async fn allow_list_believes_only_trusted_proxies() {
     let allow = vec!["192.0.2.0/24".parse().unwrap()];
-    let mut proxy = Proxy::serving(echo("web").await, IngressPolicy { allow, ..IngressPolicy::default() }).await;
+    let mut proxy = Proxy::serving(
+        echo("web").await,
+        IngressPolicy {
+            allow,
+            ..IngressPolicy::default()
+        },
+    )
+    .await;
     let from = |chain: &str| request(HOST, "/").header("x-forwarded-for", chain);
     assert_eq!(fetch(proxy.http(), from("192.0.2.7")).await.status(), 403);
     proxy.put([trust_loopback(false)]).await;
     assert_eq!(fetch(proxy.http(), from("192.0.2.7")).await.status(), 200);
-    assert_eq!(fetch(proxy.http(), from("192.0.2.7, 198.51.100.1")).await.status(), 403);
+    assert_eq!(
+        fetch(proxy.http(), from("192.0.2.7, 198.51.100.1"))
+            .await
+            .status(),
+        403
+    );
 }
 
 #[tokio::test]
@@ -70,27 +131,55 @@ async fn forwarding_headers_are_replaced_unless_the_peer_is_trusted() {
     let mut proxy = Proxy::serving(echo("web").await, IngressPolicy::default()).await;
     let address = proxy.http();
     let seen = async || {
-        let sent = request(HOST, "/").header("x-forwarded-for", "192.0.2.7").header("x-forwarded-proto", "https");
-        let response = fetch(address, sent.header("x-forwarded-host", "cdn.test").header("x-optimus-proxy", "guess")).await;
+        let sent = request(HOST, "/")
+            .header("x-forwarded-for", "192.0.2.7")
+            .header("x-forwarded-proto", "https");
+        let response = fetch(
+            address,
+            sent.header("x-forwarded-host", "cdn.test")
+                .header("x-optimus-proxy", "guess"),
+        )
+        .await;
         assert!(!response.headers().contains_key("seen-x-optimus-proxy"));
-        ["x-forwarded-for", "x-real-ip", "x-forwarded-proto", "x-forwarded-host"]
-            .map(|name| response.headers()[format!("seen-{name}")].to_str().unwrap().to_owned())
+        [
+            "x-forwarded-for",
+            "x-real-ip",
+            "x-forwarded-proto",
+            "x-forwarded-host",
+        ]
+        .map(|name| {
+            response.headers()[format!("seen-{name}")]
+                .to_str()
+                .unwrap()
+                .to_owned()
+        })
     };
     assert_eq!(seen().await, ["127.0.0.1", "127.0.0.1", "http", HOST]);
     proxy.put([trust_loopback(false)]).await;
-    assert_eq!(seen().await, ["192.0.2.7, 127.0.0.1", "192.0.2.7", "https", "cdn.test"]);
+    assert_eq!(
+        seen().await,
+        ["192.0.2.7, 127.0.0.1", "192.0.2.7", "https", "cdn.test"]
+    );
 }
 
 #[tokio::test]
 async fn proxy_protocol_is_required_from_trusted_proxies_and_refused_from_others() {
     let mut proxy = Proxy::serving(echo("web").await, IngressPolicy::default()).await;
     let with_header = format!("PROXY TCP4 192.0.2.7 192.0.2.1 50000 80\r\n{POST}\r\n");
-    proxy.put([Entry::Settings(Settings { proxy_protocol: true, ..Settings::default() })]).await;
+    proxy
+        .put([Entry::Settings(Settings {
+            proxy_protocol: true,
+            ..Settings::default()
+        })])
+        .await;
     assert_status(&raw(proxy.http(), &with_header).await, 400);
 
     proxy.put([trust_loopback(true)]).await;
     let response = raw(proxy.http(), &with_header).await;
-    assert!(response.contains("seen-x-forwarded-for: 192.0.2.7\r\n"), "{response}");
+    assert!(
+        response.contains("seen-x-forwarded-for: 192.0.2.7\r\n"),
+        "{response}"
+    );
     assert_eq!(raw(proxy.http(), &format!("{POST}\r\n")).await, "");
 }
 
@@ -103,7 +192,14 @@ async fn ambiguous_framing_and_oversized_headers_never_reach_the_replica() {
         "Transfer-Encoding: chunked\r\nContent-Length: 5",
         "Content-Length: 5\r\nContent-Length: 4",
     ] {
-        assert_status(&raw(proxy.http(), &format!("POST / HTTP/1.1\r\nHost: {HOST}\r\n{framing}\r\n\r\n0\r\n\r\n")).await, 400);
+        assert_status(
+            &raw(
+                proxy.http(),
+                &format!("POST / HTTP/1.1\r\nHost: {HOST}\r\n{framing}\r\n\r\n0\r\n\r\n"),
+            )
+            .await,
+            400,
+        );
     }
     // The headers fill the limit exactly and do not end. Unread data would cause a reset, which can discard the response.
     let mut oversized = format!("{POST}X-Padding: ");
@@ -117,7 +213,11 @@ async fn connection_with_unfinished_headers_is_closed() {
     let proxy = Proxy::serving(echo("web").await, IngressPolicy::default()).await;
     let unfinished = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n");
     let after_a_request = format!("{unfinished}\r\n{unfinished}");
-    let (silent, first, second) = tokio::join!(raw(proxy.http(), ""), raw(proxy.http(), &unfinished), raw(proxy.http(), &after_a_request));
+    let (silent, first, second) = tokio::join!(
+        raw(proxy.http(), ""),
+        raw(proxy.http(), &unfinished),
+        raw(proxy.http(), &after_a_request)
+    );
     assert_eq!((silent.as_str(), first.as_str()), ("", ""));
     assert_eq!(second.matches("HTTP/1.1 200 ").count(), 1, "{second}");
 }

@@ -17,9 +17,15 @@ use crate::harness::{HOST, HTTP_IP, Proxy, name, service, web, within};
 #[tokio::test]
 async fn requests_are_routed_by_host_wildcard_and_path() {
     let mut proxy = Proxy::start().await;
-    for (workload, host, path) in [("site", "a.test", ""), ("api", "a.test", "/api"), ("tenants", "*.a.test", "")] {
+    for (workload, host, path) in [
+        ("site", "a.test", ""),
+        ("api", "a.test", "/api"),
+        ("tenants", "*.a.test", ""),
+    ] {
         let replica = proxy.replica(echo(workload).await);
-        proxy.put([Entry::Service(service(workload, host, path, vec![replica]))]).await;
+        proxy
+            .put([Entry::Service(service(workload, host, path, vec![replica]))])
+            .await;
     }
     for (host, target, expected) in [
         ("a.test", "/?q=1", "site /?q=1"),
@@ -32,21 +38,47 @@ async fn requests_are_routed_by_host_wildcard_and_path() {
         assert_eq!(response.headers()["seen-host"], host);
     }
     for host in ["other.test", "c.b.a.test"] {
-        assert_eq!(fetch(proxy.http(), request(host, "/")).await.status(), 404, "{host}");
+        assert_eq!(
+            fetch(proxy.http(), request(host, "/")).await.status(),
+            404,
+            "{host}"
+        );
     }
 
     let remove = vec![EntryKey::Service(service("api", "", "", vec![]).key)];
-    proxy.update(TableUpdate { remove, ..TableUpdate::default() }).await;
-    assert_eq!(fetch(proxy.http(), request("a.test", "/api/users")).await.body(), "site /api/users");
+    proxy
+        .update(TableUpdate {
+            remove,
+            ..TableUpdate::default()
+        })
+        .await;
+    assert_eq!(
+        fetch(proxy.http(), request("a.test", "/api/users"))
+            .await
+            .body(),
+        "site /api/users"
+    );
 }
 
 #[tokio::test]
 async fn strip_prefix_removes_the_path_and_keeps_the_query() {
     let mut proxy = Proxy::start().await;
     let port = echo("api").await;
-    let policy = IngressPolicy { strip_prefix: true, ..IngressPolicy::default() };
-    proxy.put([Entry::Service(Service { policy, ..service("api", HOST, "/api", vec![proxy.replica(port)]) })]).await;
-    for (target, expected) in [("/api/users?q=1", "api /users?q=1"), ("/api", "api /"), ("/api?q=1", "api /?q=1")] {
+    let policy = IngressPolicy {
+        strip_prefix: true,
+        ..IngressPolicy::default()
+    };
+    proxy
+        .put([Entry::Service(Service {
+            policy,
+            ..service("api", HOST, "/api", vec![proxy.replica(port)])
+        })])
+        .await;
+    for (target, expected) in [
+        ("/api/users?q=1", "api /users?q=1"),
+        ("/api", "api /"),
+        ("/api?q=1", "api /?q=1"),
+    ] {
         let response = fetch(proxy.http(), request(HOST, target)).await;
         assert_eq!(response.body(), expected);
         assert_eq!(response.headers()["seen-x-forwarded-prefix"], "/api");
@@ -57,18 +89,34 @@ async fn strip_prefix_removes_the_path_and_keeps_the_query() {
 async fn published_port_relays_tcp_for_allowed_clients() {
     let mut proxy = Proxy::start().await;
     let port = echo("db").await;
-    let address = TcpListener::bind((HTTP_IP, 0)).unwrap().local_addr().unwrap();
-    let published = vec![ServicePort { number: address.port(), name: name("http") }];
-    let mut db = Service { routes: vec![], published, ..web(vec![proxy.replica(port)]) };
+    let address = TcpListener::bind((HTTP_IP, 0))
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let published = vec![ServicePort {
+        number: address.port(),
+        name: name("http"),
+    }];
+    let mut db = Service {
+        routes: vec![],
+        published,
+        ..web(vec![proxy.replica(port)])
+    };
     proxy.put([Entry::Service(db.clone())]).await;
     let response = get(address).await;
     assert_eq!(response.body(), "db /");
-    assert!(!response.headers().contains_key("seen-x-forwarded-for"), "the bytes are not treated as HTTP");
+    assert!(
+        !response.headers().contains_key("seen-x-forwarded-for"),
+        "the bytes are not treated as HTTP"
+    );
 
     db.policy.allow = vec!["192.0.2.0/24".parse().unwrap()];
     proxy.put([Entry::Service(db)]).await;
     let refused = async { TcpStream::connect(address).await?.read_u8().await };
-    assert_eq!(within(refused).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(
+        within(refused).await.unwrap_err().kind(),
+        ErrorKind::ConnectionReset
+    );
 }
 
 #[tokio::test]
@@ -78,7 +126,11 @@ async fn weights_divide_requests_between_releases_and_are_counted() {
     let idle = echo("idle").await;
     let mut proxy = Proxy::start().await;
     let replicas =
-        [(stable, 1, 3), (canary, 2, 1), (idle, 3, 0)].map(|(port, release, weight)| Replica { release, weight, ..proxy.replica(port) });
+        [(stable, 1, 3), (canary, 2, 1), (idle, 3, 0)].map(|(port, release, weight)| Replica {
+            release,
+            weight,
+            ..proxy.replica(port)
+        });
     proxy.put([Entry::Service(web(replicas.to_vec()))]).await;
     let mut to_canary = 0;
     for _ in 0..400 {
@@ -91,7 +143,11 @@ async fn weights_divide_requests_between_releases_and_are_counted() {
     assert!((45..=160).contains(&to_canary), "{to_canary}");
 
     let collected = proxy.control.collect().await.unwrap();
-    let counted = collected.traffic.iter().find(|traffic| traffic.alloc == Some(replicas[1].alloc)).unwrap();
+    let counted = collected
+        .traffic
+        .iter()
+        .find(|traffic| traffic.alloc == Some(replicas[1].alloc))
+        .unwrap();
     assert_eq!(counted.counts.requests(), to_canary);
     assert_eq!(collected.access_logs[0].lines.len(), 400);
 }
@@ -101,14 +157,31 @@ async fn sticky_cookie_keeps_a_client_on_one_replica() {
     let first = echo("first").await;
     let second = echo("second").await;
     let mut proxy = Proxy::start().await;
-    let policy = IngressPolicy { sticky: true, ..IngressPolicy::default() };
-    proxy.put([Entry::Service(Service { policy, ..web(vec![proxy.replica(first), proxy.replica(second)]) })]).await;
+    let policy = IngressPolicy {
+        sticky: true,
+        ..IngressPolicy::default()
+    };
+    proxy
+        .put([Entry::Service(Service {
+            policy,
+            ..web(vec![proxy.replica(first), proxy.replica(second)])
+        })])
+        .await;
     let mut used = BTreeSet::new();
     for _ in 0..40 {
         let response = get(proxy.http()).await;
-        let cookie = response.headers()[header::SET_COOKIE].to_str().unwrap().split(';').next().unwrap();
+        let cookie = response.headers()[header::SET_COOKIE]
+            .to_str()
+            .unwrap()
+            .split(';')
+            .next()
+            .unwrap();
         for _ in 0..3 {
-            let next = fetch(proxy.http(), request(HOST, "/").header(header::COOKIE, format!("theme=dark; {cookie}"))).await;
+            let next = fetch(
+                proxy.http(),
+                request(HOST, "/").header(header::COOKIE, format!("theme=dark; {cookie}")),
+            )
+            .await;
             assert_eq!(next.body(), response.body());
             assert!(!next.headers().contains_key(header::SET_COOKIE));
         }

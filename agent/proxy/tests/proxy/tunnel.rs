@@ -13,11 +13,25 @@ use crate::harness::{HOST, Proxy, service};
 /// tunnel leads there.
 async fn run_on(owner: &mut Proxy, other: &mut Proxy, workload: &'static str, host: &str) {
     let replica = owner.replica(echo(workload).await);
-    let policy = IngressPolicy { hold: Span(0), ..IngressPolicy::default() };
-    let local = Service { policy, ..service(workload, host, "", vec![replica.clone()]) };
-    let remote = Service { replicas: vec![Replica { host_ports: Default::default(), ..replica }], ..local.clone() };
+    let policy = IngressPolicy {
+        hold: Span(0),
+        ..IngressPolicy::default()
+    };
+    let local = Service {
+        policy,
+        ..service(workload, host, "", vec![replica.clone()])
+    };
+    let remote = Service {
+        replicas: vec![Replica {
+            host_ports: Default::default(),
+            ..replica
+        }],
+        ..local.clone()
+    };
     owner.put([Entry::Service(local)]).await;
-    other.put([Entry::Service(remote), Entry::Node(owner.peer.clone())]).await;
+    other
+        .put([Entry::Service(remote), Entry::Node(owner.peer.clone())])
+        .await;
 }
 
 #[tokio::test]
@@ -26,7 +40,10 @@ async fn two_proxies_reach_each_others_replicas() {
     let mut right = Proxy::start().await;
     run_on(&mut left, &mut right, "left", "left.test").await;
     run_on(&mut right, &mut left, "right", HOST).await;
-    assert_eq!(fetch(right.http(), request("left.test", "/")).await.body(), "left /");
+    assert_eq!(
+        fetch(right.http(), request("left.test", "/")).await.body(),
+        "left /"
+    );
     assert_eq!(get(left.http()).await.body(), "right /");
     expect_echo(&mut websocket(left.http()).await).await;
 }
@@ -42,7 +59,12 @@ async fn proxy_with_an_unregistered_key_is_refused() {
     // The WebSocket's connection is never pooled, so the next request opens a new tunnel.
     expect_echo(&mut websocket(caller.http()).await).await;
 
-    owner.update(TableUpdate { remove: vec![EntryKey::Node(caller.peer.id)], ..TableUpdate::default() }).await;
+    owner
+        .update(TableUpdate {
+            remove: vec![EntryKey::Node(caller.peer.id)],
+            ..TableUpdate::default()
+        })
+        .await;
     assert_eq!(get(caller.http()).await.status(), 502);
 }
 
@@ -53,7 +75,12 @@ async fn no_request_is_sent_to_a_proxy_with_the_wrong_key() {
     run_on(&mut owner, &mut caller, "web", HOST).await;
     owner.put([Entry::Node(caller.peer.clone())]).await;
     let key_fingerprint = Key::generate().unwrap().fingerprint().to_vec();
-    caller.put([Entry::Node(Peer { key_fingerprint, ..owner.peer.clone() })]).await;
+    caller
+        .put([Entry::Node(Peer {
+            key_fingerprint,
+            ..owner.peer.clone()
+        })])
+        .await;
     assert_eq!(get(caller.http()).await.status(), 502);
 
     caller.put([Entry::Node(owner.peer.clone())]).await;

@@ -33,7 +33,11 @@ pub enum RunOutcome {
         ran_for_ms: u64,
     },
     /// The program was never executed.
-    NotStarted { step: Step, errno: i32, detail: String },
+    NotStarted {
+        step: Step,
+        errno: i32,
+        detail: String,
+    },
 }
 
 /// The startup step that failed.
@@ -65,7 +69,10 @@ impl Step {
         STEPS[self as usize].1
     }
     fn from_name(name: &str) -> Option<Self> {
-        STEPS.iter().find(|(_, n)| *n == name).map(|(step, _)| *step)
+        STEPS
+            .iter()
+            .find(|(_, n)| *n == name)
+            .map(|(step, _)| *step)
     }
     /// Decodes a step sent through the pipe from the forked child to its parent.
     pub fn from_number(n: u8) -> Option<Self> {
@@ -83,7 +90,14 @@ impl ExitRecord {
             w.put("lease_over", 1);
         }
         match &self.end {
-            RunOutcome::Exited { code, signal, oom_kills, peak, limit, ran_for_ms } => {
+            RunOutcome::Exited {
+                code,
+                signal,
+                oom_kills,
+                peak,
+                limit,
+                ran_for_ms,
+            } => {
                 for (key, value) in [("code", code), ("signal", signal)] {
                     if let Some(value) = value {
                         w.put(key, value);
@@ -97,7 +111,11 @@ impl ExitRecord {
                 }
                 w.put("ran_for", ran_for_ms);
             }
-            RunOutcome::NotStarted { step, errno, detail } => {
+            RunOutcome::NotStarted {
+                step,
+                errno,
+                detail,
+            } => {
                 w.put("failed_step", step.name());
                 w.put("errno", errno);
                 w.put("detail", detail);
@@ -133,21 +151,45 @@ impl ExitRecord {
                 "peak" => peak = Some(record::number(key, value)?),
                 "limit" => limit = Some(record::number(key, value)?),
                 "ran_for" => ran_for_ms = record::number(key, value)?,
-                "failed_step" => failed = Some(Step::from_name(value).ok_or_else(|| record::invalid_data("unknown step"))?),
+                "failed_step" => {
+                    failed = Some(
+                        Step::from_name(value)
+                            .ok_or_else(|| record::invalid_data("unknown step"))?,
+                    )
+                }
                 "errno" => errno = record::number(key, value)?,
                 "detail" => detail = value.into(),
                 _ => {}
             }
         }
         let end = match failed {
-            Some(step) => RunOutcome::NotStarted { step, errno, detail },
-            None => RunOutcome::Exited { code, signal, oom_kills, peak, limit, ran_for_ms },
+            Some(step) => RunOutcome::NotStarted {
+                step,
+                errno,
+                detail,
+            },
+            None => RunOutcome::Exited {
+                code,
+                signal,
+                oom_kills,
+                peak,
+                limit,
+                ran_for_ms,
+            },
         };
-        Ok(ExitRecord { attempt, ended_at_ms, end, dropped_lines, lease_over })
+        Ok(ExitRecord {
+            attempt,
+            ended_at_ms,
+            end,
+            dropped_lines,
+            lease_over,
+        })
     }
 
     /// Reads the `exit` file of a run directory. Returns `None` if it does not exist yet.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        record::read(&dir.join(EXIT_FILE))?.map(|bytes| Self::decode(&bytes)).transpose()
+        record::read(&dir.join(EXIT_FILE))?
+            .map(|bytes| Self::decode(&bytes))
+            .transpose()
     }
 }

@@ -30,14 +30,23 @@ mod tests {
         let start = StartFile {
             alloc: "a".into(),
             attempt: 3,
-            argv: vec!["sh".into(), "-c".into(), "echo \"a\nb\" = \u{e9}".into(), String::new()],
+            argv: vec![
+                "sh".into(),
+                "-c".into(),
+                "echo \"a\nb\" = \u{e9}".into(),
+                String::new(),
+            ],
             container: Some("c".into()),
             before: vec![vec!["a".into(), "b c".into()], vec!["d".into()]],
             waits: 1,
             sidecars: vec![vec!["e".into(), "f g".into()]],
             env: vec![("A".into(), "x=y\n".into())],
             cwd: "/tmp".into(),
-            user: Some(User { uid: 1, gid: 2, groups: vec![3, 4] }),
+            user: Some(User {
+                uid: 1,
+                gid: 2,
+                groups: vec![3, 4],
+            }),
             cgroup_procs: vec!["/a/cgroup.procs".into(), "/b/cgroup.procs".into()],
             cgroup_kill: None,
             cgroup_freezer: Some("/f".into()),
@@ -48,7 +57,10 @@ mod tests {
             log_segments: 2,
             nofile: Some(9),
             umask: 0o27,
-            binds: vec![("/srv/volumes/a b".into(), "/data".into()), ("/x".into(), "/y".into())],
+            binds: vec![
+                ("/srv/volumes/a b".into(), "/data".into()),
+                ("/x".into(), "/y".into()),
+            ],
             seccomp: vec![vec![1, u64::MAX], vec![0]],
             restrict_writes: true,
             writable: vec!["/w".into()],
@@ -64,15 +76,46 @@ mod tests {
         for cut in 0..bytes.len() {
             let _ = StartFile::decode(&bytes[..cut]); // no panic
         }
-        let run =
-            RunRecord { attempt: 1, pid: 2, start_time: 3, runner_pid: 4, runner_start_time: 5, boot_id: "b".into(), started_at_ms: 6 };
+        let run = RunRecord {
+            attempt: 1,
+            pid: 2,
+            start_time: 3,
+            runner_pid: 4,
+            runner_start_time: 5,
+            boot_id: "b".into(),
+            started_at_ms: 6,
+        };
         assert_eq!(RunRecord::decode(&run.encode()).unwrap(), run);
         for end in [
-            RunOutcome::Exited { code: Some(3), signal: None, oom_kills: 0, peak: Some(1), limit: None, ran_for_ms: 9 },
-            RunOutcome::Exited { code: None, signal: Some(9), oom_kills: 2, peak: None, limit: Some(5), ran_for_ms: 0 },
-            RunOutcome::NotStarted { step: Step::Exec, errno: 2, detail: "no-such".into() },
+            RunOutcome::Exited {
+                code: Some(3),
+                signal: None,
+                oom_kills: 0,
+                peak: Some(1),
+                limit: None,
+                ran_for_ms: 9,
+            },
+            RunOutcome::Exited {
+                code: None,
+                signal: Some(9),
+                oom_kills: 2,
+                peak: None,
+                limit: Some(5),
+                ran_for_ms: 0,
+            },
+            RunOutcome::NotStarted {
+                step: Step::Exec,
+                errno: 2,
+                detail: "no-such".into(),
+            },
         ] {
-            let exit = ExitRecord { attempt: 1, ended_at_ms: 2, end, dropped_lines: 3, lease_over: true };
+            let exit = ExitRecord {
+                attempt: 1,
+                ended_at_ms: 2,
+                end,
+                dropped_lines: 3,
+                lease_over: true,
+            };
             assert_eq!(ExitRecord::decode(&exit.encode()).unwrap(), exit);
         }
     }

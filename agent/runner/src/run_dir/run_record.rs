@@ -52,6 +52,8 @@ impl RunRecord {
 
     /// Reads the `run` file of a run directory. Returns `None` if it does not exist yet.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        record::read(&dir.join(RUN_FILE))?.map(|bytes| Self::decode(&bytes)).transpose()
+        record::read(&dir.join(RUN_FILE))?
+            .map(|bytes| Self::decode(&bytes))
+            .transpose()
     }
 }

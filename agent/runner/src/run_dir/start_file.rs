@@ -88,7 +88,10 @@ impl StartFile {
         if let Some(container) = &self.container {
             w.put("container", container);
         }
-        for (list, key, key_of_arg) in [(&self.before, "before", "before_arg"), (&self.sidecars, "sidecar", "sidecar_arg")] {
+        for (list, key, key_of_arg) in [
+            (&self.before, "before", "before_arg"),
+            (&self.sidecars, "sidecar", "sidecar_arg"),
+        ] {
             for command in list {
                 w.put(key, command.len());
                 for arg in command {
@@ -166,7 +169,12 @@ impl StartFile {
     }
 
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let mut start = StartFile { log_segment: 1 << 20, log_segments: 4, umask: 0o22, ..StartFile::default() };
+        let mut start = StartFile {
+            log_segment: 1 << 20,
+            log_segments: 4,
+            umask: 0o22,
+            ..StartFile::default()
+        };
         let mut uid = None;
         let mut gid = None;
         let mut groups = Vec::new();
@@ -179,13 +187,19 @@ impl StartFile {
                 "container" => start.container = Some(value.into()),
                 "env" => start.env.push(record::variable(value)?),
                 "before" => start.before.push(Vec::new()),
-                "before_arg" => {
-                    start.before.last_mut().ok_or_else(|| record::invalid_data("before_arg without before"))?.push(value.into())
-                }
+                "before_arg" => start
+                    .before
+                    .last_mut()
+                    .ok_or_else(|| record::invalid_data("before_arg without before"))?
+                    .push(value.into()),
                 "waits" => start.waits = record::number(key, value)?,
                 "sidecar" => start.sidecars.push(Vec::new()),
                 "sidecar_arg" => {
-                    start.sidecars.last_mut().ok_or_else(|| record::invalid_data("sidecar_arg without sidecar"))?.push(value.into());
+                    start
+                        .sidecars
+                        .last_mut()
+                        .ok_or_else(|| record::invalid_data("sidecar_arg without sidecar"))?
+                        .push(value.into());
                 }
                 "cwd" => start.cwd = value.into(),
                 "uid" => uid = Some(record::number(key, value)?),
@@ -204,8 +218,13 @@ impl StartFile {
                 "nofile" => start.nofile = Some(record::number(key, value)?),
                 "umask" => start.umask = record::number(key, value)?,
                 "seccomp" => {
-                    let words = value.split(' ').map(|word| u64::from_str_radix(word, 16)).collect::<Result<_, _>>();
-                    start.seccomp.push(words.map_err(|_| record::invalid_data("invalid seccomp filter"))?);
+                    let words = value
+                        .split(' ')
+                        .map(|word| u64::from_str_radix(word, 16))
+                        .collect::<Result<_, _>>();
+                    start
+                        .seccomp
+                        .push(words.map_err(|_| record::invalid_data("invalid seccomp filter"))?);
                 }
                 "writes_only" => start.restrict_writes = true,
                 "writable" => start.writable.push(value.into()),
@@ -214,7 +233,13 @@ impl StartFile {
                 "lease_until" => start.lease_until_ms = Some(record::number(key, value)?),
                 "alone" => start.lock_files.push(value.into()),
                 "bind_from" => start.binds.push((value.into(), PathBuf::new())),
-                "bind_to" => start.binds.last_mut().ok_or_else(|| record::invalid_data("bind_to without bind_from"))?.1 = value.into(),
+                "bind_to" => {
+                    start
+                        .binds
+                        .last_mut()
+                        .ok_or_else(|| record::invalid_data("bind_to without bind_from"))?
+                        .1 = value.into()
+                }
                 _ => {}
             }
         }

@@ -6,10 +6,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use optimus_runner::{ExitRecord, GATE_FILE, Request, RunOutcome, SOCKET, StartFile, Status, Step, User, start_time};
+use optimus_runner::{
+    ExitRecord, GATE_FILE, Request, RunOutcome, SOCKET, StartFile, Status, Step, User, start_time,
+};
 
 use crate::support::{
-    Run, code_of, command, descendants, is_gone, leak_descriptors, proc_number, program, runner_command, shell, signal_of, until,
+    Run, code_of, command, descendants, is_gone, leak_descriptors, proc_number, program,
+    runner_command, shell, signal_of, until,
 };
 
 #[test]
@@ -24,8 +27,14 @@ fn program_ignoring_stop_is_killed_with_its_descendants_after_the_grace() {
     let started_at = Instant::now();
     run.stop(Duration::from_millis(300));
     let exit = run.wait();
-    assert!(started_at.elapsed() >= Duration::from_millis(300), "the program must not be killed before the grace period ends");
-    assert_eq!((signal_of(&exit), code_of(&exit)), (Some(libc::SIGKILL), None));
+    assert!(
+        started_at.elapsed() >= Duration::from_millis(300),
+        "the program must not be killed before the grace period ends"
+    );
+    assert_eq!(
+        (signal_of(&exit), code_of(&exit)),
+        (Some(libc::SIGKILL), None)
+    );
     assert!(pids.iter().all(|&pid| is_gone(pid)), "{pids:?}");
 }
 
@@ -39,7 +48,10 @@ fn program_obeying_stop_exits_at_once_with_its_detached_children() {
     let exit = run.wait();
     assert!(started_at.elapsed() < Duration::from_secs(40));
     assert_eq!(signal_of(&exit), Some(libc::SIGTERM));
-    assert!(pids.iter().all(|&pid| is_gone(pid)), "descendants must be killed even without cgroups");
+    assert!(
+        pids.iter().all(|&pid| is_gone(pid)),
+        "descendants must be killed even without cgroups"
+    );
 }
 
 #[test]
@@ -47,9 +59,19 @@ fn later_stop_only_shortens_the_deadline() {
     let mut run = Run::start(&program("stubborn 0"));
     run.wait_for_output("escaped");
     // Send all at once, because the runner is gone after the first grace period.
-    let stop = |grace_ms| Request::Stop { signal: libc::SIGTERM, grace_ms }.encode();
+    let stop = |grace_ms| {
+        Request::Stop {
+            signal: libc::SIGTERM,
+            grace_ms,
+        }
+        .encode()
+    };
     let mut client = run.connect();
-    client.send([stop(400), stop(3_600_000), stop(u64::MAX)].concat().as_bytes());
+    client.send(
+        [stop(400), stop(3_600_000), stop(u64::MAX)]
+            .concat()
+            .as_bytes(),
+    );
     for _ in 0..3 {
         assert_eq!(client.line(), "ok");
     }
@@ -65,16 +87,36 @@ fn since_boot() -> u64 {
 #[test]
 fn run_is_killed_when_its_renewed_lease_expires() {
     let began = since_boot();
-    let mut run = Run::start(&StartFile { lease_until_ms: Some(began + 5_000), ..program("stubborn 5") });
+    let mut run = Run::start(&StartFile {
+        lease_until_ms: Some(began + 5_000),
+        ..program("stubborn 5")
+    });
     run.wait_for_output("escaped");
-    assert_eq!(run.request(Request::Lease { until_ms: began + 6_000 }), "ok");
+    assert_eq!(
+        run.request(Request::Lease {
+            until_ms: began + 6_000
+        }),
+        "ok"
+    );
     let pids = descendants(run.runner.id());
     let exit = run.wait();
-    assert!(since_boot() >= began + 5_990, "the renewed lease must apply");
-    assert!(exit.lease_over && signal_of(&exit) == Some(libc::SIGKILL), "{exit:?}");
-    assert!(pids.iter().all(|&pid| is_gone(pid)), "all processes must be killed when the lease expires");
+    assert!(
+        since_boot() >= began + 5_990,
+        "the renewed lease must apply"
+    );
+    assert!(
+        exit.lease_over && signal_of(&exit) == Some(libc::SIGKILL),
+        "{exit:?}"
+    );
+    assert!(
+        pids.iter().all(|&pid| is_gone(pid)),
+        "all processes must be killed when the lease expires"
+    );
     // A lease that has already expired kills the run at once.
-    let mut late = Run::start(&StartFile { lease_until_ms: Some(1), ..program("stubborn 0") });
+    let mut late = Run::start(&StartFile {
+        lease_until_ms: Some(1),
+        ..program("stubborn 0")
+    });
     assert!(late.wait().lease_over);
 }
 
@@ -83,14 +125,27 @@ fn container_lease_is_enforced_and_blocks_later_starts() {
     let began = since_boot();
     let watchdog = |until_ms| {
         let container = Some("0".repeat(64)); // no such container
-        let run = Run::start(&StartFile { attempt: 1, container, lease_until_ms: Some(until_ms), ..StartFile::default() });
+        let run = Run::start(&StartFile {
+            attempt: 1,
+            container,
+            lease_until_ms: Some(until_ms),
+            ..StartFile::default()
+        });
         fs::write(run.dir.join(GATE_FILE), "").unwrap();
         run
     };
     let mut run = watchdog(began + 5_000);
-    assert_eq!(run.request(Request::Lease { until_ms: began + 6_000 }), "ok");
+    assert_eq!(
+        run.request(Request::Lease {
+            until_ms: began + 6_000
+        }),
+        "ok"
+    );
     assert!(run.wait().lease_over);
-    assert!(since_boot() >= began + 5_990, "the renewed lease must apply");
+    assert!(
+        since_boot() >= began + 5_990,
+        "the renewed lease must apply"
+    );
     assert!(!run.dir.join(GATE_FILE).exists());
     let mut killed = watchdog(began + 3_600_000);
     assert_eq!(killed.request(Request::Kill), "ok");
@@ -103,12 +158,21 @@ fn suspend_time_counts_towards_a_lease() {
     const SLEPT_SECONDS: u64 = 600;
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().to_owned();
-    let start = StartFile { lease_until_ms: Some(since_boot() + SLEPT_SECONDS * 1000 / 2), ..program("stubborn 0") };
+    let start = StartFile {
+        lease_until_ms: Some(since_boot() + SLEPT_SECONDS * 1000 / 2),
+        ..program("stubborn 0")
+    };
     let mut run = Run::spawn_in(&start, temporary, dir.clone(), |command| {
         let runner = command.get_program().to_owned();
         *command = std::process::Command::new("unshare");
-        command.args(["--time", "--boottime", &SLEPT_SECONDS.to_string(), "--"]).arg(runner).arg(&dir);
-        command.stdin(std::process::Stdio::null()).stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
+        command
+            .args(["--time", "--boottime", &SLEPT_SECONDS.to_string(), "--"])
+            .arg(runner)
+            .arg(&dir);
+        command
+            .stdin(std::process::Stdio::null())
+            .stdout(std::process::Stdio::piped())
+            .stderr(std::process::Stdio::piped());
     });
     assert_eq!(run.start_result(), "started");
     assert!(run.wait().lease_over);
@@ -118,16 +182,35 @@ fn suspend_time_counts_towards_a_lease() {
 fn lock_files_are_held_until_all_processes_are_gone() {
     let dir = tempfile::tempdir().unwrap();
     let lock_paths = vec![dir.path().join("data.lock"), dir.path().join("more.lock")];
-    let mut first = Run::start(&StartFile { lock_files: lock_paths.clone(), ..program("stubborn 5") });
+    let mut first = Run::start(&StartFile {
+        lock_files: lock_paths.clone(),
+        ..program("stubborn 5")
+    });
     first.wait_for_output("escaped");
-    let mut second = Run::spawn(&StartFile { lock_files: lock_paths[1..].to_vec(), ..program("sleep") });
+    let mut second = Run::spawn(&StartFile {
+        lock_files: lock_paths[1..].to_vec(),
+        ..program("sleep")
+    });
     assert_eq!(second.start_result(), "failed");
-    let RunOutcome::NotStarted { step: Step::Mount, errno: 0, detail } = second.wait().end else { panic!("{:?}", second.exit()) };
-    assert!(detail.contains("another run") && detail.contains("more.lock"), "{detail}");
+    let RunOutcome::NotStarted {
+        step: Step::Mount,
+        errno: 0,
+        detail,
+    } = second.wait().end
+    else {
+        panic!("{:?}", second.exit())
+    };
+    assert!(
+        detail.contains("another run") && detail.contains("more.lock"),
+        "{detail}"
+    );
     let pids = descendants(first.runner.id());
     first.request(Request::Kill);
     let third = until("the lock files are released", || {
-        let mut next = Run::spawn(&StartFile { lock_files: lock_paths.clone(), ..program("sleep") });
+        let mut next = Run::spawn(&StartFile {
+            lock_files: lock_paths.clone(),
+            ..program("sleep")
+        });
         (next.start_result() == "started").then_some(next)
     });
     assert!(pids.iter().all(|&pid| is_gone(pid)), "{pids:?}");
@@ -140,7 +223,9 @@ fn program_whose_main_thread_exited_is_still_killed() {
     let mut run = Run::start(&program("headless"));
     run.wait_for_output("headless");
     let pid = run.pid();
-    until("the main thread has exited", || start_time(pid).filter(|(_, state)| *state == 'Z'));
+    until("the main thread has exited", || {
+        start_time(pid).filter(|(_, state)| *state == 'Z')
+    });
     assert_eq!(run.request(Request::Kill), "ok");
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGKILL));
     assert_eq!(start_time(pid), None);
@@ -152,7 +237,9 @@ fn stop_during_startup_is_not_lost() {
     let socket = run.dir.join(SOCKET);
     until("the socket", || socket.exists().then_some(()));
     // The socket exists before the program does. The reply comes once there is something to stop.
-    until("the runner accepts connections", || std::os::unix::net::UnixStream::connect(&socket).ok());
+    until("the runner accepts connections", || {
+        std::os::unix::net::UnixStream::connect(&socket).ok()
+    });
     assert_eq!(run.request(Request::Kill), "ok");
     assert_eq!(run.start_result(), "started");
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGKILL));
@@ -160,8 +247,18 @@ fn stop_during_startup_is_not_lost() {
 
 #[test]
 fn the_program_dies_with_its_runner_also_under_another_user() {
-    for user in [None, Some(User { uid: 65534, gid: 65534, groups: vec![] })] {
-        let mut run = Run::start(&StartFile { user, ..command(&["/bin/sleep", "1000"]) });
+    for user in [
+        None,
+        Some(User {
+            uid: 65534,
+            gid: 65534,
+            groups: vec![],
+        }),
+    ] {
+        let mut run = Run::start(&StartFile {
+            user,
+            ..command(&["/bin/sleep", "1000"])
+        });
         let pid = run.pid();
         assert!(!is_gone(pid));
         run.kill_runner();
@@ -179,7 +276,18 @@ fn exit_code_and_signal_are_recorded_without_a_client() {
     // Exit code 137 is not interpreted as a signal.
     let mut run = Run::start(&shell("exit 137"));
     let exit = run.wait();
-    assert!(matches!(exit.end, RunOutcome::Exited { code: Some(137), signal: None, oom_kills: 0, .. }), "{exit:?}");
+    assert!(
+        matches!(
+            exit.end,
+            RunOutcome::Exited {
+                code: Some(137),
+                signal: None,
+                oom_kills: 0,
+                ..
+            }
+        ),
+        "{exit:?}"
+    );
     let mut run = Run::start(&shell("kill -SEGV $$"));
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGSEGV));
 }
@@ -192,9 +300,23 @@ fn oom_kills_are_counted_for_this_run_only() {
     fs::write(&events, "low 0\noom_kill_group 9\noom_kill 3\n").unwrap();
     fs::write(&peak, "12345\n").unwrap();
     let counted = format!("echo 'oom_kill 5' > {}; kill -9 $$", events.display());
-    let start = StartFile { oom_file: Some(events), peak_file: Some(peak), memory_limit: Some(99), ..shell(&counted) };
+    let start = StartFile {
+        oom_file: Some(events),
+        peak_file: Some(peak),
+        memory_limit: Some(99),
+        ..shell(&counted)
+    };
     let exit = Run::start(&start).wait();
-    let RunOutcome::Exited { signal: Some(9), oom_kills: 2, peak: Some(12345), limit: Some(99), .. } = exit.end else { panic!("{exit:?}") };
+    let RunOutcome::Exited {
+        signal: Some(9),
+        oom_kills: 2,
+        peak: Some(12345),
+        limit: Some(99),
+        ..
+    } = exit.end
+    else {
+        panic!("{exit:?}")
+    };
 }
 
 #[test]
@@ -203,8 +325,17 @@ fn connected_client_is_notified_after_the_exit_record_is_written() {
     let mut client = run.connect();
     client.send(b"status\n");
     let status = Status::decode(&client.line()).unwrap();
-    assert_eq!(status, Status { pid: run.pid(), attempt: 1, dropped_lines: 0 });
-    run.request(Request::Signal { signal: libc::SIGTERM });
+    assert_eq!(
+        status,
+        Status {
+            pid: run.pid(),
+            attempt: 1,
+            dropped_lines: 0
+        }
+    );
+    run.request(Request::Signal {
+        signal: libc::SIGTERM,
+    });
     assert_eq!(client.line(), "exit");
     assert!(ExitRecord::read(&run.dir).unwrap().is_some());
     assert_eq!(client.line(), "");
@@ -217,13 +348,22 @@ fn a_second_runner_on_the_same_directory_is_refused() {
     let second = runner_command(&run.dir).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
     assert!(second.stdout.is_empty());
-    assert!(String::from_utf8_lossy(&second.stderr).contains("is locked by another runner"), "{second:?}");
+    assert!(
+        String::from_utf8_lossy(&second.stderr).contains("is locked by another runner"),
+        "{second:?}"
+    );
     assert!(!is_gone(run.pid()), "the first run must keep running");
-    assert!(run.request(Request::Status).starts_with("status "), "the first runner must still own its socket");
+    assert!(
+        run.request(Request::Status).starts_with("status "),
+        "the first runner must still own its socket"
+    );
     run.request(Request::Kill);
     run.wait();
     let third = runner_command(&run.dir).output().unwrap();
-    assert!(String::from_utf8_lossy(&third.stderr).contains("has already ended"), "{third:?}");
+    assert!(
+        String::from_utf8_lossy(&third.stderr).contains("has already ended"),
+        "{third:?}"
+    );
 }
 
 /// The start file holds secrets, so the runner deletes it without relying on an agent.
@@ -248,7 +388,10 @@ fn setup_errors_are_printed_to_stderr() {
     let dir = tempfile::tempdir().unwrap();
     let assert_stderr = |expected: &str| {
         let out = runner_command(dir.path()).output().unwrap();
-        assert_eq!((out.status.code(), out.stdout.as_slice()), (Some(1), &b""[..]));
+        assert_eq!(
+            (out.status.code(), out.stdout.as_slice()),
+            (Some(1), &b""[..])
+        );
         let text = String::from_utf8_lossy(&out.stderr).into_owned();
         assert!(text.contains(expected), "{expected}: {text}");
     };
@@ -274,28 +417,101 @@ fn every_failure_to_start_has_its_step_and_errno() {
     let plain = file("plain", "#!/bin/sh\n", 0o644);
     let no_format = file("no-format", "echo I am no script\n", 0o755);
     let no_interpreter = file("no-interpreter", "#!/no/such/interpreter\n", 0o755);
-    let path = |dirs: &str, name: &str| StartFile { env: vec![("PATH".into(), dirs.into())], ..command(&[name]) };
+    let path = |dirs: &str, name: &str| StartFile {
+        env: vec![("PATH".into(), dirs.into())],
+        ..command(&[name])
+    };
     let here = dir.path().to_str().unwrap();
     for (start, step, errno, detail) in [
-        (command(&["/no/such/program"]), Step::Exec, libc::ENOENT, "/no/such/program"),
-        (command(&["no-such-program"]), Step::Exec, libc::ENOENT, "no-such-program"),
+        (
+            command(&["/no/such/program"]),
+            Step::Exec,
+            libc::ENOENT,
+            "/no/such/program",
+        ),
+        (
+            command(&["no-such-program"]),
+            Step::Exec,
+            libc::ENOENT,
+            "no-such-program",
+        ),
         (command(&[""]), Step::Exec, libc::ENOENT, ""),
         (command(&[&plain]), Step::Exec, libc::EACCES, &*plain),
         (command(&[here]), Step::Exec, libc::EACCES, here),
-        (command(&[&no_format]), Step::Exec, libc::ENOEXEC, &*no_format),
-        (command(&[&no_interpreter]), Step::Exec, libc::ENOENT, &*no_interpreter),
+        (
+            command(&[&no_format]),
+            Step::Exec,
+            libc::ENOEXEC,
+            &*no_format,
+        ),
+        (
+            command(&[&no_interpreter]),
+            Step::Exec,
+            libc::ENOENT,
+            &*no_interpreter,
+        ),
         // A non-executable match is reported as found, and does not stop the search through PATH.
-        (path(&format!("/no:{here}:/nowhere"), "plain"), Step::Exec, libc::EACCES, "plain"),
-        (StartFile { cwd: "/no/such/dir".into(), ..command(&["true"]) }, Step::Directory, libc::ENOENT, "/no/such/dir"),
-        (StartFile { cwd: plain.clone(), ..command(&["true"]) }, Step::Directory, libc::ENOTDIR, &*plain),
-        (StartFile { cgroup_procs: vec!["/no/cgroup.procs".into()], ..command(&["true"]) }, Step::Cgroup, libc::ENOENT, "/no/cgroup.procs"),
-        (StartFile { nofile: Some(u64::MAX - 1), ..command(&["true"]) }, Step::Limits, libc::EINVAL, "open files 18446744073709551614"),
+        (
+            path(&format!("/no:{here}:/nowhere"), "plain"),
+            Step::Exec,
+            libc::EACCES,
+            "plain",
+        ),
+        (
+            StartFile {
+                cwd: "/no/such/dir".into(),
+                ..command(&["true"])
+            },
+            Step::Directory,
+            libc::ENOENT,
+            "/no/such/dir",
+        ),
+        (
+            StartFile {
+                cwd: plain.clone(),
+                ..command(&["true"])
+            },
+            Step::Directory,
+            libc::ENOTDIR,
+            &*plain,
+        ),
+        (
+            StartFile {
+                cgroup_procs: vec!["/no/cgroup.procs".into()],
+                ..command(&["true"])
+            },
+            Step::Cgroup,
+            libc::ENOENT,
+            "/no/cgroup.procs",
+        ),
+        (
+            StartFile {
+                nofile: Some(u64::MAX - 1),
+                ..command(&["true"])
+            },
+            Step::Limits,
+            libc::EINVAL,
+            "open files 18446744073709551614",
+        ),
     ] {
         let mut run = Run::spawn(&start);
         assert_eq!(run.start_result(), "failed", "{detail}");
         let exit = run.wait();
-        assert_eq!(exit.end, RunOutcome::NotStarted { step, errno, detail: detail.to_owned() });
-        assert_eq!(descendants(std::process::id()).iter().filter(|&&p| p == run.runner.id()).count(), 0);
+        assert_eq!(
+            exit.end,
+            RunOutcome::NotStarted {
+                step,
+                errno,
+                detail: detail.to_owned()
+            }
+        );
+        assert_eq!(
+            descendants(std::process::id())
+                .iter()
+                .filter(|&&p| p == run.runner.id())
+                .count(),
+            0
+        );
     }
     let mut run = Run::spawn(&path(&format!("{here}:/usr/bin:/bin"), "true"));
     assert_eq!(run.start_result(), "started");
@@ -311,7 +527,10 @@ fn freshly_written_program_starts_once_its_writer_closes_it() {
     // The `before` command leaves a process that keeps the file open for writing a moment longer.
     let open = format!("exec 9>>{fresh}; sleep 0.1 &");
     let before = vec![vec!["/bin/sh".to_owned(), "-c".to_owned(), open]];
-    let mut run = Run::start(&StartFile { before, ..command(&[fresh, "hello"]) });
+    let mut run = Run::start(&StartFile {
+        before,
+        ..command(&[fresh, "hello"])
+    });
     assert_eq!(code_of(&run.wait()), Some(0));
     assert_eq!(run.lines(), [('O', "hello".to_owned())]);
 }
@@ -321,8 +540,17 @@ fn program_starts_with_exactly_the_requested_state() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().to_owned();
     let mut start = program("print-state");
-    start.argv.extend(["", "a b", "\u{e9}\u{1f600}", "x=\"y\nz", "--"].map(str::to_owned));
-    start.env.extend([("EMPTY", ""), ("UNI\u{e9}", "\u{1f600} \"$x\""), ("EQ", "a=b=c")].map(|(k, v)| (k.to_owned(), v.to_owned())));
+    start
+        .argv
+        .extend(["", "a b", "\u{e9}\u{1f600}", "x=\"y\nz", "--"].map(str::to_owned));
+    start.env.extend(
+        [
+            ("EMPTY", ""),
+            ("UNI\u{e9}", "\u{1f600} \"$x\""),
+            ("EQ", "a=b=c"),
+        ]
+        .map(|(k, v)| (k.to_owned(), v.to_owned())),
+    );
     start.umask = 0o27;
     start.nofile = Some(77);
     start.cwd = "/usr".into();
@@ -338,7 +566,13 @@ fn program_starts_with_exactly_the_requested_state() {
                 libc::signal(libc::SIGCHLD, libc::SIG_IGN);
                 // A signal that libc reserves, so it needs the raw system call. SIG_IGN is 1.
                 let ignore = [1u64, 0, 0, 0, 0, 0, 0, 0];
-                libc::syscall(libc::SYS_rt_sigaction, 32, ignore.as_ptr(), std::ptr::null_mut::<u64>(), 8usize);
+                libc::syscall(
+                    libc::SYS_rt_sigaction,
+                    32,
+                    ignore.as_ptr(),
+                    std::ptr::null_mut::<u64>(),
+                    8usize,
+                );
                 let mut set: libc::sigset_t = std::mem::zeroed();
                 libc::sigemptyset(&mut set);
                 libc::sigaddset(&mut set, libc::SIGTERM);
@@ -353,9 +587,13 @@ fn program_starts_with_exactly_the_requested_state() {
     let text = texts.join("\n");
     println!("{text}");
     let exe = &start.argv[0];
-    assert!(text.contains(&format!("cmdline {exe}||a b|\u{e9}\u{1f600}|x=\"y\nz|--|\n")));
+    assert!(text.contains(&format!(
+        "cmdline {exe}||a b|\u{e9}\u{1f600}|x=\"y\nz|--|\n"
+    )));
     assert!(
-        text.contains("environ OPTIMUS_TEST_PROGRAM=print-state|EMPTY=|UNI\u{e9}=\u{1f600} \"$x\"|EQ=a=b=c|\n"),
+        text.contains(
+            "environ OPTIMUS_TEST_PROGRAM=print-state|EMPTY=|UNI\u{e9}=\u{1f600} \"$x\"|EQ=a=b=c|\n"
+        ),
         "the environment must hold exactly the requested variables"
     );
     for line in [
@@ -373,19 +611,40 @@ fn program_starts_with_exactly_the_requested_state() {
     ] {
         assert!(texts.iter().any(|t| t == line), "{line}");
     }
-    let files = texts.iter().find_map(|t| t.strip_prefix("Max open files 77 ")).unwrap();
-    assert_ne!(files, "77 files", "the hard limit must stay above the soft limit");
+    let files = texts
+        .iter()
+        .find_map(|t| t.strip_prefix("Max open files 77 "))
+        .unwrap();
+    assert_ne!(
+        files, "77 files",
+        "the hard limit must stay above the soft limit"
+    );
 }
 
 #[test]
 fn program_runs_as_the_requested_user() {
-    let user = User { uid: 12345, gid: 23456, groups: vec![34567, 34568] };
-    let mut run = Run::start(&StartFile { user: Some(user), ..shell("exec cat /proc/self/status") });
+    let user = User {
+        uid: 12345,
+        gid: 23456,
+        groups: vec![34567, 34568],
+    };
+    let mut run = Run::start(&StartFile {
+        user: Some(user),
+        ..shell("exec cat /proc/self/status")
+    });
     run.wait();
-    let lines: Vec<String> = run.lines().into_iter().map(|(_, t)| t.split_ascii_whitespace().collect::<Vec<_>>().join(" ")).collect();
-    for line in
-        ["Uid: 12345 12345 12345 12345", "Gid: 23456 23456 23456 23456", "Groups: 34567 34568", "CapEff: 0000000000000000", "NoNewPrivs: 1"]
-    {
+    let lines: Vec<String> = run
+        .lines()
+        .into_iter()
+        .map(|(_, t)| t.split_ascii_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
+    for line in [
+        "Uid: 12345 12345 12345 12345",
+        "Gid: 23456 23456 23456 23456",
+        "Groups: 34567 34568",
+        "CapEff: 0000000000000000",
+        "NoNewPrivs: 1",
+    ] {
         assert!(lines.iter().any(|l| l == line), "{line}: {lines:#?}");
     }
 }
@@ -395,7 +654,9 @@ fn exited_orphans_are_reaped() {
     let run = Run::start(&program("orphans 10000"));
     run.wait_for_output("all orphaned");
     let runner = run.runner.id();
-    until("no zombie is left", || (descendants(runner).len() == 1).then_some(()));
+    until("no zombie is left", || {
+        (descendants(runner).len() == 1).then_some(())
+    });
     assert!(!is_gone(run.pid()));
 }
 
@@ -407,11 +668,27 @@ fn a_runner_is_small_and_idle() {
     let runner = run.runner.id();
     let dirty = proc_number(runner, "smaps_rollup", "Private_Dirty");
     let clean = proc_number(runner, "smaps_rollup", "Private_Clean");
-    println!("private memory of a runner: {} KiB ({dirty} dirty, {clean} clean)", dirty + clean);
+    println!(
+        "private memory of a runner: {} KiB ({dirty} dirty, {clean} clean)",
+        dirty + clean
+    );
     assert!(dirty + clean < 1024);
-    assert_eq!(fs::read_dir(format!("/proc/{runner}/task")).unwrap().count(), 1);
+    assert_eq!(
+        fs::read_dir(format!("/proc/{runner}/task"))
+            .unwrap()
+            .count(),
+        1
+    );
     let wakes = |pid| proc_number(pid, "status", "voluntary_ctxt_switches");
-    let ran = || fs::read_to_string(format!("/proc/{runner}/schedstat")).unwrap().split(' ').next().unwrap().parse::<u64>().unwrap();
+    let ran = || {
+        fs::read_to_string(format!("/proc/{runner}/schedstat"))
+            .unwrap()
+            .split(' ')
+            .next()
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    };
     let before = (wakes(runner), ran());
     // This sleep is the measurement period.
     std::thread::sleep(Duration::from_secs(1));
@@ -426,7 +703,16 @@ fn a_runner_is_small_and_idle() {
 fn garbage_and_many_clients_do_not_disturb_the_run() {
     let mut run = Run::start(&program("sleep"));
     let mut client = run.connect();
-    for garbage in ["dance\n", "\n", "stop\n", "stop 0 0\n", "signal 65\n", "kill now\n", "status please\n", "\u{e9}\n"] {
+    for garbage in [
+        "dance\n",
+        "\n",
+        "stop\n",
+        "stop 0 0\n",
+        "signal 65\n",
+        "kill now\n",
+        "status please\n",
+        "\u{e9}\n",
+    ] {
         client.send(garbage.as_bytes());
         assert!(client.line().starts_with("error "), "{garbage:?}");
     }
@@ -442,16 +728,22 @@ fn garbage_and_many_clients_do_not_disturb_the_run() {
     // A client that never reads is dropped.
     let mut non_reader = run.connect();
     let flood = b"status\n".repeat(1000);
-    until("the client that never reads is dropped", || (!non_reader.try_send(&flood)).then_some(()));
+    until("the client that never reads is dropped", || {
+        (!non_reader.try_send(&flood)).then_some(())
+    });
     // With many clients, the newest is answered and old ones are evicted.
     let mut clients: Vec<_> = (0..100).map(|_| run.connect()).collect();
     let mut last = run.connect();
     last.send(b"status\n");
     assert!(last.line().starts_with("status "));
-    let open = fs::read_dir(format!("/proc/{}/fd", run.runner.id())).unwrap().count();
+    let open = fs::read_dir(format!("/proc/{}/fd", run.runner.id()))
+        .unwrap()
+        .count();
     assert!(open < 25, "{open} descriptors");
     assert!(clients.iter_mut().take(50).all(|c| c.line().is_empty()));
     assert!(!is_gone(run.pid()));
-    run.request(Request::Signal { signal: libc::SIGINT });
+    run.request(Request::Signal {
+        signal: libc::SIGINT,
+    });
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGINT));
 }

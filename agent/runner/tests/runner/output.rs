@@ -11,12 +11,18 @@ use optimus_runner::{LINE_MAX, Request, StartFile, Status};
 use crate::support::{Run, code_of, is_gone, program, shell, signal_of, until};
 
 fn texts(run: &Run, letter: char) -> Vec<String> {
-    run.lines().into_iter().filter(|(l, _)| *l == letter).map(|(_, text)| text).collect()
+    run.lines()
+        .into_iter()
+        .filter(|(l, _)| *l == letter)
+        .map(|(_, text)| text)
+        .collect()
 }
 
 #[test]
 fn stdout_and_stderr_are_separate_and_ordered() {
-    let mut run = Run::start(&shell("for i in $(seq 200); do echo out $i; echo err $i >&2; done"));
+    let mut run = Run::start(&shell(
+        "for i in $(seq 200); do echo out $i; echo err $i >&2; done",
+    ));
     run.wait();
     for (letter, word) in [('O', "out"), ('E', "err")] {
         let expected: Vec<String> = (1..=200).map(|i| format!("{word} {i}")).collect();
@@ -36,17 +42,28 @@ fn partial_empty_and_unterminated_lines_are_kept() {
 
 #[test]
 fn long_line_is_split_without_loss() {
-    let mut run =
-        Run::start(&StartFile { log_segment: 4 << 20, ..shell("head -c 1048576 /dev/zero | tr '\\0' x; sleep 0.05; echo; echo next") });
+    let mut run = Run::start(&StartFile {
+        log_segment: 4 << 20,
+        ..shell("head -c 1048576 /dev/zero | tr '\\0' x; sleep 0.05; echo; echo next")
+    });
     run.wait();
     let lines = texts(&run, 'O');
     let fragments = (1 << 20) / LINE_MAX;
-    assert_eq!(lines.len(), fragments + 1, "the final newline must not add an empty line");
-    assert!(lines[..fragments].iter().all(|l| l.len() == LINE_MAX && l.bytes().all(|b| b == b'x')));
+    assert_eq!(
+        lines.len(),
+        fragments + 1,
+        "the final newline must not add an empty line"
+    );
+    assert!(
+        lines[..fragments]
+            .iter()
+            .all(|l| l.len() == LINE_MAX && l.bytes().all(|b| b == b'x'))
+    );
     assert_eq!(lines[fragments], "next");
     // One extra byte becomes a line of its own, and two newlines make an empty line.
-    let mut run =
-        Run::start(&shell("head -c 16385 /dev/zero | tr '\\0' y; echo; head -c 16384 /dev/zero | tr '\\0' z; echo; echo; echo end"));
+    let mut run = Run::start(&shell(
+        "head -c 16385 /dev/zero | tr '\\0' y; echo; head -c 16384 /dev/zero | tr '\\0' z; echo; echo; echo end",
+    ));
     run.wait();
     let lengths: Vec<usize> = texts(&run, 'O').iter().map(String::len).collect();
     assert_eq!(lengths, [LINE_MAX, 1, LINE_MAX, 0, 3]);
@@ -62,48 +79,88 @@ fn binary_output_is_preserved() {
 
 #[test]
 fn output_flood_takes_bounded_space_and_keeps_the_last_lines() {
-    let start = StartFile { log_segment: 256 << 10, log_segments: 3, ..program("flood 200") };
+    let start = StartFile {
+        log_segment: 256 << 10,
+        log_segments: 3,
+        ..program("flood 200")
+    };
     let started_at = Instant::now();
     let mut run = Run::start(&start);
     let most = {
         let mut most = 0;
         while run.runner.try_wait().unwrap().is_none() {
-            let sizes = fs::read_dir(&run.dir).unwrap().flatten().filter(|e| e.file_name().as_encoded_bytes().starts_with(b"log."));
-            most = most.max(sizes.filter_map(|e| e.metadata().ok()).map(|m| m.len()).sum());
-            assert!(started_at.elapsed() < crate::support::DEADLINE * 2, "200 MiB take too long");
+            let sizes = fs::read_dir(&run.dir)
+                .unwrap()
+                .flatten()
+                .filter(|e| e.file_name().as_encoded_bytes().starts_with(b"log."));
+            most = most.max(
+                sizes
+                    .filter_map(|e| e.metadata().ok())
+                    .map(|m| m.len())
+                    .sum(),
+            );
+            assert!(
+                started_at.elapsed() < crate::support::DEADLINE * 2,
+                "200 MiB take too long"
+            );
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         most
     };
-    println!("200 MiB of output in {:?}, {most} bytes kept at most", started_at.elapsed());
+    println!(
+        "200 MiB of output in {:?}, {most} bytes kept at most",
+        started_at.elapsed()
+    );
     let exit = run.exit();
     assert_eq!((code_of(&exit), exit.dropped_lines), (Some(0), 0));
     assert!(most <= 3 * (256 << 10), "{most}");
     let segments = run.segments();
     assert_eq!(segments.len(), 3);
     assert!(segments.windows(2).all(|w| w[1].0 == w[0].0 + 1));
-    let numbers: Vec<u64> = run.lines().iter().map(|(_, text)| text.parse().unwrap()).collect();
+    let numbers: Vec<u64> = run
+        .lines()
+        .iter()
+        .map(|(_, text)| text.parse().unwrap())
+        .collect();
     assert!(numbers.len() > 5000);
-    assert!(numbers.windows(2).all(|w| w[1] == w[0] + 1), "the retained lines must be consecutive");
+    assert!(
+        numbers.windows(2).all(|w| w[1] == w[0] + 1),
+        "the retained lines must be consecutive"
+    );
     assert_eq!(*numbers.last().unwrap(), (200 << 20) / 64 - 1);
 }
 
 #[test]
 fn old_segment_is_rotated_even_if_small() {
-    let run = Run::start(&StartFile { log_age_ms: Some(200), ..shell("n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done") });
-    let segments =
-        until("the first segment is deleted", || Some(run.segments()).filter(|segments| segments.first().is_some_and(|first| first.0 > 0)));
-    assert!(segments.len() <= 4 && segments.iter().all(|(_, bytes)| bytes.len() < 1000), "{segments:?}");
+    let run = Run::start(&StartFile {
+        log_age_ms: Some(200),
+        ..shell("n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done")
+    });
+    let segments = until("the first segment is deleted", || {
+        Some(run.segments()).filter(|segments| segments.first().is_some_and(|first| first.0 > 0))
+    });
+    assert!(
+        segments.len() <= 4 && segments.iter().all(|(_, bytes)| bytes.len() < 1000),
+        "{segments:?}"
+    );
 }
 
 #[test]
 fn empty_lines_do_not_outgrow_a_segment() {
     // The timestamp makes each empty line 17 times larger.
-    let start = StartFile { log_segment: 8192, log_segments: 2, ..shell("yes '' | head -n 200000; echo last") };
+    let start = StartFile {
+        log_segment: 8192,
+        log_segments: 2,
+        ..shell("yes '' | head -n 200000; echo last")
+    };
     let mut run = Run::start(&start);
     run.wait();
     let segments = run.segments();
-    assert!(segments.iter().all(|(_, bytes)| bytes.len() <= 8192), "{:?}", segments.iter().map(|s| s.1.len()).collect::<Vec<_>>());
+    assert!(
+        segments.iter().all(|(_, bytes)| bytes.len() <= 8192),
+        "{:?}",
+        segments.iter().map(|s| s.1.len()).collect::<Vec<_>>()
+    );
     assert_eq!(segments.len(), 2);
     assert_eq!(texts(&run, 'O').last().unwrap(), "last");
 }
@@ -122,9 +179,20 @@ impl SmallDisk {
         let at = c_string(&dir);
         let options = CString::new(format!("size={bytes}")).unwrap();
         // SAFETY: all strings end with a NUL and outlive the call.
-        let mounted = unsafe { libc::mount(c"tmpfs".as_ptr(), at.as_ptr(), c"tmpfs".as_ptr(), 0, options.as_ptr().cast()) };
+        let mounted = unsafe {
+            libc::mount(
+                c"tmpfs".as_ptr(),
+                at.as_ptr(),
+                c"tmpfs".as_ptr(),
+                0,
+                options.as_ptr().cast(),
+            )
+        };
         assert_eq!(mounted, 0, "mount: {}", std::io::Error::last_os_error());
-        SmallDisk { dir, _below: temporary }
+        SmallDisk {
+            dir,
+            _below: temporary,
+        }
     }
     /// Fills the disk completely.
     fn fill(&self) -> PathBuf {
@@ -152,18 +220,29 @@ fn c_string(path: &Path) -> CString {
 }
 
 fn dropped(run: &Run) -> u64 {
-    Status::decode(&run.request(Request::Status)).unwrap().dropped_lines
+    Status::decode(&run.request(Request::Status))
+        .unwrap()
+        .dropped_lines
 }
 
 #[test]
 fn full_disk_only_drops_lines_and_reports_their_count() {
     let disk = SmallDisk::new(1 << 20);
     // Prints a numbered line for each signal it receives.
-    let mut run = disk.run(&shell("n=0; trap 'n=$((n+1)); echo line $n' USR1; echo begin; while :; do sleep 0.01; done"));
+    let mut run = disk.run(&shell(
+        "n=0; trap 'n=$((n+1)); echo line $n' USR1; echo begin; while :; do sleep 0.01; done",
+    ));
     assert_eq!(run.start_result(), "started");
     run.wait_for_output("begin");
     let filler = disk.fill();
-    let print = || assert_eq!(run.request(Request::Signal { signal: libc::SIGUSR1 }), "ok");
+    let print = || {
+        assert_eq!(
+            run.request(Request::Signal {
+                signal: libc::SIGUSR1
+            }),
+            "ok"
+        )
+    };
     // The rest of the last page still holds a few lines.
     let lost = until("a line is lost", || {
         print();
@@ -178,16 +257,36 @@ fn full_disk_only_drops_lines_and_reports_their_count() {
         (run.lines().len() > before).then_some(())
     });
     let lines = run.lines();
-    let notice = lines.iter().position(|(_, text)| text.starts_with("[optimus: ")).unwrap();
-    let count: u64 = lines[notice].1.trim_start_matches("[optimus: ").split(' ').next().unwrap().parse().unwrap();
+    let notice = lines
+        .iter()
+        .position(|(_, text)| text.starts_with("[optimus: "))
+        .unwrap();
+    let count: u64 = lines[notice]
+        .1
+        .trim_start_matches("[optimus: ")
+        .split(' ')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(count >= lost);
     // The reported count is exactly the number of lines missing at that point.
-    let number = |(_, text): &(char, String)| text.strip_prefix("line ").map_or(0, |n| n.parse::<u64>().unwrap());
-    assert_eq!(number(&lines[notice + 1]) - number(&lines[notice - 1]) - 1, count, "{lines:#?}");
+    let number = |(_, text): &(char, String)| {
+        text.strip_prefix("line ")
+            .map_or(0, |n| n.parse::<u64>().unwrap())
+    };
+    assert_eq!(
+        number(&lines[notice + 1]) - number(&lines[notice - 1]) - 1,
+        count,
+        "{lines:#?}"
+    );
     assert_eq!(dropped(&run), count);
     run.request(Request::Kill);
     let exit = run.exit();
-    assert_eq!((signal_of(&exit), exit.dropped_lines), (Some(libc::SIGKILL), count));
+    assert_eq!(
+        (signal_of(&exit), exit.dropped_lines),
+        (Some(libc::SIGKILL), count)
+    );
     run.wait();
 }
 
@@ -211,8 +310,15 @@ fn start_on_a_full_disk_reports_an_error_and_leaves_no_process() {
     program("sleep").write(&dir).unwrap();
     disk.fill();
     let out = crate::support::runner_command(&dir).output().unwrap();
-    assert_eq!((out.status.code(), out.stdout.as_slice()), (Some(1), &b""[..]), "{out:?}");
-    assert!(String::from_utf8_lossy(&out.stderr).contains("No space left"), "{out:?}");
+    assert_eq!(
+        (out.status.code(), out.stdout.as_slice()),
+        (Some(1), &b""[..]),
+        "{out:?}"
+    );
+    assert!(
+        String::from_utf8_lossy(&out.stderr).contains("No space left"),
+        "{out:?}"
+    );
     assert_eq!(optimus_runner::RunRecord::read(&dir).unwrap(), None);
 }
 
@@ -229,7 +335,14 @@ fn run_fails_if_its_record_cannot_be_written() {
     assert_eq!(run.start_result(), "failed");
     let exit = run.wait();
     assert!(
-        matches!(&exit.end, optimus_runner::RunOutcome::NotStarted { step: optimus_runner::Step::Prepare, errno: libc::EISDIR, .. }),
+        matches!(
+            &exit.end,
+            optimus_runner::RunOutcome::NotStarted {
+                step: optimus_runner::Step::Prepare,
+                errno: libc::EISDIR,
+                ..
+            }
+        ),
         "{exit:?}"
     );
     if let Ok(pid) = fs::read_to_string(mark) {

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use optimus_runner::{ExitRecord, LOG_PREFIX, Request, RunOutcome, RunRecord, SOCKET, StartFile, start_time};
+use optimus_runner::{
+    ExitRecord, LOG_PREFIX, Request, RunOutcome, RunRecord, SOCKET, StartFile, start_time,
+};
 
 /// Far longer than anything here takes, because the machine may be busy.
 pub const DEADLINE: Duration = Duration::from_secs(180);
@@ -26,8 +28,15 @@ pub struct Run {
 
 /// Returns a start file for one of the test programs in this binary.
 pub fn program(name: &str) -> StartFile {
-    let own_path = std::env::current_exe().unwrap().to_str().unwrap().to_owned();
-    StartFile { env: vec![(VARIABLE.into(), name.into())], ..command(&[&own_path]) }
+    let own_path = std::env::current_exe()
+        .unwrap()
+        .to_str()
+        .unwrap()
+        .to_owned();
+    StartFile {
+        env: vec![(VARIABLE.into(), name.into())],
+        ..command(&[&own_path])
+    }
 }
 
 pub fn command(argv: &[&str]) -> StartFile {
@@ -49,10 +58,22 @@ pub fn shell(line: &str) -> StartFile {
 
 pub fn runner_command(dir: &Path) -> Command {
     // The binary belongs to the `optimus` package, so cargo does not build it for these tests.
-    let runner = std::env::current_exe().unwrap().parent().unwrap().with_file_name("optimus-runner");
-    assert!(runner.exists(), "{} is missing: run `cargo build --workspace --bins` first", runner.display());
+    let runner = std::env::current_exe()
+        .unwrap()
+        .parent()
+        .unwrap()
+        .with_file_name("optimus-runner");
+    assert!(
+        runner.exists(),
+        "{} is missing: run `cargo build --workspace --bins` first",
+        runner.display()
+    );
     let mut command = Command::new(runner);
-    command.arg(dir).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .arg(dir)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command
 }
 
@@ -60,7 +81,12 @@ impl Run {
     /// Starts a runner that is expected to start the program.
     pub fn start(start: &StartFile) -> Run {
         let mut run = Run::spawn(start);
-        assert_eq!(run.start_result(), "started", "{:?}", ExitRecord::read(&run.dir));
+        assert_eq!(
+            run.start_result(),
+            "started",
+            "{:?}",
+            ExitRecord::read(&run.dir)
+        );
         run
     }
     pub fn spawn(start: &StartFile) -> Run {
@@ -69,13 +95,23 @@ impl Run {
         fs::create_dir(&dir).unwrap();
         Run::spawn_in(start, temporary, dir, |_| {})
     }
-    pub fn spawn_in(start: &StartFile, temporary: tempfile::TempDir, dir: PathBuf, change: impl FnOnce(&mut Command)) -> Run {
+    pub fn spawn_in(
+        start: &StartFile,
+        temporary: tempfile::TempDir,
+        dir: PathBuf,
+        change: impl FnOnce(&mut Command),
+    ) -> Run {
         start.write(&dir).unwrap();
         let mut command = runner_command(&dir);
         change(&mut command);
         let mut runner = command.spawn().unwrap();
         let stdout = BufReader::new(runner.stdout.take().unwrap());
-        Run { dir, _temporary: temporary, runner, stdout }
+        Run {
+            dir,
+            _temporary: temporary,
+            runner,
+            stdout,
+        }
     }
     /// Reads the runner's start result. Empty if it exits without reporting one.
     pub fn start_result(&mut self) -> String {
@@ -108,7 +144,13 @@ impl Run {
         client.line()
     }
     pub fn stop(&self, grace: Duration) {
-        assert_eq!(self.request(Request::Stop { signal: libc::SIGTERM, grace_ms: grace.as_millis() as u64 }), "ok");
+        assert_eq!(
+            self.request(Request::Stop {
+                signal: libc::SIGTERM,
+                grace_ms: grace.as_millis() as u64
+            }),
+            "ok"
+        );
     }
     pub fn kill_runner(&mut self) {
         self.runner.kill().unwrap();
@@ -119,7 +161,12 @@ impl Run {
         let entries = fs::read_dir(&self.dir).unwrap().map(Result::unwrap);
         let mut found: Vec<(u64, Vec<u8>)> = entries
             .filter_map(|e| {
-                let number = e.file_name().to_str()?.strip_prefix(LOG_PREFIX)?.parse().ok()?;
+                let number = e
+                    .file_name()
+                    .to_str()?
+                    .strip_prefix(LOG_PREFIX)?
+                    .parse()
+                    .ok()?;
                 Some((number, fs::read(e.path()).ok()?))
             })
             .collect();
@@ -130,10 +177,19 @@ impl Run {
     pub fn lines(&self) -> Vec<(char, String)> {
         let mut lines = Vec::new();
         for (number, bytes) in self.segments() {
-            assert!(bytes.ends_with(b"\n"), "segment {number} ends within a line");
-            for line in String::from_utf8_lossy(&bytes).trim_end_matches('\n').split('\n') {
+            assert!(
+                bytes.ends_with(b"\n"),
+                "segment {number} ends within a line"
+            );
+            for line in String::from_utf8_lossy(&bytes)
+                .trim_end_matches('\n')
+                .split('\n')
+            {
                 let (time, rest) = line.split_once(' ').unwrap_or_else(|| panic!("{line:?}"));
-                assert!(time.parse::<u64>().is_ok_and(|ms| ms > 1_600_000_000_000), "{line:?}");
+                assert!(
+                    time.parse::<u64>().is_ok_and(|ms| ms > 1_600_000_000_000),
+                    "{line:?}"
+                );
                 let (letter, text) = rest.split_once(' ').unwrap_or_else(|| panic!("{line:?}"));
                 lines.push((letter.parse().unwrap(), text.to_owned()));
             }
@@ -142,7 +198,12 @@ impl Run {
     }
     /// Waits until the log contains `text`.
     pub fn wait_for_output(&self, text: &str) {
-        until(text, || self.segments().iter().any(|(_, b)| String::from_utf8_lossy(b).contains(text)).then_some(()));
+        until(text, || {
+            self.segments()
+                .iter()
+                .any(|(_, b)| String::from_utf8_lossy(b).contains(text))
+                .then_some(())
+        });
     }
 }
 
@@ -208,7 +269,8 @@ pub fn descendants(pid: u32) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     let mut queue = vec![pid];
     while let Some(pid) = queue.pop() {
-        let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+        let text =
+            fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         for child in text.split_ascii_whitespace().map(|w| w.parse().unwrap()) {
             found.insert(child);
             queue.push(child);
@@ -220,8 +282,15 @@ pub fn descendants(pid: u32) -> BTreeSet<u32> {
 /// A number from a `Name: NUMBER` line of a file in `/proc/PID`.
 pub fn proc_number(pid: u32, file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
-    let line = text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(':')).unwrap_or_else(|| panic!("no {name} in {text}"));
-    line.split_ascii_whitespace().next().unwrap().parse().unwrap()
+    let line = text
+        .lines()
+        .find_map(|l| l.strip_prefix(name)?.strip_prefix(':'))
+        .unwrap_or_else(|| panic!("no {name} in {text}"));
+    line.split_ascii_whitespace()
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 pub fn signal_of(exit: &ExitRecord) -> Option<i32> {
@@ -244,7 +313,9 @@ pub fn code_of(exit: &ExitRecord) -> Option<i32> {
 static BEFORE_MAIN: extern "C" fn() = before_main;
 
 extern "C" fn before_main() {
-    let Ok(text) = std::env::var(VARIABLE) else { return };
+    let Ok(text) = std::env::var(VARIABLE) else {
+        return;
+    };
     let (what, number) = text.split_once(' ').unwrap_or((&text, "0"));
     let number: u64 = number.parse().unwrap();
     match what {
@@ -283,19 +354,46 @@ fn sleep() -> ! {
 fn print_process_state() {
     for file in ["cmdline", "environ"] {
         let mut bytes = Vec::new();
-        fs::File::open(format!("/proc/self/{file}")).unwrap().read_to_end(&mut bytes).unwrap();
-        println!("{file} {}", String::from_utf8_lossy(&bytes).replace('\0', "|"));
+        fs::File::open(format!("/proc/self/{file}"))
+            .unwrap()
+            .read_to_end(&mut bytes)
+            .unwrap();
+        println!(
+            "{file} {}",
+            String::from_utf8_lossy(&bytes).replace('\0', "|")
+        );
     }
     // Probe with fcntl, because listing /proc/self/fd would open another descriptor.
-    let open: Vec<i32> = (0..1024).filter(|&fd| unsafe { libc::fcntl(fd, libc::F_GETFD) } >= 0).collect();
+    let open: Vec<i32> = (0..1024)
+        .filter(|&fd| unsafe { libc::fcntl(fd, libc::F_GETFD) } >= 0)
+        .collect();
     println!("fds {open:?}");
-    println!("stdin {}", fs::read_link("/proc/self/fd/0").unwrap().display());
-    for name in ["SigBlk", "SigIgn", "NoNewPrivs", "Umask", "Uid", "Gid", "Groups"] {
+    println!(
+        "stdin {}",
+        fs::read_link("/proc/self/fd/0").unwrap().display()
+    );
+    for name in [
+        "SigBlk",
+        "SigIgn",
+        "NoNewPrivs",
+        "Umask",
+        "Uid",
+        "Gid",
+        "Groups",
+    ] {
         let status = fs::read_to_string("/proc/self/status").unwrap();
         let line = status.lines().find(|l| l.starts_with(name)).unwrap();
-        println!("{}", line.split_ascii_whitespace().collect::<Vec<_>>().join(" "));
+        println!(
+            "{}",
+            line.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
+        );
     }
-    println!("oom_score_adj {}", fs::read_to_string("/proc/self/oom_score_adj").unwrap().trim());
+    println!(
+        "oom_score_adj {}",
+        fs::read_to_string("/proc/self/oom_score_adj")
+            .unwrap()
+            .trim()
+    );
     let mut death = 0;
     // SAFETY: plain calls on our variables.
     unsafe {
@@ -306,7 +404,10 @@ fn print_process_state() {
     let limits = fs::read_to_string("/proc/self/limits").unwrap();
     for name in ["Max core file size", "Max open files"] {
         let line = limits.lines().find(|l| l.starts_with(name)).unwrap();
-        println!("{}", line.split_ascii_whitespace().collect::<Vec<_>>().join(" "));
+        println!(
+            "{}",
+            line.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
+        );
     }
     println!("cwd {}", std::env::current_dir().unwrap().display());
 }

@@ -91,13 +91,26 @@ pub enum State {
     /// Accepted, but not yet started or recovered.
     Pending,
     /// The driver is preparing and starting `attempt`.
-    Starting { attempt: u32, deadline: Duration, stop: bool },
+    Starting {
+        attempt: u32,
+        deadline: Duration,
+        stop: bool,
+    },
     /// Running until the process exits or, for a job, until its timeout.
     Running { attempt: u32, since: Duration },
     /// `attempt` has been asked to stop.
-    Ending { attempt: u32, since: Option<Duration>, deadline: Duration, goal: Goal },
+    Ending {
+        attempt: u32,
+        since: Option<Duration>,
+        deadline: Duration,
+        goal: Goal,
+    },
     /// The previous run has ended; `attempt` starts at `until`.
-    Backoff { attempt: u32, until: Duration, reason: Reason },
+    Backoff {
+        attempt: u32,
+        until: Duration,
+        reason: Reason,
+    },
     /// Stopped on request, or completed successfully. Final.
     Stopped { reason: Reason },
     /// Cannot run on this node. Final.
@@ -176,12 +189,20 @@ pub struct Machine {
 impl Machine {
     /// Creates a machine with no known run. `streak` is the number of consecutive restarts so far, from the ledger.
     pub fn new(policy: Policy, streak: u32) -> Self {
-        Machine { policy, state: State::Pending, restart_streak: streak }
+        Machine {
+            policy,
+            state: State::Pending,
+            restart_streak: streak,
+        }
     }
 
     /// Creates a machine for an allocation that has already ended, so that its final state is still reported.
     pub fn ended(policy: Policy, state: State, streak: u32) -> Self {
-        Machine { policy, state, restart_streak: streak }
+        Machine {
+            policy,
+            state,
+            restart_streak: streak,
+        }
     }
 
     pub fn state(&self) -> &State {
@@ -197,7 +218,9 @@ impl Machine {
     /// Returns the attempt that may have live processes.
     pub fn live_attempt(&self) -> Option<u32> {
         match &self.state {
-            State::Starting { attempt, .. } | State::Running { attempt, .. } | State::Ending { attempt, .. } => Some(*attempt),
+            State::Starting { attempt, .. }
+            | State::Running { attempt, .. }
+            | State::Ending { attempt, .. } => Some(*attempt),
             _ => None,
         }
     }
@@ -206,7 +229,10 @@ impl Machine {
         match &self.state {
             State::Starting { deadline, .. } | State::Ending { deadline, .. } => Some(*deadline),
             State::Backoff { until, .. } => Some(*until),
-            State::Running { since, .. } => self.policy.timeout.map(|timeout| *since + timeout.as_duration()),
+            State::Running { since, .. } => self
+                .policy
+                .timeout
+                .map(|timeout| *since + timeout.as_duration()),
             State::Pending | State::Stopped { .. } | State::Failed { .. } => None,
         }
     }
@@ -224,131 +250,375 @@ impl Machine {
         use State::*;
         let (state, actions) = match (self.state.clone(), event) {
             (Pending, Event::Launch { attempt }) => self.start(attempt, now),
-            (Pending | Backoff { .. }, Event::Recovered { attempt, up }) => {
-                (Running { attempt, since: now.mono.saturating_sub(up) }, vec![])
-            }
+            (Pending | Backoff { .. }, Event::Recovered { attempt, up }) => (
+                Running {
+                    attempt,
+                    since: now.mono.saturating_sub(up),
+                },
+                vec![],
+            ),
             // A previous agent's run ended while no agent was watching.
-            (Pending, Event::Ended { attempt, reason, jitter }) => self.on_run_ended(attempt, Duration::ZERO, reason, jitter, now),
-            (Pending, Event::StopRequested) => (Stopped { reason: Reason::StopRequested }, vec![]),
-            (Backoff { .. }, Event::StopRequested) => (Stopped { reason: Reason::StopRequested }, vec![]),
+            (
+                Pending,
+                Event::Ended {
+                    attempt,
+                    reason,
+                    jitter,
+                },
+            ) => self.on_run_ended(attempt, Duration::ZERO, reason, jitter, now),
+            (Pending, Event::StopRequested) => (
+                Stopped {
+                    reason: Reason::StopRequested,
+                },
+                vec![],
+            ),
+            (Backoff { .. }, Event::StopRequested) => (
+                Stopped {
+                    reason: Reason::StopRequested,
+                },
+                vec![],
+            ),
 
-            (Starting { attempt, stop: false, .. }, Event::Started { attempt: started }) if attempt == started => {
-                (Running { attempt, since: now.mono }, vec![])
-            }
-            (Starting { attempt, stop: true, .. }, Event::Started { attempt: started }) if attempt == started => {
-                self.begin_stop(attempt, Some(now.mono), Goal::Stop, now)
-            }
-            (Starting { attempt, stop, .. }, Event::StartFailed { attempt: failed, reason, elsewhere, jitter }) if attempt == failed => {
-                match (stop, elsewhere || self.policy.run_once) {
-                    (true, _) => (Stopped { reason: Reason::StopRequested }, vec![]),
-                    (false, true) => (Failed { reason }, vec![]),
-                    (false, false) => self.back_off(attempt, reason, jitter, now),
-                }
-            }
+            (
+                Starting {
+                    attempt,
+                    stop: false,
+                    ..
+                },
+                Event::Started { attempt: started },
+            ) if attempt == started => (
+                Running {
+                    attempt,
+                    since: now.mono,
+                },
+                vec![],
+            ),
+            (
+                Starting {
+                    attempt,
+                    stop: true,
+                    ..
+                },
+                Event::Started { attempt: started },
+            ) if attempt == started => self.begin_stop(attempt, Some(now.mono), Goal::Stop, now),
+            (
+                Starting { attempt, stop, .. },
+                Event::StartFailed {
+                    attempt: failed,
+                    reason,
+                    elsewhere,
+                    jitter,
+                },
+            ) if attempt == failed => match (stop, elsewhere || self.policy.run_once) {
+                (true, _) => (
+                    Stopped {
+                        reason: Reason::StopRequested,
+                    },
+                    vec![],
+                ),
+                (false, true) => (Failed { reason }, vec![]),
+                (false, false) => self.back_off(attempt, reason, jitter, now),
+            },
             // Shorten the deadline of a potentially slow start (an image pull) once a stop is requested.
-            (Starting { attempt, deadline, stop: false }, Event::StopRequested) => {
-                (Starting { attempt, deadline: deadline.min(now.mono + START_DEADLINE), stop: true }, vec![])
-            }
-            (Starting { attempt, deadline, stop }, Event::Tick) if now.mono >= deadline => {
-                let stuck =
-                    Reason::StartFailed { step: "start the process".into(), error: format!("timed out after {:?}", self.policy.start_max) };
-                let goal = if stop { Goal::Stop } else { self.goal_after_failure(stuck) };
-                (Ending { attempt, since: None, deadline: now.mono + KILL_RETRY_INTERVAL, goal }, vec![Action::Kill { attempt }])
+            (
+                Starting {
+                    attempt,
+                    deadline,
+                    stop: false,
+                },
+                Event::StopRequested,
+            ) => (
+                Starting {
+                    attempt,
+                    deadline: deadline.min(now.mono + START_DEADLINE),
+                    stop: true,
+                },
+                vec![],
+            ),
+            (
+                Starting {
+                    attempt,
+                    deadline,
+                    stop,
+                },
+                Event::Tick,
+            ) if now.mono >= deadline => {
+                let stuck = Reason::StartFailed {
+                    step: "start the process".into(),
+                    error: format!("timed out after {:?}", self.policy.start_max),
+                };
+                let goal = if stop {
+                    Goal::Stop
+                } else {
+                    self.goal_after_failure(stuck)
+                };
+                (
+                    Ending {
+                        attempt,
+                        since: None,
+                        deadline: now.mono + KILL_RETRY_INTERVAL,
+                        goal,
+                    },
+                    vec![Action::Kill { attempt }],
+                )
             }
 
-            (Running { attempt, since }, Event::Ended { attempt: ended, reason, jitter }) if attempt == ended => {
+            (
+                Running { attempt, since },
+                Event::Ended {
+                    attempt: ended,
+                    reason,
+                    jitter,
+                },
+            ) if attempt == ended => {
                 self.on_run_ended(attempt, now.mono.saturating_sub(since), reason, jitter, now)
             }
-            (Running { attempt, since }, Event::LivenessFailed { attempt: failed, reason }) if attempt == failed => {
+            (
+                Running { attempt, since },
+                Event::LivenessFailed {
+                    attempt: failed,
+                    reason,
+                },
+            ) if attempt == failed => {
                 self.begin_stop(attempt, Some(since), self.goal_after_failure(reason), now)
             }
             (Running { attempt, since }, Event::Tick)
-                if self.policy.timeout.is_some_and(|timeout| now.mono >= since + timeout.as_duration()) =>
+                if self
+                    .policy
+                    .timeout
+                    .is_some_and(|timeout| now.mono >= since + timeout.as_duration()) =>
             {
                 let after = self.policy.timeout.unwrap_or_default();
-                self.begin_stop(attempt, Some(since), Goal::Fail(Reason::TimedOut { after }), now)
+                self.begin_stop(
+                    attempt,
+                    Some(since),
+                    Goal::Fail(Reason::TimedOut { after }),
+                    now,
+                )
             }
-            (Running { attempt, since }, Event::StopRequested) => self.begin_stop(attempt, Some(since), Goal::Stop, now),
+            (Running { attempt, since }, Event::StopRequested) => {
+                self.begin_stop(attempt, Some(since), Goal::Stop, now)
+            }
 
-            (Ending { attempt, goal: Goal::Stop, .. }, Event::Ended { attempt: ended, .. }) if attempt == ended => {
-                (Stopped { reason: Reason::StopRequested }, vec![])
-            }
-            (Ending { attempt, goal: Goal::Fail(reason), .. }, Event::Ended { attempt: ended, .. }) if attempt == ended => {
-                (Failed { reason }, vec![])
-            }
-            (Ending { attempt, since, goal: Goal::Restart(why), .. }, Event::Ended { attempt: ended, jitter, .. }) if attempt == ended => {
-                self.reset_streak_if_stable(since.map_or(Duration::ZERO, |s| now.mono.saturating_sub(s)));
+            (
+                Ending {
+                    attempt,
+                    goal: Goal::Stop,
+                    ..
+                },
+                Event::Ended { attempt: ended, .. },
+            ) if attempt == ended => (
+                Stopped {
+                    reason: Reason::StopRequested,
+                },
+                vec![],
+            ),
+            (
+                Ending {
+                    attempt,
+                    goal: Goal::Fail(reason),
+                    ..
+                },
+                Event::Ended { attempt: ended, .. },
+            ) if attempt == ended => (Failed { reason }, vec![]),
+            (
+                Ending {
+                    attempt,
+                    since,
+                    goal: Goal::Restart(why),
+                    ..
+                },
+                Event::Ended {
+                    attempt: ended,
+                    jitter,
+                    ..
+                },
+            ) if attempt == ended => {
+                self.reset_streak_if_stable(
+                    since.map_or(Duration::ZERO, |s| now.mono.saturating_sub(s)),
+                );
                 self.back_off(attempt, why, jitter, now)
             }
             // An abandoned start may still complete before it is cancelled.
-            (state @ Ending { attempt, .. }, Event::Started { attempt: started }) if attempt == started => {
+            (state @ Ending { attempt, .. }, Event::Started { attempt: started })
+                if attempt == started =>
+            {
                 (state, vec![Action::Kill { attempt }])
             }
-            (Ending { attempt, goal, .. }, Event::StartFailed { attempt: failed, jitter, .. }) if attempt == failed => match goal {
-                Goal::Stop => (Stopped { reason: Reason::StopRequested }, vec![]),
+            (
+                Ending { attempt, goal, .. },
+                Event::StartFailed {
+                    attempt: failed,
+                    jitter,
+                    ..
+                },
+            ) if attempt == failed => match goal {
+                Goal::Stop => (
+                    Stopped {
+                        reason: Reason::StopRequested,
+                    },
+                    vec![],
+                ),
                 Goal::Restart(why) => self.back_off(attempt, why, jitter, now),
                 Goal::Fail(reason) => (Failed { reason }, vec![]),
             },
-            (Ending { attempt, since, deadline, goal: Goal::Restart(_) | Goal::Fail(_) }, Event::StopRequested) => {
-                (Ending { attempt, since, deadline, goal: Goal::Stop }, vec![])
-            }
-            (Ending { attempt, since, deadline, goal }, Event::Tick) if now.mono >= deadline => {
-                (Ending { attempt, since, deadline: now.mono + KILL_RETRY_INTERVAL, goal }, vec![Action::Kill { attempt }])
-            }
+            (
+                Ending {
+                    attempt,
+                    since,
+                    deadline,
+                    goal: Goal::Restart(_) | Goal::Fail(_),
+                },
+                Event::StopRequested,
+            ) => (
+                Ending {
+                    attempt,
+                    since,
+                    deadline,
+                    goal: Goal::Stop,
+                },
+                vec![],
+            ),
+            (
+                Ending {
+                    attempt,
+                    since,
+                    deadline,
+                    goal,
+                },
+                Event::Tick,
+            ) if now.mono >= deadline => (
+                Ending {
+                    attempt,
+                    since,
+                    deadline: now.mono + KILL_RETRY_INTERVAL,
+                    goal,
+                },
+                vec![Action::Kill { attempt }],
+            ),
             // A probe result for a run that is already stopping.
-            (state @ Ending { attempt, .. }, Event::LivenessFailed { attempt: failed, .. }) if attempt == failed => (state, vec![]),
+            (
+                state @ Ending { attempt, .. },
+                Event::LivenessFailed {
+                    attempt: failed, ..
+                },
+            ) if attempt == failed => (state, vec![]),
 
-            (Backoff { attempt, until, .. }, Event::Tick) if now.mono >= until => self.start(attempt, now),
+            (Backoff { attempt, until, .. }, Event::Tick) if now.mono >= until => {
+                self.start(attempt, now)
+            }
 
             // Repeated stop requests and early or late timers are harmless.
             (
-                state @ (Starting { stop: true, .. } | Ending { goal: Goal::Stop, .. } | Stopped { .. } | Failed { .. }),
+                state @ (Starting { stop: true, .. }
+                | Ending {
+                    goal: Goal::Stop, ..
+                }
+                | Stopped { .. }
+                | Failed { .. }),
                 Event::StopRequested,
             ) => (state, vec![]),
             (state, Event::Tick) => (state, vec![]),
-            (state, event) => return Err(IllegalTransition { state: Box::new(state), event: Box::new(event) }),
+            (state, event) => {
+                return Err(IllegalTransition {
+                    state: Box::new(state),
+                    event: Box::new(event),
+                });
+            }
         };
         self.state = state;
         Ok(actions)
     }
 
     fn start(&self, attempt: u32, now: Now) -> (State, Vec<Action>) {
-        (State::Starting { attempt, deadline: now.mono + self.policy.start_max, stop: false }, vec![Action::Start { attempt }])
+        (
+            State::Starting {
+                attempt,
+                deadline: now.mono + self.policy.start_max,
+                stop: false,
+            },
+            vec![Action::Start { attempt }],
+        )
     }
 
-    fn begin_stop(&self, attempt: u32, since: Option<Duration>, goal: Goal, now: Now) -> (State, Vec<Action>) {
+    fn begin_stop(
+        &self,
+        attempt: u32,
+        since: Option<Duration>,
+        goal: Goal,
+        now: Now,
+    ) -> (State, Vec<Action>) {
         let deadline = now.mono + self.policy.stop_grace.as_duration() + STOP_MARGIN;
-        (State::Ending { attempt, since, deadline, goal }, vec![Action::Stop { attempt }])
+        (
+            State::Ending {
+                attempt,
+                since,
+                deadline,
+                goal,
+            },
+            vec![Action::Stop { attempt }],
+        )
     }
 
     /// Returns the goal after a failed run: jobs fail, services restart.
     fn goal_after_failure(&self, why: Reason) -> Goal {
-        if self.policy.run_once { Goal::Fail(why) } else { Goal::Restart(why) }
+        if self.policy.run_once {
+            Goal::Fail(why)
+        } else {
+            Goal::Restart(why)
+        }
     }
 
     fn reset_streak_if_stable(&mut self, up: Duration) {
-        if up >= self.policy.restart.reset_after.as_duration().max(backoff::LOOP_DELAY_MIN) {
+        if up
+            >= self
+                .policy
+                .restart
+                .reset_after
+                .as_duration()
+                .max(backoff::LOOP_DELAY_MIN)
+        {
             self.restart_streak = 0;
         }
     }
 
-    fn on_run_ended(&mut self, attempt: u32, up: Duration, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
+    fn on_run_ended(
+        &mut self,
+        attempt: u32,
+        up: Duration,
+        reason: Reason,
+        jitter: f64,
+        now: Now,
+    ) -> (State, Vec<Action>) {
         let (up, succeeded) = match &reason {
             // Prefer the uptime in the exit record: the run may have ended while the agent was down.
-            Reason::Exited { exit } | Reason::OutOfMemory { exit, .. } | Reason::LeaseEnded { exit } => {
-                (exit.ran_for.as_duration(), exit.code == Some(0))
-            }
+            Reason::Exited { exit }
+            | Reason::OutOfMemory { exit, .. }
+            | Reason::LeaseEnded { exit } => (exit.ran_for.as_duration(), exit.code == Some(0)),
             _ => (up, false),
         };
         if self.policy.run_once {
-            return (if succeeded { State::Stopped { reason } } else { State::Failed { reason } }, vec![]);
+            return (
+                if succeeded {
+                    State::Stopped { reason }
+                } else {
+                    State::Failed { reason }
+                },
+                vec![],
+            );
         }
         self.reset_streak_if_stable(up);
         self.back_off(attempt, reason, jitter, now)
     }
 
     /// Counts the restart and enters backoff, or starts immediately if the delay is zero.
-    fn back_off(&mut self, attempt: u32, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
+    fn back_off(
+        &mut self,
+        attempt: u32,
+        reason: Reason,
+        jitter: f64,
+        now: Now,
+    ) -> (State, Vec<Action>) {
         let restart_delay = backoff::delay(&self.policy.restart, self.restart_streak, jitter);
         self.restart_streak = self.restart_streak.saturating_add(1);
         let attempt = attempt.saturating_add(1);
@@ -364,7 +634,14 @@ impl Machine {
         } else {
             reason
         };
-        (State::Backoff { attempt, until: now.mono + restart_delay, reason }, vec![])
+        (
+            State::Backoff {
+                attempt,
+                until: now.mono + restart_delay,
+                reason,
+            },
+            vec![],
+        )
     }
 }
 

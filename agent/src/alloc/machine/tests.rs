@@ -9,7 +9,11 @@ use super::*;
 
 fn policy() -> Policy {
     Policy {
-        restart: Restart { delay: Span::secs(1), delay_max: Span::secs(60), reset_after: Span::secs(60) },
+        restart: Restart {
+            delay: Span::secs(1),
+            delay_max: Span::secs(60),
+            reset_after: Span::secs(60),
+        },
         stop_grace: Span::secs(10),
         run_once: false,
         timeout: None,
@@ -18,28 +22,57 @@ fn policy() -> Policy {
 }
 
 fn at(ms: u64) -> Now {
-    Now { wall: Timestamp(1_000_000 + ms), mono: Duration::from_millis(ms) }
+    Now {
+        wall: Timestamp(1_000_000 + ms),
+        mono: Duration::from_millis(ms),
+    }
 }
 
 fn exited(code: i32, ran_for: Span) -> Reason {
-    Reason::Exited { exit: Exit { code: Some(code), signal: None, oom: None, at: Timestamp(1), ran_for } }
+    Reason::Exited {
+        exit: Exit {
+            code: Some(code),
+            signal: None,
+            oom: None,
+            at: Timestamp(1),
+            ran_for,
+        },
+    }
 }
 
 fn ended(attempt: u32, code: i32) -> Event {
-    Event::Ended { attempt, reason: exited(code, Span::millis(5)), jitter: 0.0 }
+    Event::Ended {
+        attempt,
+        reason: exited(code, Span::millis(5)),
+        jitter: 0.0,
+    }
 }
 
 #[test]
 fn first_restart_is_immediate_and_later_ones_back_off() {
     let mut m = Machine::new(policy(), 0);
-    assert_eq!(m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap(), [Action::Start { attempt: 1 }]);
+    assert_eq!(
+        m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap(),
+        [Action::Start { attempt: 1 }]
+    );
     m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
-    assert_eq!(m.handle(ended(1, 1), at(2)).unwrap(), [Action::Start { attempt: 2 }], "the first restart must be immediate");
+    assert_eq!(
+        m.handle(ended(1, 1), at(2)).unwrap(),
+        [Action::Start { attempt: 2 }],
+        "the first restart must be immediate"
+    );
     m.handle(Event::Started { attempt: 2 }, at(3)).unwrap();
     assert_eq!(m.handle(ended(2, 1), at(4)).unwrap(), []);
     assert_eq!(m.deadline(), Some(Duration::from_millis(1004)));
-    assert_eq!(m.handle(Event::Tick, at(1003)).unwrap(), [], "a tick before the deadline must do nothing");
-    assert_eq!(m.handle(Event::Tick, at(1004)).unwrap(), [Action::Start { attempt: 3 }]);
+    assert_eq!(
+        m.handle(Event::Tick, at(1003)).unwrap(),
+        [],
+        "a tick before the deadline must do nothing"
+    );
+    assert_eq!(
+        m.handle(Event::Tick, at(1004)).unwrap(),
+        [Action::Start { attempt: 3 }]
+    );
     m.handle(Event::Started { attempt: 3 }, at(1005)).unwrap();
     m.handle(ended(3, 1), at(1006)).unwrap();
     assert_eq!(m.deadline(), Some(Duration::from_millis(3006)));
@@ -58,7 +91,18 @@ fn a_crash_loop_shows_after_three_restarts_and_names_the_last_cause() {
             m.handle(Event::Tick, at(now)).unwrap();
         }
     }
-    let State::Backoff { reason: Reason::CrashLoop { restarts, next_start, last }, .. } = m.state() else { panic!("{:?}", m.state()) };
+    let State::Backoff {
+        reason:
+            Reason::CrashLoop {
+                restarts,
+                next_start,
+                last,
+            },
+        ..
+    } = m.state()
+    else {
+        panic!("{:?}", m.state())
+    };
     assert_eq!(*restarts, 3);
     assert_eq!(*next_start, at(now + 4000).wall);
     assert_eq!(**last, exited(7, Span::millis(5)));
@@ -67,32 +111,63 @@ fn a_crash_loop_shows_after_three_restarts_and_names_the_last_cause() {
 #[test]
 fn long_uptime_resets_backoff() {
     let mut m = Machine::new(policy(), 5);
-    m.handle(Event::Recovered { attempt: 6, up: Duration::from_secs(3) }, at(0)).unwrap();
-    let after_an_hour = Event::Ended { attempt: 6, reason: exited(1, Span::secs(3600)), jitter: 0.9 };
-    assert_eq!(m.handle(after_an_hour, at(3_600_000)).unwrap(), [Action::Start { attempt: 7 }]);
+    m.handle(
+        Event::Recovered {
+            attempt: 6,
+            up: Duration::from_secs(3),
+        },
+        at(0),
+    )
+    .unwrap();
+    let after_an_hour = Event::Ended {
+        attempt: 6,
+        reason: exited(1, Span::secs(3600)),
+        jitter: 0.9,
+    };
+    assert_eq!(
+        m.handle(after_an_hour, at(3_600_000)).unwrap(),
+        [Action::Start { attempt: 7 }]
+    );
     assert_eq!(m.restart_streak(), 1);
 }
 
 /// The bound holds for any restart policy and any uptime.
 #[test]
 fn crash_loop_restarts_at_most_twelve_times_a_minute() {
-    let no_delay = Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) };
+    let no_delay = Restart {
+        delay: Span(0),
+        delay_max: Span(0),
+        reset_after: Span(0),
+    };
     for uptime_ms in [0, 10, 4_999, 5_000] {
-        let mut m = Machine::new(Policy { restart: no_delay, ..policy() }, 0);
+        let mut m = Machine::new(
+            Policy {
+                restart: no_delay,
+                ..policy()
+            },
+            0,
+        );
         m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
         let mut now = 0;
         let mut attempt = 1;
         while now < 3_600_000 {
             m.handle(Event::Started { attempt }, at(now)).unwrap();
             now += uptime_ms;
-            let ended = Event::Ended { attempt, reason: exited(1, Span(uptime_ms)), jitter: 0.0 };
+            let ended = Event::Ended {
+                attempt,
+                reason: exited(1, Span(uptime_ms)),
+                jitter: 0.0,
+            };
             if m.handle(ended, at(now)).unwrap().is_empty() {
                 now = m.deadline().unwrap().as_millis() as u64;
                 m.handle(Event::Tick, at(now)).unwrap();
             }
             attempt += 1;
         }
-        assert!(attempt <= 720 + 22, "{attempt} starts in an hour, with an uptime of {uptime_ms} ms");
+        assert!(
+            attempt <= 720 + 22,
+            "{attempt} starts in an hour, with an uptime of {uptime_ms} ms"
+        );
     }
 }
 
@@ -101,36 +176,90 @@ fn a_stop_while_starting_waits_for_the_start_and_ends_it() {
     let mut m = Machine::new(policy(), 0);
     m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
     assert_eq!(m.handle(Event::StopRequested, at(1)).unwrap(), []);
-    assert_eq!(m.handle(Event::Started { attempt: 1 }, at(2)).unwrap(), [Action::Stop { attempt: 1 }]);
-    assert_eq!(m.handle(Event::Tick, at(15_002)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
-    assert_eq!(m.handle(Event::Tick, at(20_002)).unwrap(), [Action::Kill { attempt: 1 }], "the kill must be retried");
+    assert_eq!(
+        m.handle(Event::Started { attempt: 1 }, at(2)).unwrap(),
+        [Action::Stop { attempt: 1 }]
+    );
+    assert_eq!(
+        m.handle(Event::Tick, at(15_002)).unwrap(),
+        [Action::Kill { attempt: 1 }],
+        "grace and margin have passed"
+    );
+    assert_eq!(
+        m.handle(Event::Tick, at(20_002)).unwrap(),
+        [Action::Kill { attempt: 1 }],
+        "the kill must be retried"
+    );
     m.handle(ended(1, 0), at(20_003)).unwrap();
-    assert_eq!(*m.state(), State::Stopped { reason: Reason::StopRequested });
+    assert_eq!(
+        *m.state(),
+        State::Stopped {
+            reason: Reason::StopRequested
+        }
+    );
 }
 
 #[test]
 fn stuck_start_is_killed_and_retried() {
     let mut m = Machine::new(policy(), 1);
     m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    assert_eq!(m.handle(Event::Tick, at(30_000)).unwrap(), [Action::Kill { attempt: 1 }]);
-    let gone = Event::Ended { attempt: 1, reason: Reason::ExitUnknown { what: "killed".into() }, jitter: 0.0 };
+    assert_eq!(
+        m.handle(Event::Tick, at(30_000)).unwrap(),
+        [Action::Kill { attempt: 1 }]
+    );
+    let gone = Event::Ended {
+        attempt: 1,
+        reason: Reason::ExitUnknown {
+            what: "killed".into(),
+        },
+        jitter: 0.0,
+    };
     m.handle(gone, at(30_001)).unwrap();
-    assert!(matches!(m.state(), State::Backoff { attempt: 2, reason: Reason::StartFailed { .. }, .. }), "{:?}", m.state());
+    assert!(
+        matches!(
+            m.state(),
+            State::Backoff {
+                attempt: 2,
+                reason: Reason::StartFailed { .. },
+                ..
+            }
+        ),
+        "{:?}",
+        m.state()
+    );
 }
 
 #[test]
 fn taken_dynamic_port_fails_the_allocation() {
     let mut m = Machine::new(policy(), 0);
     m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    let reason = Reason::PortTaken { port: 20_001, holder: None };
-    m.handle(Event::StartFailed { attempt: 1, reason: reason.clone(), elsewhere: true, jitter: 0.0 }, at(1)).unwrap();
+    let reason = Reason::PortTaken {
+        port: 20_001,
+        holder: None,
+    };
+    m.handle(
+        Event::StartFailed {
+            attempt: 1,
+            reason: reason.clone(),
+            elsewhere: true,
+            jitter: 0.0,
+        },
+        at(1),
+    )
+    .unwrap();
     assert_eq!(*m.state(), State::Failed { reason });
     assert_eq!(m.handle(Event::StopRequested, at(2)).unwrap(), []);
 }
 
 #[test]
 fn a_job_that_exits_zero_is_done() {
-    let mut m = Machine::new(Policy { run_once: true, ..policy() }, 0);
+    let mut m = Machine::new(
+        Policy {
+            run_once: true,
+            ..policy()
+        },
+        0,
+    );
     m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
     m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
     assert_eq!(m.handle(ended(1, 0), at(2)).unwrap(), []);
@@ -138,7 +267,14 @@ fn a_job_that_exits_zero_is_done() {
 }
 
 fn job(timeout: Option<Span>) -> Machine {
-    let mut m = Machine::new(Policy { run_once: true, timeout, ..policy() }, 0);
+    let mut m = Machine::new(
+        Policy {
+            run_once: true,
+            timeout,
+            ..policy()
+        },
+        0,
+    );
     m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
     m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
     m
@@ -147,12 +283,37 @@ fn job(timeout: Option<Span>) -> Machine {
 #[test]
 fn failed_job_is_not_restarted_locally() {
     let mut m = job(None);
-    assert_eq!((m.deadline(), m.handle(ended(1, 3), at(2)).unwrap()), (None, vec![]));
-    assert_eq!(*m.state(), State::Failed { reason: exited(3, Span::millis(5)) });
-    let mut m = Machine::new(Policy { run_once: true, ..policy() }, 0);
+    assert_eq!(
+        (m.deadline(), m.handle(ended(1, 3), at(2)).unwrap()),
+        (None, vec![])
+    );
+    assert_eq!(
+        *m.state(),
+        State::Failed {
+            reason: exited(3, Span::millis(5))
+        }
+    );
+    let mut m = Machine::new(
+        Policy {
+            run_once: true,
+            ..policy()
+        },
+        0,
+    );
     m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    let reason = Reason::CommandNotFound { command: "x".into() };
-    m.handle(Event::StartFailed { attempt: 1, reason: reason.clone(), elsewhere: false, jitter: 0.0 }, at(1)).unwrap();
+    let reason = Reason::CommandNotFound {
+        command: "x".into(),
+    };
+    m.handle(
+        Event::StartFailed {
+            attempt: 1,
+            reason: reason.clone(),
+            elsewhere: false,
+            jitter: 0.0,
+        },
+        at(1),
+    )
+    .unwrap();
     assert_eq!(*m.state(), State::Failed { reason });
 }
 
@@ -161,14 +322,45 @@ fn a_job_that_takes_too_long_is_stopped_and_has_failed() {
     let mut m = job(Some(Span::secs(60)));
     assert_eq!(m.deadline(), Some(Duration::from_millis(60_001)));
     assert_eq!(m.handle(Event::Tick, at(60_000)).unwrap(), []);
-    assert_eq!(m.handle(Event::Tick, at(60_001)).unwrap(), [Action::Stop { attempt: 1 }]);
-    assert_eq!(m.handle(Event::Tick, at(75_001)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
+    assert_eq!(
+        m.handle(Event::Tick, at(60_001)).unwrap(),
+        [Action::Stop { attempt: 1 }]
+    );
+    assert_eq!(
+        m.handle(Event::Tick, at(75_001)).unwrap(),
+        [Action::Kill { attempt: 1 }],
+        "grace and margin have passed"
+    );
     m.handle(ended(1, 0), at(75_002)).unwrap(); // too late to count as success
-    assert_eq!(*m.state(), State::Failed { reason: Reason::TimedOut { after: Span::secs(60) } });
+    assert_eq!(
+        *m.state(),
+        State::Failed {
+            reason: Reason::TimedOut {
+                after: Span::secs(60)
+            }
+        }
+    );
     // Uptime from before the agent restarted counts towards the timeout.
-    let mut m = Machine::new(Policy { run_once: true, timeout: Some(Span::secs(60)), ..policy() }, 0);
-    m.handle(Event::Recovered { attempt: 1, up: Duration::from_secs(50) }, at(100_000)).unwrap();
-    assert_eq!(m.handle(Event::Tick, at(110_000)).unwrap(), [Action::Stop { attempt: 1 }]);
+    let mut m = Machine::new(
+        Policy {
+            run_once: true,
+            timeout: Some(Span::secs(60)),
+            ..policy()
+        },
+        0,
+    );
+    m.handle(
+        Event::Recovered {
+            attempt: 1,
+            up: Duration::from_secs(50),
+        },
+        at(100_000),
+    )
+    .unwrap();
+    assert_eq!(
+        m.handle(Event::Tick, at(110_000)).unwrap(),
+        [Action::Stop { attempt: 1 }]
+    );
 }
 
 #[test]
@@ -187,15 +379,28 @@ fn any_event() -> impl Strategy<Value = Event> {
     let reason = Just(exited(1, Span::millis(5)));
     prop_oneof![
         Just(Event::Launch { attempt: 1 }),
-        (attempt.clone(), 0u64..100).prop_map(|(attempt, up)| Event::Recovered { attempt, up: Duration::from_secs(up) }),
-        attempt.clone().prop_map(|attempt| Event::Started { attempt }),
-        (attempt.clone(), reason.clone(), any::<bool>(), 0.0f64..1.0).prop_map(|(attempt, reason, elsewhere, jitter)| Event::StartFailed {
+        (attempt.clone(), 0u64..100).prop_map(|(attempt, up)| Event::Recovered {
             attempt,
-            reason,
-            elsewhere,
-            jitter
+            up: Duration::from_secs(up)
         }),
-        (attempt.clone(), reason.clone(), 0.0f64..1.0).prop_map(|(attempt, reason, jitter)| Event::Ended { attempt, reason, jitter }),
+        attempt
+            .clone()
+            .prop_map(|attempt| Event::Started { attempt }),
+        (attempt.clone(), reason.clone(), any::<bool>(), 0.0f64..1.0).prop_map(
+            |(attempt, reason, elsewhere, jitter)| Event::StartFailed {
+                attempt,
+                reason,
+                elsewhere,
+                jitter
+            }
+        ),
+        (attempt.clone(), reason.clone(), 0.0f64..1.0).prop_map(|(attempt, reason, jitter)| {
+            Event::Ended {
+                attempt,
+                reason,
+                jitter,
+            }
+        }),
         (attempt, reason).prop_map(|(attempt, reason)| Event::LivenessFailed { attempt, reason }),
         Just(Event::StopRequested),
         Just(Event::Tick),
@@ -213,7 +418,10 @@ impl Host {
     fn perform(&mut self, actions: &[Action]) {
         for action in actions {
             if let Action::Start { attempt } = action {
-                assert!(self.starting.is_none() && self.running.is_none(), "two live runs");
+                assert!(
+                    self.starting.is_none() && self.running.is_none(),
+                    "two live runs"
+                );
                 self.starting = Some(*attempt);
             }
         }
@@ -225,7 +433,12 @@ impl Host {
                 0 => Event::Tick,
                 1 => {
                     self.starting = None;
-                    Event::StartFailed { attempt, reason: exited(1, Span(1)), elsewhere: dice > 250, jitter }
+                    Event::StartFailed {
+                        attempt,
+                        reason: exited(1, Span(1)),
+                        elsewhere: dice > 250,
+                        jitter,
+                    }
                 }
                 _ => {
                     self.running = self.starting.take();
@@ -235,11 +448,18 @@ impl Host {
         }
         match self.running {
             Some(attempt) => match dice % 4 {
-                0 => Event::LivenessFailed { attempt, reason: exited(2, Span(1)) },
+                0 => Event::LivenessFailed {
+                    attempt,
+                    reason: exited(2, Span(1)),
+                },
                 1 => Event::Tick,
                 _ => {
                     self.running = None;
-                    Event::Ended { attempt, reason: exited(1, Span(u64::from(dice))), jitter }
+                    Event::Ended {
+                        attempt,
+                        reason: exited(1, Span(u64::from(dice))),
+                        jitter,
+                    }
                 }
             },
             None => Event::Tick,

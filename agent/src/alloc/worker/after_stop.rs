@@ -15,7 +15,11 @@ impl Worker {
     /// Switches to the `after_stop` hook if the allocation has just ended and has one. Returns the event that launches
     /// it.
     pub(super) fn begin_after_stop(&mut self) -> Option<Event> {
-        if !self.machine.is_final() || self.final_state.is_some() || !self.has_run || self.is_leaving() {
+        if !self.machine.is_final()
+            || self.final_state.is_some()
+            || !self.has_run
+            || self.is_leaving()
+        {
             return None;
         }
         let spec = self.spec.after_stop_spec()?;
@@ -23,12 +27,17 @@ impl Worker {
         self.final_state = Some(mem::replace(&mut self.machine, machine).state().clone());
         self.spec = Arc::new(spec);
         self.skipped += 1; // the hook's attempt is not a restart
-        Some(Event::Launch { attempt: self.attempt + 1 })
+        Some(Event::Launch {
+            attempt: self.attempt + 1,
+        })
     }
 
     /// Persists the switch before the hook starts, so that the next agent does not mistake the hook for the workload.
     pub(super) async fn persist_after_stop(&mut self) {
         self.publish();
-        self.ctx.ledger.record_durably(self.alloc.id, self.record()).await; // a write failure has already been logged
+        self.ctx
+            .ledger
+            .record_durably(self.alloc.id, self.record())
+            .await; // a write failure has already been logged
     }
 }

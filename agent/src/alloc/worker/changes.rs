@@ -22,7 +22,9 @@ impl Worker {
                 self.apply_limits().await;
                 self.refresh_files().await;
             }
-            Err(error) => tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to read the new spec"),
+            Err(error) => {
+                tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to read the new spec")
+            }
         }
     }
 
@@ -35,7 +37,11 @@ impl Worker {
             return;
         }
         let Some(run) = self.run.clone() else { return }; // the next start applies them
-        match self.driver.resize(self.alloc.id, run.attempt(), wanted).await {
+        match self
+            .driver
+            .resize(self.alloc.id, run.attempt(), wanted)
+            .await
+        {
             Ok(()) => {
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, limits = ?wanted, "updated resource limits in place");
                 self.status.limits = Some(wanted);

@@ -49,10 +49,27 @@ impl Worker {
     pub(super) fn start_probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
         let health = &self.spec.health;
         let cancel_probes = CancellationToken::new();
-        let started = self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime());
-        let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &cancel_probes));
-        let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &cancel_probes));
-        Probes { readiness, liveness, scraper: None, cancel: cancel_probes }
+        let started = self
+            .ctx
+            .runtime
+            .env
+            .clock
+            .monotonic()
+            .saturating_sub(run.uptime());
+        let readiness = health
+            .readiness
+            .as_ref()
+            .and_then(|p| self.spawn_probe(run, p, started, true, ready, &cancel_probes));
+        let liveness = health
+            .liveness
+            .as_ref()
+            .and_then(|p| self.spawn_probe(run, p, started, false, false, &cancel_probes));
+        Probes {
+            readiness,
+            liveness,
+            scraper: None,
+            cancel: cancel_probes,
+        }
     }
 
     fn spawn_probe(
@@ -68,18 +85,26 @@ impl Worker {
         let is_private = self.ctx.networks.is_private(self.alloc.id);
         let port = match &probe.check {
             Check::Command { .. } => Some(0),
-            _ => target.as_ref().map(|port| port.host.filter(|_| !is_private).unwrap_or(port.inner)),
+            _ => target
+                .as_ref()
+                .map(|port| port.host.filter(|_| !is_private).unwrap_or(port.inner)),
         };
         let Some(port) = port else {
             tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, port = ?probe.port, "a health check refers to a port that the workload does not have");
             return None;
         };
         let is_port_mapped = matches!(&self.spec.driver, Driver::Container(container) if container.network != ContainerNetwork::Host);
-        let inner_port = target.filter(|_| is_port_mapped && !is_private && matches!(probe.check, Check::Tcp)).map(|port| port.inner);
+        let inner_port = target
+            .filter(|_| is_port_mapped && !is_private && matches!(probe.check, Check::Tcp))
+            .map(|port| port.inner);
         let (out, outcomes) = mpsc::channel(OUTCOME_QUEUE_MAX);
         let sink = ResultSink {
             alloc: self.alloc.id,
-            check: if is_readiness { "readiness" } else { "liveness" },
+            check: if is_readiness {
+                "readiness"
+            } else {
+                "liveness"
+            },
             history: Arc::clone(&self.ctx.checks),
         };
         let config = ProberConfig {
@@ -108,7 +133,9 @@ impl Worker {
 
     /// Returns the port that a network check connects to: the one it names, or else the first.
     fn probed_port(&self, probe: &Probe) -> Option<RunPort> {
-        let mut ports = ports::run_ports(&self.alloc, &self.spec).into_iter().filter(|_| !matches!(probe.check, Check::Command { .. }));
+        let mut ports = ports::run_ports(&self.alloc, &self.spec)
+            .into_iter()
+            .filter(|_| !matches!(probe.check, Check::Command { .. }));
         ports.find(|port| probe.port.as_ref().is_none_or(|name| *name == port.name))
     }
 
@@ -122,14 +149,32 @@ impl Worker {
             }
             Some(ProbeOutcome::Failing { probe, last } | ProbeOutcome::Bad { probe, last }) => {
                 let Some(run) = self.run.clone() else { return };
-                let port = self.spec.health.readiness.as_ref().and_then(|probe| self.probed_port(probe)).map(|port| port.inner);
-                let listening = run_blocking(move || ports::listening(&run.pids())).await.unwrap_or_default();
-                self.health.running_reason = Some(Reason::NotReady { probe, last, listening, port });
+                let port = self
+                    .spec
+                    .health
+                    .readiness
+                    .as_ref()
+                    .and_then(|probe| self.probed_port(probe))
+                    .map(|port| port.inner);
+                let listening = run_blocking(move || ports::listening(&run.pids()))
+                    .await
+                    .unwrap_or_default();
+                self.health.running_reason = Some(Reason::NotReady {
+                    probe,
+                    last,
+                    listening,
+                    port,
+                });
                 self.health.failed_since_ready = true;
                 self.status.last_lines = self.last_lines(self.attempt).await;
                 self.set_ready(false);
             }
-            None => self.health.probes.as_mut().into_iter().for_each(|p| p.readiness = None),
+            None => self
+                .health
+                .probes
+                .as_mut()
+                .into_iter()
+                .for_each(|p| p.readiness = None),
         }
     }
 
@@ -139,17 +184,28 @@ impl Worker {
                 let reason = Reason::LivenessFailed { probe, last };
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
                 self.status.last_lines = self.last_lines(self.attempt).await;
-                self.dispatch(Event::LivenessFailed { attempt: self.attempt, reason }).await;
+                self.dispatch(Event::LivenessFailed {
+                    attempt: self.attempt,
+                    reason,
+                })
+                .await;
             }
             Some(ProbeOutcome::Good | ProbeOutcome::Failing { .. }) => {}
-            None => self.health.probes.as_mut().into_iter().for_each(|p| p.liveness = None),
+            None => self
+                .health
+                .probes
+                .as_mut()
+                .into_iter()
+                .for_each(|p| p.liveness = None),
         }
     }
 
     pub(super) fn set_ready(&mut self, ready: bool) {
         if ready && !self.status.ready {
             self.status.ready_since = Some(self.ctx.runtime.env.clock.now());
-            self.scraper().into_iter().for_each(Scraper::forget_failures);
+            self.scraper()
+                .into_iter()
+                .for_each(Scraper::forget_failures);
         }
         self.status.ready = ready;
     }

@@ -32,14 +32,25 @@ pub(super) struct FileState {
 
 impl FileState {
     pub(super) fn new(services: watch::Receiver<Arc<Services>>) -> Self {
-        FileState { services, pending_restart: None, render_error: None, refresh_deferred: false }
+        FileState {
+            services,
+            pending_restart: None,
+            render_error: None,
+            refresh_deferred: false,
+        }
     }
 }
 
 impl Worker {
     /// Re-renders the config files of the running allocation and applies the `on_change` action of each changed file.
     pub(super) async fn refresh_files(&mut self) {
-        let Some(run) = self.run.clone().filter(|_| config_files::has_any(&self.spec)) else { return };
+        let Some(run) = self
+            .run
+            .clone()
+            .filter(|_| config_files::has_any(&self.spec))
+        else {
+            return;
+        };
         // A process that has just started may not have installed its signal handler, so the signal would kill it.
         self.files.refresh_deferred = run.uptime() < REFRESH_UPTIME_MIN;
         if self.files.refresh_deferred {
@@ -47,8 +58,17 @@ impl Worker {
         }
         self.files.services.borrow_and_update();
         // If a variable refers to a deleted service, only the files that use variables fail to render.
-        let without_env = |_| Arc::new(WorkloadSpec { env: Default::default(), ..WorkloadSpec::clone(&self.spec) });
-        let spec = self.ctx.networks.resolve_env(&self.alloc.key, &self.spec).unwrap_or_else(without_env);
+        let without_env = |_| {
+            Arc::new(WorkloadSpec {
+                env: Default::default(),
+                ..WorkloadSpec::clone(&self.spec)
+            })
+        };
+        let spec = self
+            .ctx
+            .networks
+            .resolve_env(&self.alloc.key, &self.spec)
+            .unwrap_or_else(without_env);
         let (rendered, render_error) = self.ctx.files.render(&self.alloc, &spec, run.attempt());
         if let Some(reason) = &render_error {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "failed to render a config file; keeping the current version");
@@ -58,7 +78,10 @@ impl Worker {
         let changed = match run_blocking(move || rendered.refresh()).await {
             Some(Ok(changed)) => changed,
             Some(Err(error)) => {
-                self.files.render_error = Some(Reason::StartFailed { step: "write the config files".to_owned(), error: error.to_string() });
+                self.files.render_error = Some(Reason::StartFailed {
+                    step: "write the config files".to_owned(),
+                    error: error.to_string(),
+                });
                 return tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to write the config files");
             }
             None => return,
@@ -81,19 +104,29 @@ impl Worker {
                 tracing::warn!(alloc = %self.alloc.id, signal, error = %crate::ledger::error_chain(&error), "failed to signal the replica");
             }
         }
-        let at = || self.ctx.runtime.env.clock.monotonic() + RESTART_WINDOW.mul_f64(self.ctx.runtime.env.random_fraction());
-        self.files.pending_restart = match (restart_files.is_empty(), self.files.pending_restart.take()) {
-            (true, _) => None,
-            (false, Some((at, _))) => Some((at, restart_files.join(", "))),
-            (false, None) => Some((at(), restart_files.join(", "))),
+        let at = || {
+            self.ctx.runtime.env.clock.monotonic()
+                + RESTART_WINDOW.mul_f64(self.ctx.runtime.env.random_fraction())
         };
+        self.files.pending_restart =
+            match (restart_files.is_empty(), self.files.pending_restart.take()) {
+                (true, _) => None,
+                (false, Some((at, _))) => Some((at, restart_files.join(", "))),
+                (false, None) => Some((at(), restart_files.join(", "))),
+            };
     }
 
     /// Restarts the run because its config files changed.
     pub(super) async fn restart_for_changed_files(&mut self) {
-        let Some((_, files)) = self.files.pending_restart.take() else { return };
+        let Some((_, files)) = self.files.pending_restart.take() else {
+            return;
+        };
         let reason = Reason::FilesChanged { files };
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
-        self.dispatch(Event::LivenessFailed { attempt: self.attempt, reason }).await;
+        self.dispatch(Event::LivenessFailed {
+            attempt: self.attempt,
+            reason,
+        })
+        .await;
     }
 }

@@ -127,7 +127,12 @@ impl Worker {
     ) -> Self {
         let record = checkpoint.lock().clone();
         let end = |phase, status: &AllocStatus| status::final_state(phase, status.reason.clone());
-        let ended_state = record.as_ref().and_then(|record| Some((end(record.final_phase?, &record.status), spec.after_stop_spec()?)));
+        let ended_state = record.as_ref().and_then(|record| {
+            Some((
+                end(record.final_phase?, &record.status),
+                spec.after_stop_spec()?,
+            ))
+        });
         let (ended_state, spec) = match ended_state {
             Some((ended_state, after_stop)) => (Some(ended_state), after_stop),
             None => (None, spec),
@@ -135,18 +140,45 @@ impl Worker {
         let policy = Policy::from_spec(&spec);
         let (machine, status, attempt, skipped) = match record {
             // A terminal allocation stays terminal and is reported unchanged.
-            Some(AllocRecord { attempt, consecutive_restarts: streak, skipped, final_phase: _, status }) if status.phase.is_terminal() => {
-                (Machine::ended(policy, end(status.phase, &status), streak), status, attempt, skipped)
-            }
-            Some(AllocRecord { attempt, consecutive_restarts: streak, skipped, final_phase: _, status }) => {
+            Some(AllocRecord {
+                attempt,
+                consecutive_restarts: streak,
+                skipped,
+                final_phase: _,
+                status,
+            }) if status.phase.is_terminal() => (
+                Machine::ended(policy, end(status.phase, &status), streak),
+                status,
+                attempt,
+                skipped,
+            ),
+            Some(AllocRecord {
+                attempt,
+                consecutive_restarts: streak,
+                skipped,
+                final_phase: _,
+                status,
+            }) => {
                 // A pending restart is counted again when its cause is re-read, so undo the first count.
-                let streak = if status.phase == Phase::Backoff { streak.saturating_sub(1) } else { streak };
+                let streak = if status.phase == Phase::Backoff {
+                    streak.saturating_sub(1)
+                } else {
+                    streak
+                };
                 (Machine::new(policy, streak), status, attempt, skipped)
             }
-            None => (Machine::new(policy, 0), AllocStatus::unknown(alloc.id), 0, 0),
+            None => (
+                Machine::new(policy, 0),
+                AllocStatus::unknown(alloc.id),
+                0,
+                0,
+            ),
         };
         let files = FileState::new(ctx.files.changes());
-        let lease = spec.placement.exclusive.then(|| LeaseState::new(&ctx.leases));
+        let lease = spec
+            .placement
+            .exclusive
+            .then(|| LeaseState::new(&ctx.leases));
         Worker {
             ctx,
             driver,
@@ -217,14 +249,29 @@ impl Worker {
         let run = self.run.clone();
         let running = matches!(self.machine.state(), State::Running { .. });
         let fetching = self.is_fetching();
-        let mut lease = self.lease.as_mut().map(|lease| &mut lease.renewals).filter(|_| run.is_some());
+        let mut lease = self
+            .lease
+            .as_mut()
+            .map(|lease| &mut lease.renewals)
+            .filter(|_| run.is_some());
         let (mut readiness, mut liveness) = match &mut self.health.probes {
-            Some(Probes { readiness, liveness, .. }) => (readiness.as_mut(), liveness.as_mut()),
+            Some(Probes {
+                readiness,
+                liveness,
+                ..
+            }) => (readiness.as_mut(), liveness.as_mut()),
             None => (None, None),
         };
         let clock = &self.ctx.runtime.env.clock;
-        let until_deadline = self.machine.deadline().map(|at| at.saturating_sub(clock.monotonic()));
-        let until_restart = self.files.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
+        let until_deadline = self
+            .machine
+            .deadline()
+            .map(|at| at.saturating_sub(clock.monotonic()));
+        let until_restart = self
+            .files
+            .pending_restart
+            .as_ref()
+            .map(|(at, _)| at.saturating_sub(clock.monotonic()));
         let references_services = !self.spec.referenced_services().is_empty();
         let until_poll = self.polling.next_at.saturating_sub(clock.monotonic());
         let may_stop = !stop_seen && self.final_state.is_none();
@@ -251,14 +298,22 @@ impl Worker {
     /// Recovers the run left by a previous agent, or starts a new one.
     async fn recover_or_start(&mut self) {
         let was_ready = self.status.phase == Phase::Running && self.status.ready;
-        let resumes = self.status.phase == Phase::Pending && self.status.reason == Some(Reason::StopRequested) && !self.stop.is_cancelled();
-        let found = self.driver.recover(self.alloc.id).await.filter(|found| match found {
-            // Ignore the ended run if the `after_stop` hook never started, or was interrupted by a host restart.
-            RecoveredRun::Ended { attempt, ended, .. } if self.final_state.is_some() => *attempt == self.attempt && ended.exit().is_some(),
-            // A run that was stopped for a shutdown has not failed; see `shutdown_record`.
-            RecoveredRun::Ended { attempt, .. } if resumes => *attempt > self.attempt,
-            _ => true,
-        });
+        let resumes = self.status.phase == Phase::Pending
+            && self.status.reason == Some(Reason::StopRequested)
+            && !self.stop.is_cancelled();
+        let found = self
+            .driver
+            .recover(self.alloc.id)
+            .await
+            .filter(|found| match found {
+                // Ignore the ended run if the `after_stop` hook never started, or was interrupted by a host restart.
+                RecoveredRun::Ended { attempt, ended, .. } if self.final_state.is_some() => {
+                    *attempt == self.attempt && ended.exit().is_some()
+                }
+                // A run that was stopped for a shutdown has not failed; see `shutdown_record`.
+                RecoveredRun::Ended { attempt, .. } if resumes => *attempt > self.attempt,
+                _ => true,
+            });
         let may_stop = self.stop.is_cancelled() && self.final_state.is_none();
         match found {
             Some(RecoveredRun::Alive(run)) => {
@@ -272,7 +327,11 @@ impl Worker {
                 self.apply_limits().await;
                 self.refresh_files().await;
             }
-            Some(RecoveredRun::Ended { attempt, newest, ended }) => {
+            Some(RecoveredRun::Ended {
+                attempt,
+                newest,
+                ended,
+            }) => {
                 self.attempt = newest;
                 self.skipped += newest.saturating_sub(attempt);
                 self.has_run = true;
@@ -291,12 +350,25 @@ impl Worker {
                 && self.final_state.is_none()
                 && matches!(self.status.phase, Phase::Running | Phase::Stopping) =>
             {
-                let reason = Reason::ExitUnknown { what: "no trace of the run was found".to_owned() };
-                self.dispatch(Event::Ended { attempt: self.attempt, reason, jitter: 0.0 }).await;
+                let reason = Reason::ExitUnknown {
+                    what: "no trace of the run was found".to_owned(),
+                };
+                self.dispatch(Event::Ended {
+                    attempt: self.attempt,
+                    reason,
+                    jitter: 0.0,
+                })
+                .await;
             }
             None => {
-                let existing_attempts = logs::segments::attempts(&self.alloc_dir()).unwrap_or_default();
-                let attempt = existing_attempts.last().copied().unwrap_or(0).max(self.attempt) + 1;
+                let existing_attempts =
+                    logs::segments::attempts(&self.alloc_dir()).unwrap_or_default();
+                let attempt = existing_attempts
+                    .last()
+                    .copied()
+                    .unwrap_or(0)
+                    .max(self.attempt)
+                    + 1;
                 // A failed start counts as a restart. An interrupted start is repeated without being counted.
                 let restarts = match self.status.phase {
                     Phase::Backoff => self.status.restarts + 1,
@@ -330,18 +402,36 @@ impl Worker {
     }
 
     fn is_fetching(&self) -> bool {
-        self.ctx.artifacts.as_ref().is_some_and(|artifacts| self.spec.artifacts().any(|digest| artifacts.is_fetching(digest)))
-            || self.driver.is_fetching_toolchain(&self.spec)
+        self.ctx.artifacts.as_ref().is_some_and(|artifacts| {
+            self.spec
+                .artifacts()
+                .any(|digest| artifacts.is_fetching(digest))
+        }) || self.driver.is_fetching_toolchain(&self.spec)
     }
 
     /// Returns the progress of the artifact or toolchain download, or the artifact's download error.
     fn fetch_status(&self, phase: Phase) -> Option<Reason> {
-        let artifacts = self.ctx.artifacts.as_ref().filter(|_| phase == Phase::Starting)?;
-        if let Some(why) = self.spec.artifacts().find_map(|digest| artifacts.fetch_error(digest)) {
+        let artifacts = self
+            .ctx
+            .artifacts
+            .as_ref()
+            .filter(|_| phase == Phase::Starting)?;
+        if let Some(why) = self
+            .spec
+            .artifacts()
+            .find_map(|digest| artifacts.fetch_error(digest))
+        {
             return Some(StartError::step("fetch the artifact", why).reason);
         }
-        let progress = self.spec.artifacts().find_map(|digest| artifacts.progress(digest));
-        let (done, total) = progress.or_else(|| self.driver.is_fetching_toolchain(&self.spec).then(Default::default))?;
+        let progress = self
+            .spec
+            .artifacts()
+            .find_map(|digest| artifacts.progress(digest));
+        let (done, total) = progress.or_else(|| {
+            self.driver
+                .is_fetching_toolchain(&self.spec)
+                .then(Default::default)
+        })?;
         Some(Reason::Fetching { done, total })
     }
 
@@ -353,7 +443,9 @@ impl Worker {
     /// Returns the record of a replica that was stopped for a shutdown, which the next agent starts without counting a
     /// restart. A job has none: the next agent reports its exit, and the control plane decides whether to run it again.
     fn shutdown_record(&self) -> Option<AllocRecord> {
-        let was_stopped = self.is_leaving() && self.final_state.is_none() && matches!(self.machine.state(), State::Stopped { .. });
+        let was_stopped = self.is_leaving()
+            && self.final_state.is_none()
+            && matches!(self.machine.state(), State::Stopped { .. });
         (was_stopped && self.spec.kind != Kind::Job).then(|| AllocRecord {
             attempt: self.attempt,
             consecutive_restarts: 0,
@@ -371,18 +463,47 @@ impl Worker {
     fn publish(&mut self) {
         if self.is_leaving() && self.machine.is_final() && self.final_state.is_none() {
             // The next agent finds the ended run and starts it again.
-            return self.ctx.ledger.record(self.alloc.id, self.shutdown_record());
+            return self
+                .ctx
+                .ledger
+                .record(self.alloc.id, self.shutdown_record());
         }
-        let degraded_reason = || self.resize_error.clone().or_else(|| self.files.render_error.clone()).or_else(|| self.scrape_failure());
+        let degraded_reason = || {
+            self.resize_error
+                .clone()
+                .or_else(|| self.files.render_error.clone())
+                .or_else(|| self.scrape_failure())
+        };
         let state = self.final_state.as_ref().unwrap_or(self.machine.state());
-        let is_stopping = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
-        let (phase, reason) = match status::describe(state, self.health.running_reason.clone().or_else(degraded_reason)) {
-            (_, Some(last)) if self.final_state.is_some() && !self.machine.is_final() => {
-                (Phase::Stopping, Some(Reason::AfterStopRunning { last: Box::new(last) }))
-            }
+        let is_stopping = matches!(
+            state,
+            State::Ending {
+                goal: Goal::Stop,
+                ..
+            } | State::Stopped { .. }
+        );
+        let (phase, reason) = match status::describe(
+            state,
+            self.health.running_reason.clone().or_else(degraded_reason),
+        ) {
+            (_, Some(last)) if self.final_state.is_some() && !self.machine.is_final() => (
+                Phase::Stopping,
+                Some(Reason::AfterStopRunning {
+                    last: Box::new(last),
+                }),
+            ),
             // While starting, keep the previous failure reason, which is more informative than "starting".
-            (Phase::Starting, reason) if matches!(self.status.phase, Phase::Backoff | Phase::Starting) => {
-                (Phase::Starting, self.status.reason.take().filter(|last| !last.is_benign()).or(reason))
+            (Phase::Starting, reason)
+                if matches!(self.status.phase, Phase::Backoff | Phase::Starting) =>
+            {
+                (
+                    Phase::Starting,
+                    self.status
+                        .reason
+                        .take()
+                        .filter(|last| !last.is_benign())
+                        .or(reason),
+                )
             }
             other_status => other_status,
         };
@@ -406,7 +527,11 @@ impl Worker {
     }
 
     fn record(&self) -> AllocRecord {
-        let final_phase = self.final_state.as_ref().filter(|_| !self.machine.is_final()).map(|end| status::describe(end, None).0);
+        let final_phase = self
+            .final_state
+            .as_ref()
+            .filter(|_| !self.machine.is_final())
+            .map(|end| status::describe(end, None).0);
         let record = AllocRecord {
             attempt: self.attempt,
             consecutive_restarts: self.machine.restart_streak(),

@@ -58,7 +58,8 @@ impl PollState {
 impl Worker {
     /// Checks for dropped log lines and driver-reported problems, and retries pending limit changes.
     pub(super) async fn poll_run(&mut self) {
-        self.polling.schedule(self.ctx.runtime.env.clock.monotonic());
+        self.polling
+            .schedule(self.ctx.runtime.env.clock.monotonic());
         if self.resize_error.is_some() {
             self.apply_limits().await;
         }
@@ -83,9 +84,15 @@ impl Worker {
         // These checks share a blocking task, to wake only one thread.
         let inspect = move || {
             let kills = oom_file.and_then(|file| child_oom_kills(&*polled, &file));
-            (kills, checks_limits && is_outside_cgroup(&*polled), checks_log_loss.then(|| polled.dropped_lines()))
+            (
+                kills,
+                checks_limits && is_outside_cgroup(&*polled),
+                checks_log_loss.then(|| polled.dropped_lines()),
+            )
         };
-        let Some((kills, has_left_cgroup, dropped_lines)) = run_blocking(inspect).await else { return };
+        let Some((kills, has_left_cgroup, dropped_lines)) = run_blocking(inspect).await else {
+            return;
+        };
         if kills.is_some() && self.final_state.is_none() {
             self.status.child_oom_kills = kills;
         }
@@ -94,21 +101,39 @@ impl Worker {
         }
         if has_left_cgroup {
             let why = "the process was moved out of its cgroup".to_owned();
-            let reason = Reason::LimitNotEnforceable { what: "resource limits".to_owned(), why };
+            let reason = Reason::LimitNotEnforceable {
+                what: "resource limits".to_owned(),
+                why,
+            };
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
-            return self.dispatch(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
+            return self
+                .dispatch(Event::LivenessFailed {
+                    attempt: run.attempt(),
+                    reason,
+                })
+                .await;
         }
         if checks_limits
             && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
-            && self.driver.has_drifted(self.alloc.id, run.attempt(), limits).await
+            && self
+                .driver
+                .has_drifted(self.alloc.id, run.attempt(), limits)
+                .await
         {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, "resource limits were changed externally; reapplying them");
-            self.resize_error = self.driver.resize(self.alloc.id, run.attempt(), limits).await.err();
+            self.resize_error = self
+                .driver
+                .resize(self.alloc.id, run.attempt(), limits)
+                .await
+                .err();
         }
-        if self.spec.placement.disk.0 > 0 && self.polling.count.is_multiple_of(POLLS_PER_DISK_CHECK) {
+        if self.spec.placement.disk.0 > 0 && self.polling.count.is_multiple_of(POLLS_PER_DISK_CHECK)
+        {
             self.check_disk_usage(run).await;
         }
-        if !self.spec.placement.volumes.is_empty() && self.ctx.runtime.env.clock.monotonic() >= self.polling.next_volume_check_at {
+        if !self.spec.placement.volumes.is_empty()
+            && self.ctx.runtime.env.clock.monotonic() >= self.polling.next_volume_check_at
+        {
             self.check_volume_usage().await;
         }
         if let Some(dropped_lines) = dropped_lines {
@@ -121,9 +146,14 @@ impl Worker {
         if dropped_lines > self.polling.dropped_lines {
             self.polling.dropped_lines = dropped_lines;
             self.polling.checks_without_drops = 0;
-            if self.health.running_reason.is_none() || matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. })) {
+            if self.health.running_reason.is_none()
+                || matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. }))
+            {
                 let path = self.ctx.allocs_dir.display().to_string();
-                self.health.running_reason = Some(Reason::LogDiskFull { path, dropped_lines });
+                self.health.running_reason = Some(Reason::LogDiskFull {
+                    path,
+                    dropped_lines,
+                });
             }
         } else if matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. })) {
             self.polling.checks_without_drops += 1;
@@ -136,10 +166,15 @@ impl Worker {
     /// Updates the listening ports of an allocation that is not ready. A probe reports the same failure only once, but
     /// the program may start listening later.
     async fn check_listening_ports(&mut self, run: Arc<dyn Run>) {
-        if !matches!(self.health.running_reason, Some(Reason::NotReady { port: Some(_), .. })) {
+        if !matches!(
+            self.health.running_reason,
+            Some(Reason::NotReady { port: Some(_), .. })
+        ) {
             return;
         }
-        let Some(found) = run_blocking(move || ports::listening(&run.pids())).await else { return };
+        let Some(found) = run_blocking(move || ports::listening(&run.pids())).await else {
+            return;
+        };
         if let Some(Reason::NotReady { listening, .. }) = &mut self.health.running_reason
             && *listening != found
         {
@@ -156,7 +191,9 @@ impl Worker {
         // Use half of the attempt's log budget. The runner's own segments take the other half.
         let budget = Bytes(logs::retention::attempt_budget(logs.size).0 / 2);
         let age = logs.age.map(Span::as_duration);
-        if let Some(Err(error)) = run_blocking(move || logs::compress::compact(&run_dir, budget, age)).await {
+        if let Some(Err(error)) =
+            run_blocking(move || logs::compress::compact(&run_dir, budget, age)).await
+        {
             tracing::warn!(%alloc, %error, "failed to compress logs");
         }
     }
@@ -166,12 +203,18 @@ impl Worker {
     async fn check_disk_usage(&mut self, run: Arc<dyn Run>) {
         let limit = self.spec.placement.disk;
         let attempt = run.attempt();
-        let Some(used) = run_blocking(move || run.disk_used()).await.flatten() else { return };
+        let Some(used) = run_blocking(move || run.disk_used()).await.flatten() else {
+            return;
+        };
         let reason = Reason::DiskNearlyFull { used, limit };
-        let reported = matches!(self.health.running_reason, Some(Reason::DiskNearlyFull { .. }));
+        let reported = matches!(
+            self.health.running_reason,
+            Some(Reason::DiskNearlyFull { .. })
+        );
         if used > limit {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
-            self.dispatch(Event::LivenessFailed { attempt, reason }).await;
+            self.dispatch(Event::LivenessFailed { attempt, reason })
+                .await;
         } else if used.0 / 9 >= limit.0 / 10 {
             if self.health.running_reason.is_none() || reported {
                 self.health.running_reason = Some(reason);
@@ -187,14 +230,27 @@ impl Worker {
         let alloc = Arc::clone(&self.alloc);
         let spec = Arc::clone(&self.spec);
         let started_at = self.ctx.runtime.env.clock.monotonic();
-        let Some((usage, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
+        let Some((usage, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await
+        else {
+            return;
+        };
         let now = self.ctx.runtime.env.clock.monotonic();
-        self.polling.next_volume_check_at = now + volume_check_interval(self.polling.count, now.saturating_sub(started_at));
+        self.polling.next_volume_check_at =
+            now + volume_check_interval(self.polling.count, now.saturating_sub(started_at));
         self.status.volumes = usage;
         let reported = matches!(self.health.running_reason, Some(Reason::VolumeFull { .. }));
         if self.health.running_reason.is_none() || reported {
-            self.health.running_reason = full
-                .and_then(|VolumeUsage { name, used, size, .. }| Some(Reason::VolumeFull { volume: name.to_string(), used, size: size? }));
+            self.health.running_reason = full.and_then(
+                |VolumeUsage {
+                     name, used, size, ..
+                 }| {
+                    Some(Reason::VolumeFull {
+                        volume: name.to_string(),
+                        used,
+                        size: size?,
+                    })
+                },
+            );
         }
     }
 }
@@ -202,7 +258,9 @@ impl Worker {
 /// Returns the time until the next volume measurement. It is shorter for a new allocation, because many programs write
 /// most of their data while they start.
 fn volume_check_interval(polls: u32, last_duration: Duration) -> Duration {
-    (POLL_INTERVAL * (polls / 2)).min(VOLUME_CHECK_INTERVAL).max(last_duration * VOLUME_CHECK_BACKOFF_FACTOR)
+    (POLL_INTERVAL * (polls / 2))
+        .min(VOLUME_CHECK_INTERVAL)
+        .max(last_duration * VOLUME_CHECK_BACKOFF_FACTOR)
 }
 
 /// Whether the process is alive but outside its cgroup, which may even have been removed. Blocks briefly.
@@ -233,13 +291,21 @@ mod tests {
             state.schedule(Duration::from_millis(millis));
             state.next_at.as_millis()
         };
-        assert_eq!([7_000, 7_003, 7_999, 12_003].map(next_poll), [12_000, 12_000, 12_000, 17_000]);
+        assert_eq!(
+            [7_000, 7_003, 7_999, 12_003].map(next_poll),
+            [12_000, 12_000, 12_000, 17_000]
+        );
     }
 
     #[test]
     fn volumes_are_measured_more_often_after_the_start_unless_that_is_slow() {
-        let seconds = |polls: u32, millis: u64| volume_check_interval(polls, Duration::from_millis(millis)).as_secs();
-        assert_eq!([1, 2, 4, 24, u32::MAX].map(|polls| seconds(polls, 1)), [0, 5, 10, 60, 60]);
+        let seconds = |polls: u32, millis: u64| {
+            volume_check_interval(polls, Duration::from_millis(millis)).as_secs()
+        };
+        assert_eq!(
+            [1, 2, 4, 24, u32::MAX].map(|polls| seconds(polls, 1)),
+            [0, 5, 10, 60, 60]
+        );
         assert_eq!([1, 24].map(|polls| seconds(polls, 2000)), [200, 200]);
     }
 }

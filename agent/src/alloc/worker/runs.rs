@@ -37,7 +37,9 @@ impl Worker {
                 });
             }
             Action::Stop { attempt } => {
-                let Some(run) = self.run.clone().filter(|r| r.attempt() == attempt) else { return };
+                let Some(run) = self.run.clone().filter(|r| r.attempt() == attempt) else {
+                    return;
+                };
                 self.health.probes = None;
                 self.stop_run(run).await;
             }
@@ -54,8 +56,14 @@ impl Worker {
                     self.driver.reap(self.alloc.id, attempt).await;
                     self.ctx.networks.detach(self.alloc.id).await;
                     self.remove_files(attempt);
-                    let reason = Reason::ExitUnknown { what: "the start was aborted".to_owned() };
-                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.runtime.env.random_fraction() });
+                    let reason = Reason::ExitUnknown {
+                        what: "the start was aborted".to_owned(),
+                    };
+                    events.push_back(Event::Ended {
+                        attempt,
+                        reason,
+                        jitter: self.ctx.runtime.env.random_fraction(),
+                    });
                 }
             },
         }
@@ -66,10 +74,25 @@ impl Worker {
         let alloc = self.alloc.id;
         let signal = signal_number(&self.spec.stop.signal);
         let grace = self.spec.stop.grace;
-        let is_final_stop = matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. }) && !self.is_leaving();
+        let is_final_stop = matches!(
+            self.machine.state(),
+            State::Ending {
+                goal: Goal::Stop,
+                ..
+            }
+        ) && !self.is_leaving();
         let drain_limit = Span(grace.0 / 2);
-        let drain = self.ctx.networks.drain(alloc, drain_limit).filter(|_| is_final_stop);
-        let hook = self.spec.runtime.before_stop.as_ref().map(|command| command.argv());
+        let drain = self
+            .ctx
+            .networks
+            .drain(alloc, drain_limit)
+            .filter(|_| is_final_stop);
+        let hook = self
+            .spec
+            .runtime
+            .before_stop
+            .as_ref()
+            .map(|command| command.argv());
         if drain.is_some() {
             self.machine.extend_stop_deadline(drain_limit.as_duration());
         } else if hook.is_none() {
@@ -87,10 +110,17 @@ impl Worker {
                 let began = clock.monotonic();
                 match exec_captured(&*run, argv, grace.as_duration()).await {
                     Ok(ExecOutput { code: 0, .. }) => {}
-                    Ok(ExecOutput { code, .. }) => tracing::warn!(%alloc, code, "the `before_stop` command failed"),
-                    Err(why) => tracing::warn!(%alloc, why, "the `before_stop` command did not complete"),
+                    Ok(ExecOutput { code, .. }) => {
+                        tracing::warn!(%alloc, code, "the `before_stop` command failed")
+                    }
+                    Err(why) => {
+                        tracing::warn!(%alloc, why, "the `before_stop` command did not complete")
+                    }
                 }
-                grace.as_duration().saturating_sub(clock.monotonic().saturating_sub(began)).into()
+                grace
+                    .as_duration()
+                    .saturating_sub(clock.monotonic().saturating_sub(began))
+                    .into()
             };
             // If the agent detaches first, the next agent repeats the stop.
             if let Some(grace_left) = detach.run_until_cancelled(prepare).await {
@@ -104,21 +134,41 @@ impl Worker {
     fn start(&self, attempt: u32) -> StartFuture {
         let alloc = Arc::clone(&self.alloc);
         let spec = Arc::clone(&self.spec);
-        let request =
-            StartRequest { alloc, spec, attempt, files: None, lease: None, cancel: self.cancel_start.clone(), network: Default::default() };
+        let request = StartRequest {
+            alloc,
+            spec,
+            attempt,
+            files: None,
+            lease: None,
+            cancel: self.cancel_start.clone(),
+            network: Default::default(),
+        };
         let driver = Arc::clone(&self.driver);
         let networks = self.ctx.networks.clone();
-        if self.lease.is_none() && !config_files::has_any(&self.spec) && !self.spec.has_env_references() {
+        if self.lease.is_none()
+            && !config_files::has_any(&self.spec)
+            && !self.spec.has_env_references()
+        {
             return Box::pin(async move { networks.start(&*driver, request).await });
         }
         let files = Arc::clone(&self.ctx.files);
         let clock = Arc::clone(&self.ctx.runtime.env.clock);
-        let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
+        let stop = if self.final_state.is_none() {
+            self.stop.clone()
+        } else {
+            CancellationToken::new()
+        };
         let renewals = self.lease.as_ref().map(|lease| lease.renewals.clone());
         Box::pin(async move {
             let prerequisites = async {
-                let spec = networks.resolve_env_for_start(&request.alloc.key, &request.spec).await.map_err(StartError::retryable)?;
-                let rendered = files.render_for_start(&request.alloc, &spec, attempt, &*clock).await.map_err(StartError::retryable)?;
+                let spec = networks
+                    .resolve_env_for_start(&request.alloc.key, &request.spec)
+                    .await
+                    .map_err(StartError::retryable)?;
+                let rendered = files
+                    .render_for_start(&request.alloc, &spec, attempt, &*clock)
+                    .await
+                    .map_err(StartError::retryable)?;
                 let lease = match renewals {
                     Some(renewals) => {
                         Leases::wait_until_startable(renewals.clone(), &*clock).await?;
@@ -133,7 +183,17 @@ impl Worker {
                 () = stop.cancelled() => Err(StartError::retryable(Reason::StopRequested)),
                 prerequisites = prerequisites => prerequisites,
             }?;
-            networks.start(&*driver, StartRequest { spec, files, lease, ..request }).await
+            networks
+                .start(
+                    &*driver,
+                    StartRequest {
+                        spec,
+                        files,
+                        lease,
+                        ..request
+                    },
+                )
+                .await
         })
     }
 
@@ -158,7 +218,13 @@ impl Worker {
                     self.health.failed_since_ready = true;
                     self.status.last_lines = self.last_lines(attempt).await;
                 }
-                self.dispatch(Event::StartFailed { attempt, reason, elsewhere, jitter }).await;
+                self.dispatch(Event::StartFailed {
+                    attempt,
+                    reason,
+                    elsewhere,
+                    jitter,
+                })
+                .await;
             }
         }
     }
@@ -175,20 +241,28 @@ impl Worker {
         self.status.pid = replica_run.map(|run| run.pid());
         self.status.started_at = replica_run.map(|run| run.started_at());
         self.status.unenforced = run.unenforced();
-        self.status.unenforced.extend(self.ctx.networks.unenforced(self.alloc.id, &self.spec));
+        self.status
+            .unenforced
+            .extend(self.ctx.networks.unenforced(self.alloc.id, &self.spec));
         self.polling.dropped_lines = 0;
         let ready = ready || self.spec.health.readiness.is_none();
         self.health.running_reason = (!ready).then_some(Reason::Starting);
         self.set_ready(ready);
-        self.polling.schedule(self.ctx.runtime.env.clock.monotonic());
+        self.polling
+            .schedule(self.ctx.runtime.env.clock.monotonic());
         self.health.probes = Some(self.start_probes(&run, ready));
         let group_files = run.group_files();
         self.polling.oom_file = group_files.as_ref().and_then(|files| files.oom.clone());
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, group_files) {
             metrics.watch(self.alloc.id, files);
         }
-        self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
-        self.follow_guard = self.ctx.backups.follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
+        self.ctx
+            .run_registry
+            .insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
+        self.follow_guard = self
+            .ctx
+            .backups
+            .follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
         self.run = Some(run);
         self.update_scraper();
     }
@@ -212,9 +286,20 @@ impl Worker {
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, reason = %ended.reason, "ended");
         self.ctx.networks.detach(self.alloc.id).await;
         self.record_exit(attempt, &ended).await;
-        self.health.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
+        self.health.failed_since_ready |= !matches!(
+            self.machine.state(),
+            State::Ending {
+                goal: Goal::Stop,
+                ..
+            }
+        );
         let jitter = self.ctx.runtime.env.random_fraction();
-        self.dispatch(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
+        self.dispatch(Event::Ended {
+            attempt: newest,
+            reason: ended.reason,
+            jitter,
+        })
+        .await;
         failpoint::hit("agent.stopped");
         self.clean_up(attempt);
     }
@@ -230,7 +315,8 @@ impl Worker {
     }
 
     pub(super) fn clean_up(&mut self, attempt: u32) {
-        self.cleaning.push(self.driver.clean_up(self.alloc.id, attempt));
+        self.cleaning
+            .push(self.driver.clean_up(self.alloc.id, attempt));
         self.remove_files(attempt);
     }
 
@@ -238,14 +324,20 @@ impl Worker {
         if config_files::has_any(&self.spec) {
             let files = Arc::clone(&self.ctx.files);
             let alloc = self.alloc.id;
-            self.cleaning
-                .push(Box::pin(async move { run_blocking(move || files.root().remove(alloc, attempt)).await.unwrap_or_default() }));
+            self.cleaning.push(Box::pin(async move {
+                run_blocking(move || files.root().remove(alloc, attempt))
+                    .await
+                    .unwrap_or_default()
+            }));
         }
     }
 
     /// Reads the last log lines of an attempt. The future does not borrow `self`, because the worker is `Send` but not
     /// `Sync`.
-    pub(super) fn last_lines(&self, attempt: u32) -> impl Future<Output = Vec<String>> + Send + use<> {
+    pub(super) fn last_lines(
+        &self,
+        attempt: u32,
+    ) -> impl Future<Output = Vec<String>> + Send + use<> {
         let dir = self.alloc_dir();
         let alloc = self.alloc.id;
         async move {

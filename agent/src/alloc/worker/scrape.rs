@@ -10,7 +10,9 @@ impl Worker {
     /// Starts, replaces or stops the run's scraper.
     pub(super) fn update_scraper(&mut self) {
         let target = self.scrape_target();
-        let Some(probes) = &mut self.health.probes else { return };
+        let Some(probes) = &mut self.health.probes else {
+            return;
+        };
         if probes.scraper.as_ref().map(Scraper::target) != target.as_ref() {
             probes.scraper = target.map(|target| self.ctx.scrapes.start(target, &self.ctx.runtime));
         }
@@ -20,7 +22,12 @@ impl Worker {
         let metrics = self.spec.monitoring.metrics.as_ref()?;
         let run = self.run.as_ref().filter(|_| self.final_state.is_none())?;
         let mut ports = ports::run_ports(&self.alloc, &self.spec).into_iter();
-        let port = ports.find(|port| metrics.port.as_ref().is_none_or(|name| name == port.name.as_str()))?;
+        let port = ports.find(|port| {
+            metrics
+                .port
+                .as_ref()
+                .is_none_or(|name| name == port.name.as_str())
+        })?;
         let is_private = self.ctx.networks.is_private(self.alloc.id);
         let endpoint = Endpoint {
             port: port.host.filter(|_| !is_private).unwrap_or(port.inner),
@@ -29,7 +36,13 @@ impl Worker {
             interval: metrics.interval,
             max_series: metrics.max_series,
         };
-        Some(Target { alloc: self.alloc.id, key: self.alloc.key.clone(), index: self.alloc.index, started_at: run.started_at(), endpoint })
+        Some(Target {
+            alloc: self.alloc.id,
+            key: self.alloc.key.clone(),
+            index: self.alloc.index,
+            started_at: run.started_at(),
+            endpoint,
+        })
     }
 
     pub(super) fn scraper(&self) -> Option<&Scraper> {
@@ -38,6 +51,9 @@ impl Worker {
 
     /// Returns why the scrapes of a ready replica fail.
     pub(super) fn scrape_failure(&self) -> Option<Reason> {
-        self.scraper().filter(|_| self.status.ready)?.error().map(|why| Reason::ScrapeFailed { why })
+        self.scraper()
+            .filter(|_| self.status.ready)?
+            .error()
+            .map(|why| Reason::ScrapeFailed { why })
     }
 }

@@ -6,10 +6,13 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 /// A parser directive, such as `# syntax=docker/dockerfile:1`.
-static DIRECTIVE: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"(?i)^#\s*(syntax|escape|check)\s*=\s*(\S.*)$").expect("the built-in regex is valid"));
+static DIRECTIVE: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?i)^#\s*(syntax|escape|check)\s*=\s*(\S.*)$")
+        .expect("the built-in regex is valid")
+});
 /// The word that opens a heredoc, such as `<<EOF` or `3<<-"EOF"`.
-static HEREDOC: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^\d*<<(-?)([^<]*)$").expect("the built-in regex is valid"));
+static HEREDOC: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"^\d*<<(-?)([^<]*)$").expect("the built-in regex is valid"));
 
 /// One instruction, with its continuation lines joined.
 pub struct Instruction {
@@ -26,12 +29,23 @@ pub struct Instruction {
 
 /// Returns the name, in lower case, and the value of the directive on each of the first lines.
 pub fn directives(lines: &[String]) -> Vec<(String, String)> {
-    let found = lines.iter().map_while(|line| DIRECTIVE.captures(line.trim()));
-    found.map(|parts| (parts[1].to_ascii_lowercase(), parts[2].to_owned())).collect()
+    let found = lines
+        .iter()
+        .map_while(|line| DIRECTIVE.captures(line.trim()));
+    found
+        .map(|parts| (parts[1].to_ascii_lowercase(), parts[2].to_owned()))
+        .collect()
 }
 
 pub fn instructions(lines: &[String]) -> Vec<Instruction> {
-    let escape = if directives(lines).iter().any(|(name, value)| name == "escape" && value == "`") { '`' } else { '\\' };
+    let escape = if directives(lines)
+        .iter()
+        .any(|(name, value)| name == "escape" && value == "`")
+    {
+        '`'
+    } else {
+        '\\'
+    };
     let mut found = Vec::new();
     let mut next = 0;
     while next < lines.len() {
@@ -50,7 +64,9 @@ pub fn instructions(lines: &[String]) -> Vec<Instruction> {
             }
         }
         let mut words = split_words(&text, escape).into_iter().peekable();
-        let (Some(first), Some(name)) = (first, words.next()) else { continue };
+        let (Some(first), Some(name)) = (first, words.next()) else {
+            continue;
+        };
         let flags = std::iter::from_fn(|| words.next_if(|word| word.starts_with("--"))).collect();
         let name = name.to_ascii_uppercase();
         let words = words.collect::<Vec<_>>();
@@ -58,7 +74,13 @@ pub fn instructions(lines: &[String]) -> Vec<Instruction> {
         if matches!(name.as_str(), "RUN" | "COPY" | "ADD" | "ONBUILD") {
             next += heredoc_length(&words, &lines[end..]);
         }
-        found.push(Instruction { lines: first..end, name, flags, words, has_heredoc: next > end });
+        found.push(Instruction {
+            lines: first..end,
+            name,
+            flags,
+            words,
+            has_heredoc: next > end,
+        });
     }
     found
 }
@@ -68,14 +90,29 @@ pub fn instructions(lines: &[String]) -> Vec<Instruction> {
 fn heredoc_length(words: &[String], following: &[String]) -> usize {
     let mut length = 0;
     for (index, word) in words.iter().enumerate() {
-        let Some(parts) = HEREDOC.captures(word) else { continue };
-        let quoted = if parts[2].is_empty() { words.get(index + 1).map_or("", String::as_str) } else { &parts[2] };
+        let Some(parts) = HEREDOC.captures(word) else {
+            continue;
+        };
+        let quoted = if parts[2].is_empty() {
+            words.get(index + 1).map_or("", String::as_str)
+        } else {
+            &parts[2]
+        };
         let terminator = quoted.replace(['"', '\'', '\\'], "");
         let is_terminator = |line: &String| {
             let line = line.trim_end_matches(['\r', '\n']);
-            !terminator.is_empty() && terminator == if parts[1].is_empty() { line } else { line.trim_start_matches('\t') }
+            !terminator.is_empty()
+                && terminator
+                    == if parts[1].is_empty() {
+                        line
+                    } else {
+                        line.trim_start_matches('\t')
+                    }
         };
-        length += following[length..].iter().position(is_terminator).map_or(0, |last| last + 1);
+        length += following[length..]
+            .iter()
+            .position(is_terminator)
+            .map_or(0, |last| last + 1);
     }
     length
 }
@@ -96,5 +133,8 @@ fn split_words(text: &str, escape: char) -> Vec<String> {
         }
         false
     };
-    text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    text.split(is_separator)
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned)
+        .collect()
 }

@@ -16,8 +16,9 @@ use crate::driver::container::repository_and_tag;
 pub type BuildArgs = BTreeMap<String, String>;
 
 /// `$NAME`, `${NAME}`, `${NAME:-otherwise}` and `${NAME:+instead}`.
-static VARIABLE: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"\$(?:(\w+)|\{(\w+)(?::([-+])([^{}]*))?\})").expect("the built-in regex is valid"));
+static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"\$(?:(\w+)|\{(\w+)(?::([-+])([^{}]*))?\})").expect("the built-in regex is valid")
+});
 
 /// An image that a Dockerfile refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,9 +43,13 @@ pub struct PreparedDockerfile {
 pub enum UnsupportedLine {
     #[error("line {line}: {feature} requires Docker Engine {BUILDKIT_VERSION_MIN} or later")]
     NeedsBuildKit { line: usize, feature: String },
-    #[error("line {line}: the frontend {image} is not supported; use docker/dockerfile or remove the `# syntax` line")]
+    #[error(
+        "line {line}: the frontend {image} is not supported; use docker/dockerfile or remove the `# syntax` line"
+    )]
     Frontend { line: usize, image: String },
-    #[error("line {line}: `--mount=type={kind}` is not supported, because builds have no access to secrets or SSH agents")]
+    #[error(
+        "line {line}: `--mount=type={kind}` is not supported, because builds have no access to secrets or SSH agents"
+    )]
     Mount { line: usize, kind: String },
 }
 
@@ -56,7 +61,11 @@ pub fn prepare(
     target: Option<&str>,
     platform: &str,
 ) -> Result<PreparedDockerfile, UnsupportedLine> {
-    let mut lines: Vec<String> = text.trim_start_matches('\u{feff}').split_inclusive('\n').map(str::to_owned).collect();
+    let mut lines: Vec<String> = text
+        .trim_start_matches('\u{feff}')
+        .split_inclusive('\n')
+        .map(str::to_owned)
+        .collect();
     use_built_in_frontend(&mut lines)?;
     let instructions = lexer::instructions(&lines);
     if builder == Builder::Classic
@@ -70,12 +79,18 @@ pub fn prepare(
 
     let mut bases = Vec::new();
     for index in built_stages(&stages, target, builder) {
-        if let Some(unsupported) = stages[index].instructions.iter().find_map(unsupported_mount) {
+        if let Some(unsupported) = stages[index]
+            .instructions
+            .iter()
+            .find_map(unsupported_mount)
+        {
             return Err(unsupported);
         }
         for (instruction, word, base) in &stages[index].images {
             if base.image != base.name
-                && let Some(line) = lines[instruction.lines.clone()].iter_mut().find(|line| line.contains(word.as_str()))
+                && let Some(line) = lines[instruction.lines.clone()]
+                    .iter_mut()
+                    .find(|line| line.contains(word.as_str()))
             {
                 *line = line.replacen(word.as_str(), &base.name, 1);
             }
@@ -86,23 +101,39 @@ pub fn prepare(
     }
     // The classic builder has no platform arguments, and would silently expand them to nothing.
     if let (Builder::Classic, Some(first)) = (builder, instructions.first()) {
-        for (name, value) in predefined.into_iter().filter(|(name, _)| text.contains(name.as_str())) {
+        for (name, value) in predefined
+            .into_iter()
+            .filter(|(name, _)| text.contains(name.as_str()))
+        {
             lines.insert(first.lines.start, format!("ARG {name}\n"));
             let value = variables.get(&name).cloned().unwrap_or(value);
             args.entry(name).or_insert(value);
         }
     }
-    Ok(PreparedDockerfile { text: lines.concat(), bases, args })
+    Ok(PreparedDockerfile {
+        text: lines.concat(),
+        bases,
+        args,
+    })
 }
 
 /// Removes a `# syntax` directive that names Docker's own frontend, which BuildKit would download.
 fn use_built_in_frontend(lines: &mut Vec<String>) -> Result<(), UnsupportedLine> {
     let directives = lexer::directives(lines);
-    let Some((index, (_, value))) = directives.iter().enumerate().find(|(_, (name, _))| name == "syntax") else { return Ok(()) };
+    let Some((index, (_, value))) = directives
+        .iter()
+        .enumerate()
+        .find(|(_, (name, _))| name == "syntax")
+    else {
+        return Ok(());
+    };
     let image = value.split_whitespace().next().unwrap_or_default();
     let repository = repository_and_tag(image.split('@').next().unwrap_or(image)).0;
     if !format!("/{}", repository.trim_end_matches("-upstream")).ends_with("/docker/dockerfile") {
-        return Err(UnsupportedLine::Frontend { line: index + 1, image: image.to_owned() });
+        return Err(UnsupportedLine::Frontend {
+            line: index + 1,
+            image: image.to_owned(),
+        });
     }
     // An empty comment preserves the line numbers. It goes last, because no directive is read after a comment.
     lines.remove(index);
@@ -112,26 +143,51 @@ fn use_built_in_frontend(lines: &mut Vec<String>) -> Result<(), UnsupportedLine>
 
 /// Returns the error for an instruction that the classic builder cannot build.
 fn buildkit_feature(instruction: &Instruction) -> Option<UnsupportedLine> {
-    let Instruction { lines, name, flags, has_heredoc, .. } = instruction;
+    let Instruction {
+        lines,
+        name,
+        flags,
+        has_heredoc,
+        ..
+    } = instruction;
     let classic_flags: &[&str] = match name.as_str() {
         "COPY" => &["--from", "--chown"],
         "ADD" => &["--chown"],
         "RUN" | "ONBUILD" => &[],
         _ => return None,
     };
-    let flag = flags.iter().filter_map(|flag| flag.split('=').next()).find(|flag| !classic_flags.contains(flag));
-    let feature = flag.map(|flag| format!("`{name} {flag}`")).or_else(|| has_heredoc.then(|| "a heredoc".to_owned()))?;
-    Some(UnsupportedLine::NeedsBuildKit { line: lines.start + 1, feature })
+    let flag = flags
+        .iter()
+        .filter_map(|flag| flag.split('=').next())
+        .find(|flag| !classic_flags.contains(flag));
+    let feature = flag
+        .map(|flag| format!("`{name} {flag}`"))
+        .or_else(|| has_heredoc.then(|| "a heredoc".to_owned()))?;
+    Some(UnsupportedLine::NeedsBuildKit {
+        line: lines.start + 1,
+        feature,
+    })
 }
 
 fn unsupported_mount(instruction: &Instruction) -> Option<UnsupportedLine> {
-    let kind = mount_options(instruction, "type=").find(|kind| matches!(*kind, "secret" | "ssh"))?;
-    Some(UnsupportedLine::Mount { line: instruction.lines.start + 1, kind: kind.to_owned() })
+    let kind =
+        mount_options(instruction, "type=").find(|kind| matches!(*kind, "secret" | "ssh"))?;
+    Some(UnsupportedLine::Mount {
+        line: instruction.lines.start + 1,
+        kind: kind.to_owned(),
+    })
 }
 
 /// Returns the values of one option, such as `from=`, in all `--mount` flags of an instruction.
-fn mount_options<'i>(instruction: &'i Instruction, option: &'static str) -> impl Iterator<Item = &'i str> {
-    let options = instruction.flags.iter().filter_map(|flag| flag.strip_prefix("--mount=")).flat_map(|mount| mount.split(','));
+fn mount_options<'i>(
+    instruction: &'i Instruction,
+    option: &'static str,
+) -> impl Iterator<Item = &'i str> {
+    let options = instruction
+        .flags
+        .iter()
+        .filter_map(|flag| flag.strip_prefix("--mount="))
+        .flat_map(|mount| mount.split(','));
     options.filter_map(move |text| Some(unquote(unquote(text).strip_prefix(option)?)))
 }
 
@@ -142,17 +198,43 @@ fn unquote(word: &str) -> &str {
 /// Returns the arguments that BuildKit predefines. A node builds only for its own platform.
 fn platform_args(platform: &str) -> BuildArgs {
     let part = |index: usize| platform.split('/').nth(index).unwrap_or_default();
-    let values = [("PLATFORM", platform), ("OS", part(0)), ("ARCH", part(1)), ("VARIANT", part(2))];
-    ["BUILD", "TARGET"].into_iter().flat_map(|side| values.map(|(name, value)| (format!("{side}{name}"), value.to_owned()))).collect()
+    let values = [
+        ("PLATFORM", platform),
+        ("OS", part(0)),
+        ("ARCH", part(1)),
+        ("VARIANT", part(2)),
+    ];
+    ["BUILD", "TARGET"]
+        .into_iter()
+        .flat_map(|side| values.map(|(name, value)| (format!("{side}{name}"), value.to_owned())))
+        .collect()
 }
 
 /// Evaluates the `ARG` instructions before the first stage, which may appear in image references.
-fn global_args(instructions: &[Instruction], predefined: &BuildArgs, given: &BuildArgs) -> BuildArgs {
-    let mut variables: BuildArgs =
-        predefined.iter().map(|(name, value)| (name.clone(), given.get(name).unwrap_or(value).clone())).collect();
-    for word in instructions.iter().take_while(|instruction| instruction.name == "ARG").flat_map(|instruction| &instruction.words) {
-        let (name, default) = word.split_once('=').map_or((word.as_str(), None), |(name, default)| (name, Some(default)));
-        if let Some(value) = given.get(name).cloned().or_else(|| default.map(|default| expand(default, &variables))) {
+fn global_args(
+    instructions: &[Instruction],
+    predefined: &BuildArgs,
+    given: &BuildArgs,
+) -> BuildArgs {
+    let mut variables: BuildArgs = predefined
+        .iter()
+        .map(|(name, value)| (name.clone(), given.get(name).unwrap_or(value).clone()))
+        .collect();
+    for word in instructions
+        .iter()
+        .take_while(|instruction| instruction.name == "ARG")
+        .flat_map(|instruction| &instruction.words)
+    {
+        let (name, default) = word
+            .split_once('=')
+            .map_or((word.as_str(), None), |(name, default)| {
+                (name, Some(default))
+            });
+        if let Some(value) = given
+            .get(name)
+            .cloned()
+            .or_else(|| default.map(|default| expand(default, &variables)))
+        {
             variables.insert(name.to_owned(), value);
         }
     }
@@ -163,14 +245,19 @@ fn global_args(instructions: &[Instruction], predefined: &BuildArgs, given: &Bui
 fn expand(word: &str, variables: &BuildArgs) -> String {
     let value = |found: &Captures<'_>| {
         let part = |n: usize| found.get(n).map_or("", |part| part.as_str());
-        let value = variables.get(part(1)).or_else(|| variables.get(part(2))).map_or("", String::as_str);
+        let value = variables
+            .get(part(1))
+            .or_else(|| variables.get(part(2)))
+            .map_or("", String::as_str);
         match (part(3), value.is_empty()) {
             ("-", true) | ("+", false) => expand(part(4), variables),
             ("+", true) => String::new(),
             _ => value.to_owned(),
         }
     };
-    VARIABLE.replace_all(&word.replace(['"', '\''], ""), value).into_owned()
+    VARIABLE
+        .replace_all(&word.replace(['"', '\''], ""), value)
+        .into_owned()
 }
 
 /// A `FROM` instruction and the instructions up to the next one.
@@ -184,25 +271,56 @@ struct Stage<'i> {
 }
 
 fn stages<'i>(instructions: &'i [Instruction], variables: &BuildArgs) -> Vec<Stage<'i>> {
-    let chunks: Vec<&[Instruction]> =
-        instructions.chunk_by(|_, next| next.name != "FROM").filter(|chunk| chunk[0].name == "FROM").collect();
-    let names: Vec<Option<String>> = chunks.iter().map(|chunk| chunk[0].words.get(2).map(|name| name.to_lowercase())).collect();
+    let chunks: Vec<&[Instruction]> = instructions
+        .chunk_by(|_, next| next.name != "FROM")
+        .filter(|chunk| chunk[0].name == "FROM")
+        .collect();
+    let names: Vec<Option<String>> = chunks
+        .iter()
+        .map(|chunk| chunk[0].words.get(2).map(|name| name.to_lowercase()))
+        .collect();
     let mut stages = Vec::new();
     for (index, instructions) in chunks.into_iter().enumerate() {
-        let mut stage = Stage { name: names[index].clone(), instructions, dependencies: Vec::new(), images: Vec::new() };
+        let mut stage = Stage {
+            name: names[index].clone(),
+            instructions,
+            dependencies: Vec::new(),
+            images: Vec::new(),
+        };
         for instruction in instructions {
             // `FROM` sees only earlier stages, because a stage may have the same name as its base image.
             let (words, visible): (Vec<&str>, _) = match instruction.name.as_str() {
-                "FROM" => (instruction.words.iter().take(1).map(String::as_str).collect(), &names[..index]),
-                "COPY" => (instruction.flags.iter().filter_map(|flag| flag.strip_prefix("--from=")).collect(), &names[..]),
+                "FROM" => (
+                    instruction
+                        .words
+                        .iter()
+                        .take(1)
+                        .map(String::as_str)
+                        .collect(),
+                    &names[..index],
+                ),
+                "COPY" => (
+                    instruction
+                        .flags
+                        .iter()
+                        .filter_map(|flag| flag.strip_prefix("--from="))
+                        .collect(),
+                    &names[..],
+                ),
                 _ => (mount_options(instruction, "from=").collect(), &names[..]),
             };
             for word in words {
                 let reference = expand(word, variables);
                 let name = Some(reference.to_lowercase());
-                match visible.iter().position(|other| *other == name).or_else(|| reference.parse().ok()) {
+                match visible
+                    .iter()
+                    .position(|other| *other == name)
+                    .or_else(|| reference.parse().ok())
+                {
                     Some(dependency) => stage.dependencies.push(dependency),
-                    None => stage.images.extend(base_image(reference).map(|base| (instruction, word.to_owned(), base))),
+                    None => stage.images.extend(
+                        base_image(reference).map(|base| (instruction, word.to_owned(), base)),
+                    ),
                 }
             }
         }
@@ -215,10 +333,17 @@ fn stages<'i>(instructions: &'i [Instruction], variables: &BuildArgs) -> Vec<Sta
 /// Returns none for an unknown target.
 fn built_stages(stages: &[Stage<'_>], target: Option<&str>, builder: Builder) -> BTreeSet<usize> {
     let last = match target {
-        Some(target) => stages.iter().position(|stage| stage.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(target))),
+        Some(target) => stages.iter().position(|stage| {
+            stage
+                .name
+                .as_ref()
+                .is_some_and(|name| name.eq_ignore_ascii_case(target))
+        }),
         None => stages.len().checked_sub(1),
     };
-    let Some(last) = last else { return BTreeSet::new() };
+    let Some(last) = last else {
+        return BTreeSet::new();
+    };
     if builder == Builder::Classic {
         return (0..=last).collect();
     }
@@ -236,11 +361,18 @@ fn built_stages(stages: &[Stage<'_>], target: Option<&str>, builder: Builder) ->
 /// digest, so a digest becomes a tag.
 fn base_image(image: String) -> Option<BaseImage> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
-    if !image.chars().all(is_plain) || !image.ends_with(|c: char| c.is_ascii_alphanumeric()) || image == "scratch" {
+    if !image.chars().all(is_plain)
+        || !image.ends_with(|c: char| c.is_ascii_alphanumeric())
+        || image == "scratch"
+    {
         return None;
     }
     let name = match image.split_once('@') {
-        Some((repository, digest)) => format!("{}:{}", repository_and_tag(repository).0, digest.replace(':', "-")),
+        Some((repository, digest)) => format!(
+            "{}:{}",
+            repository_and_tag(repository).0,
+            digest.replace(':', "-")
+        ),
         None => image.clone(),
     };
     Some(BaseImage { image, name })

@@ -45,7 +45,13 @@ pub fn write(
     })?;
     let builder = Builder::for_version(version);
     let text = String::from_utf8_lossy(&content);
-    let prepared = dockerfile::prepare(&text, builder, build_args(job, node_env, builder), job.plan.target.as_deref(), platform());
+    let prepared = dockerfile::prepare(
+        &text,
+        builder,
+        build_args(job, node_env, builder),
+        job.plan.target.as_deref(),
+        platform(),
+    );
     let prepared = prepared.map_err(|error| match error {
         // Another node may have a newer engine.
         UnsupportedLine::NeedsBuildKit { .. } => ExecuteError::NodeFault(format!(
@@ -59,20 +65,28 @@ pub fn write(
         specific => specific,
     };
     let ignore = match &ignore_file {
-        Some(FoundFile { path, content }) => {
-            DockerIgnore::parse(&String::from_utf8_lossy(content)).map_err(|error| ExecuteError::failed(format!("{path} {error}")))?
-        }
+        Some(FoundFile { path, content }) => DockerIgnore::parse(&String::from_utf8_lossy(content))
+            .map_err(|error| ExecuteError::failed(format!("{path} {error}")))?,
         None => DockerIgnore::default(),
     };
     // The classic builder reads `.dockerignore` in order to remove that file and the Dockerfile, if they are listed.
-    let engine_removes = builder == Builder::Classic && ignore_file.is_some_and(|found| found.path == IGNORE_FILE);
-    let keep = |entry: &str| entry == path || (engine_removes && entry == IGNORE_FILE) || !ignore.excludes(entry);
+    let engine_removes =
+        builder == Builder::Classic && ignore_file.is_some_and(|found| found.path == IGNORE_FILE);
+    let keep = |entry: &str| {
+        entry == path || (engine_removes && entry == IGNORE_FILE) || !ignore.excludes(entry)
+    };
     let replacement = (prepared.text != text).then_some((path.as_str(), prepared.text.as_bytes()));
     let mut out = BufWriter::new(File::create(to)?);
     bundle::write_tar_with_edit(File::open(source)?, &mut out, replacement, keep)?;
     out.flush()?;
     let has_ignored_dockerfile = !engine_removes && ignore.excludes(&path);
-    Ok(BuildContext { builder, dockerfile: path, bases: prepared.bases, args: prepared.args, has_ignored_dockerfile })
+    Ok(BuildContext {
+        builder,
+        dockerfile: path,
+        bases: prepared.bases,
+        args: prepared.args,
+        has_ignored_dockerfile,
+    })
 }
 
 /// Combines the node's variables with the plan's, which take precedence.

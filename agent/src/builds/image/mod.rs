@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::artifact::ARTIFACT_MAX;
-use optimus_common::protocol::{BuildFailure, BuildJob, BuildProduct, BuildUpdate, LAST_LINES_MAX, TEXT_MAX};
+use optimus_common::protocol::{
+    BuildFailure, BuildJob, BuildProduct, BuildUpdate, LAST_LINES_MAX, TEXT_MAX,
+};
 use optimus_common::spec::build::PLACEHOLDER_IMAGE;
 use optimus_common::units::Bytes;
 use optimus_host::bundle::{self, PackedBundle};
@@ -58,7 +60,12 @@ pub(super) async fn build(
     let plan = &job.plan;
     make_dir(&dir)?;
     sandbox::clear(&dir);
-    let source = builds.config.artifacts.file(job.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+    let source = builds
+        .config
+        .artifacts
+        .file(job.source)
+        .await
+        .map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
     let this = builds.clone();
     blocking(move || {
         this.sweep_caches();
@@ -66,10 +73,24 @@ pub(super) async fn build(
     })
     .await?;
 
-    let ImageEngine { engine, egress, dir: _engine_dir } = Box::pin(engine::start(builds, job, log)).await?;
+    let ImageEngine {
+        engine,
+        egress,
+        dir: _engine_dir,
+    } = Box::pin(engine::start(builds, job, log)).await?;
     // An engine that was killed during a step leaves that step's container behind.
-    engine.call(CALL_TIMEOUT, |docker| async move { docker.prune_containers(None).await }).await.map_err(BuildError::from)?;
-    let version = engine.connection().map_err(BuildError::from)?.facts.version.clone();
+    engine
+        .call(CALL_TIMEOUT, |docker| async move {
+            docker.prune_containers(None).await
+        })
+        .await
+        .map_err(BuildError::from)?;
+    let version = engine
+        .connection()
+        .map_err(BuildError::from)?
+        .facts
+        .version
+        .clone();
     let context_tar = dir.join(sandbox::CONTEXT);
     let write_context = {
         let this = builds.clone();
@@ -77,25 +98,64 @@ pub(super) async fn build(
         let to = context_tar.clone();
         let file = file.to_owned();
         let version = version.clone();
-        move || context::write(source.path(), &to, &file, &job, &this.config.settings.env, &version)
+        move || {
+            context::write(
+                source.path(),
+                &to,
+                &file,
+                &job,
+                &this.config.settings.env,
+                &version,
+            )
+        }
     };
-    let BuildContext { builder, dockerfile, bases, args, has_ignored_dockerfile } = blocking(write_context).await?;
+    let BuildContext {
+        builder,
+        dockerfile,
+        bases,
+        args,
+        has_ignored_dockerfile,
+    } = blocking(write_context).await?;
 
     updates.send_replace(BuildUpdate::Step(1));
-    let target = plan.target.as_ref().map(|target| format!(" --target {target}")).unwrap_or_default();
-    let builder_name = if builder == Builder::BuildKit { "BuildKit" } else { "classic builder" };
-    log.log_message(ATTEMPT - 1, &format!("$ docker build -f {file}{target}\nDocker Engine {version}, {builder_name}"));
+    let target = plan
+        .target
+        .as_ref()
+        .map(|target| format!(" --target {target}"))
+        .unwrap_or_default();
+    let builder_name = if builder == Builder::BuildKit {
+        "BuildKit"
+    } else {
+        "classic builder"
+    };
+    log.log_message(
+        ATTEMPT - 1,
+        &format!("$ docker build -f {file}{target}\nDocker Engine {version}, {builder_name}"),
+    );
     if has_ignored_dockerfile {
-        log.log_message(ATTEMPT - 1, &format!("{dockerfile} is ignored but stays in the build context, so `COPY .` includes it"));
+        log.log_message(
+            ATTEMPT - 1,
+            &format!(
+                "{dockerfile} is ignored but stays in the build context, so `COPY .` includes it"
+            ),
+        );
     }
     let servers = job.servers.clone();
     let servers = blocking(move || Ok(sandbox::addresses(&servers))).await?;
     let remark_dir = dir.clone();
     let env = log.env.clone();
-    let remark = move |text: String| BuildLogWriter { dir: remark_dir.clone(), env: env.clone() }.log_message(u32::MAX - 1, &text);
+    let remark = move |text: String| {
+        BuildLogWriter {
+            dir: remark_dir.clone(),
+            env: env.clone(),
+        }
+        .log_message(u32::MAX - 1, &text)
+    };
     let run_proxy = async move {
         match egress {
-            Some(egress) => egress_proxy::serve(egress, servers, remark).await.map_err(ExecuteError::from),
+            Some(egress) => egress_proxy::serve(egress, servers, remark)
+                .await
+                .map_err(ExecuteError::from),
             None => std::future::pending().await,
         }
     };
@@ -106,21 +166,38 @@ pub(super) async fn build(
         let before = logged_bytes.fetch_add(text.len() as u64, Ordering::Relaxed);
         match before {
             ..OUTPUT_MAX => log.log_message(ATTEMPT, text.trim_end_matches('\n')),
-            _ if before - OUTPUT_MAX < text.len() as u64 => log.log_message(ATTEMPT, "output limit reached; further output is discarded"),
+            _ if before - OUTPUT_MAX < text.len() as u64 => {
+                log.log_message(ATTEMPT, "output limit reached; further output is discarded")
+            }
             _ => {}
         }
     };
     let hosts = hosts();
     let building = async {
         let node = &builds.config.container;
-        let all_images = bases.iter().map(|base| base.image.as_str()).collect::<Vec<_>>();
+        let all_images = bases
+            .iter()
+            .map(|base| base.image.as_str())
+            .collect::<Vec<_>>();
         for base in &bases {
-            let action = if job.base_images.always { "pulling" } else { "using the node's image, or pulling it if missing" };
+            let action = if job.base_images.always {
+                "pulling"
+            } else {
+                "using the node's image, or pulling it if missing"
+            };
             write_log(&format!("{}: {action}", base.image));
             Box::pin(node.pull_base_image(&base.image, &all_images, &job.base_images)).await?;
             Box::pin(node.copy_image_to(&base.image, &base.name, &engine)).await?;
         }
-        let build = ImageBuild { builder, context: &context_tar, dockerfile: &dockerfile, args: &args, hosts: &hosts, plan, tag: &image };
+        let build = ImageBuild {
+            builder,
+            context: &context_tar,
+            dockerfile: &dockerfile,
+            args: &args,
+            hosts: &hosts,
+            plan,
+            tag: &image,
+        };
         Box::pin(build.run(&engine, write_log)).await
     };
     let built = tokio::select! {
@@ -130,11 +207,19 @@ pub(super) async fn build(
     };
     let failed = |why: String| {
         let last_lines = logs::last_lines(&dir, ATTEMPT).unwrap_or_default();
-        debug_assert!(last_lines.len() <= LAST_LINES_MAX && last_lines.iter().all(|line| line.len() <= TEXT_MAX));
+        debug_assert!(
+            last_lines.len() <= LAST_LINES_MAX
+                && last_lines.iter().all(|line| line.len() <= TEXT_MAX)
+        );
         ExecuteError::Failed(BuildFailure { why, last_lines })
     };
     match built {
-        Err(_) => return Err(failed(format!("the image build exceeded `build.timeout` ({})", plan.timeout))),
+        Err(_) => {
+            return Err(failed(format!(
+                "the image build exceeded `build.timeout` ({})",
+                plan.timeout
+            )));
+        }
         Ok(Err(BuildError::Failed(why))) => return Err(failed(why)),
         Ok(built) => built?,
     }
@@ -149,7 +234,12 @@ pub(super) async fn build(
     let packed = blocking(move || {
         this.kill_build(id); // the next image build need not wait for this upload
         let content = Bytes(fs::metadata(&tar)?.len());
-        let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
+        let mut out = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(&to)?;
         let (digest, size) = bundle::compress(File::open(&tar)?, &mut out)?;
         fs::remove_file(&tar)?;
         if size > ARTIFACT_MAX {
@@ -159,21 +249,37 @@ pub(super) async fn build(
                 ARTIFACT_MAX.human()
             )));
         }
-        Ok(PackedBundle { digest, size, files: 1, content })
+        Ok(PackedBundle {
+            digest,
+            size,
+            files: 1,
+            content,
+        })
     });
     let packed = packed.await?;
     upload_artifact(builds, job, &packed, &file).await?;
-    Ok(BuildProduct { artifact: packed.digest, image: Some(image), tools: Default::default() })
+    Ok(BuildProduct {
+        artifact: packed.digest,
+        image: Some(image),
+        tools: Default::default(),
+    })
 }
 
 /// Returns the host's `/etc/hosts` entries as `name:address`, for use in the steps.
 fn hosts() -> Vec<String> {
     let text = fs::read_to_string("/etc/hosts").unwrap_or_default();
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
+    let lines = text
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default());
     let named = lines.flat_map(|line| {
         let mut words = line.split_whitespace();
-        let address = words.next().and_then(|word| word.parse::<IpAddr>().ok()).filter(|address| !address.is_loopback());
-        words.filter_map(move |name| Some(format!("{name}:{}", address?))).collect::<Vec<_>>()
+        let address = words
+            .next()
+            .and_then(|word| word.parse::<IpAddr>().ok())
+            .filter(|address| !address.is_loopback());
+        words
+            .filter_map(move |name| Some(format!("{name}:{}", address?)))
+            .collect::<Vec<_>>()
     });
     named.take(100).collect()
 }

@@ -5,12 +5,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use bollard::models::{
-    ContainerCreateBody, ContainerUpdateBody, DeviceMapping, HostConfig, HostConfigLogConfig, ImageConfig, Mount as EngineMount, MountType,
-    MountVolumeOptions, PortMap, RestartPolicy, RestartPolicyNameEnum,
+    ContainerCreateBody, ContainerUpdateBody, DeviceMapping, HostConfig, HostConfigLogConfig,
+    ImageConfig, Mount as EngineMount, MountType, MountVolumeOptions, PortMap, RestartPolicy,
+    RestartPolicyNameEnum,
 };
 use optimus_common::preview::PREVIEW_LABEL;
 use optimus_common::protocol::DesiredAlloc;
-use optimus_common::spec::{CommandLine, Container, ContainerNetwork, Mount, MountSource, Resources, SandboxProfile, WorkloadSpec};
+use optimus_common::spec::{
+    CommandLine, Container, ContainerNetwork, Mount, MountSource, Resources, SandboxProfile,
+    WorkloadSpec,
+};
 use optimus_common::units::{Bytes, Millicores};
 use optimus_common::wal::{INBOX_IN_CONTAINER, INBOX_VARIABLE};
 
@@ -84,14 +88,31 @@ pub fn body(
             (Some(entrypoint), Some(cmd))
         }
         // Replace the entrypoint, which would otherwise receive the user's shell line as arguments.
-        CommandLine::Shell(line) => (Some(vec!["/bin/sh".to_owned(), "-c".to_owned()]), Some(vec![line.clone()])),
-        CommandLine::Argv(argv) => (container.entrypoint.clone(), (!argv.is_empty()).then(|| argv.clone())),
+        CommandLine::Shell(line) => (
+            Some(vec!["/bin/sh".to_owned(), "-c".to_owned()]),
+            Some(vec![line.clone()]),
+        ),
+        CommandLine::Argv(argv) => (
+            container.entrypoint.clone(),
+            (!argv.is_empty()).then(|| argv.clone()),
+        ),
     };
     let mut environment = environment(alloc, spec, context.node);
     environment.extend(context.devices.env.clone());
     environment.extend(job_run_variables(spec, Path::new(PAYLOAD_MOUNT)));
-    environment.extend(context.files.into_iter().flat_map(|rendered| rendered.variables(Path::new(FILES_MOUNT))));
-    environment.extend(context.volumes.iter().filter(|alloc_volume| alloc_volume.target.is_some()).map(AllocVolume::variable));
+    environment.extend(
+        context
+            .files
+            .into_iter()
+            .flat_map(|rendered| rendered.variables(Path::new(FILES_MOUNT))),
+    );
+    environment.extend(
+        context
+            .volumes
+            .iter()
+            .filter(|alloc_volume| alloc_volume.target.is_some())
+            .map(AllocVolume::variable),
+    );
     if context.inbox.is_some() {
         environment.insert(INBOX_VARIABLE.to_owned(), INBOX_IN_CONTAINER.to_owned());
     }
@@ -101,30 +122,62 @@ pub fn body(
         working_dir: spec.dir.clone(),
         entrypoint,
         cmd,
-        env: Some(environment.into_iter().map(|(k, v)| format!("{k}={v}")).collect()),
+        env: Some(
+            environment
+                .into_iter()
+                .map(|(k, v)| format!("{k}={v}"))
+                .collect(),
+        ),
         labels: Some(labels(alloc, attempt, context)),
         stop_signal: (!spec.uses_image_stop_signal()).then(|| format!("SIG{}", spec.stop.signal)),
-        exposed_ports: port_bindings(alloc, spec, container, context).map(|bindings| bindings.into_keys().collect()),
+        exposed_ports: port_bindings(alloc, spec, container, context)
+            .map(|bindings| bindings.into_keys().collect()),
         host_config: Some(host_config(alloc, spec, container, context)),
         ..ContainerCreateBody::default()
     }
 }
 
 /// Returns the ports that the engine publishes. The proxy publishes those of a private network.
-fn port_bindings(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, context: &CreateContext<'_>) -> Option<PortMap> {
-    let is_bridged = !context.network.is_private && matches!(container.network, ContainerNetwork::Bridge | ContainerNetwork::Named(_));
+fn port_bindings(
+    alloc: &DesiredAlloc,
+    spec: &WorkloadSpec,
+    container: &Container,
+    context: &CreateContext<'_>,
+) -> Option<PortMap> {
+    let is_bridged = !context.network.is_private
+        && matches!(
+            container.network,
+            ContainerNetwork::Bridge | ContainerNetwork::Named(_)
+        );
     is_bridged.then(|| publish::bindings(alloc, spec, container, context.bind))
 }
 
-fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, context: &CreateContext<'_>) -> HostConfig {
+fn host_config(
+    alloc: &DesiredAlloc,
+    spec: &WorkloadSpec,
+    container: &Container,
+    context: &CreateContext<'_>,
+) -> HostConfig {
     let resources = &spec.resources;
     let memory = bytes(resources.memory_limit);
     // Like the engine's own network files, these are writable unless the root file system is read-only.
     let is_strict = spec.runtime.sandbox == Some(SandboxProfile::Strict);
-    let network_files = context.network.mounts.iter().map(|(source, target)| read_only(source, (*target).to_owned()));
-    let network_files = network_files.map(|mount| EngineMount { read_only: Some(is_strict), ..mount });
+    let network_files = context
+        .network
+        .mounts
+        .iter()
+        .map(|(source, target)| read_only(source, (*target).to_owned()));
+    let network_files = network_files.map(|mount| EngineMount {
+        read_only: Some(is_strict),
+        ..mount
+    });
     let log = HashMap::from([
-        ("max-size".to_owned(), (spec.logs.size.0 / u64::from(LOG_FILES)).max(1 << 20).to_string()),
+        (
+            "max-size".to_owned(),
+            (spec.logs.size.0 / u64::from(LOG_FILES))
+                .max(1 << 20)
+                .to_string(),
+        ),
         ("max-file".to_owned(), LOG_FILES.to_string()),
     ]);
     HostConfig {
@@ -135,11 +188,18 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         memory: Some(memory),
         // A swap limit equal to the memory limit disables swap.
         memory_swap: Some(memory),
-        memory_reservation: (resources.memory_request < resources.memory_limit).then(|| bytes(resources.memory_request)),
+        memory_reservation: (resources.memory_request < resources.memory_limit)
+            .then(|| bytes(resources.memory_request)),
         pids_limit: Some(i64::from(resources.pids)),
         // The agent handles restarts: the engine knows nothing of deployments, backoff or leases.
-        restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
-        log_config: Some(HostConfigLogConfig { typ: Some("json-file".to_owned()), config: Some(log) }),
+        restart_policy: Some(RestartPolicy {
+            name: Some(RestartPolicyNameEnum::NO),
+            maximum_retry_count: None,
+        }),
+        log_config: Some(HostConfigLogConfig {
+            typ: Some("json-file".to_owned()),
+            config: Some(log),
+        }),
         network_mode: Some(match &container.network {
             _ if context.network.is_private => "none".to_owned(),
             ContainerNetwork::Bridge => "bridge".to_owned(),
@@ -149,31 +209,70 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         }),
         port_bindings: port_bindings(alloc, spec, container, context),
         mounts: Some({
-            let mounts = container.mounts.iter().enumerate().map(|(index, m)| mount(alloc, m, index, context));
+            let mounts = container
+                .mounts
+                .iter()
+                .enumerate()
+                .map(|(index, m)| mount(alloc, m, index, context));
             let mounts = mounts
                 .chain(context.volumes.iter().filter_map(volume_mount))
-                .chain(context.files.iter().flat_map(|rendered| config_file_mounts(rendered)))
+                .chain(
+                    context
+                        .files
+                        .iter()
+                        .flat_map(|rendered| config_file_mounts(rendered)),
+                )
                 .chain(context.inbox.as_deref().map(wal_inbox_mount))
                 .chain(network_files);
-            let mounts = mounts.chain(context.payload.as_deref().map(|payload| read_only(payload, PAYLOAD_MOUNT.to_owned())));
-            mounts.chain(context.gate.as_deref().map(|gate| read_only(gate, GATE_MOUNT.to_owned()))).collect()
+            let mounts = mounts.chain(
+                context
+                    .payload
+                    .as_deref()
+                    .map(|payload| read_only(payload, PAYLOAD_MOUNT.to_owned())),
+            );
+            mounts
+                .chain(
+                    context
+                        .gate
+                        .as_deref()
+                        .map(|gate| read_only(gate, GATE_MOUNT.to_owned())),
+                )
+                .collect()
         }),
-        devices: (!context.devices.paths.is_empty()).then(|| context.devices.paths.iter().map(|path| device(path)).collect()),
+        devices: (!context.devices.paths.is_empty()).then(|| {
+            context
+                .devices
+                .paths
+                .iter()
+                .map(|path| device(path))
+                .collect()
+        }),
         cap_add: (!container.capabilities.is_empty()).then(|| container.capabilities.clone()),
-        ulimits: Some(privileges::ulimits(container, context.engine_version)).filter(|limits| !limits.is_empty()),
-        ..sandbox_config(spec.runtime.sandbox.unwrap_or_default(), spec.labels.contains_key(PREVIEW_LABEL))
+        ulimits: Some(privileges::ulimits(container, context.engine_version))
+            .filter(|limits| !limits.is_empty()),
+        ..sandbox_config(
+            spec.runtime.sandbox.unwrap_or_default(),
+            spec.labels.contains_key(PREVIEW_LABEL),
+        )
     }
 }
 
 /// Translates a sandbox level into the engine's security options.
 fn sandbox_config(sandbox: SandboxProfile, is_preview: bool) -> HostConfig {
-    let security = |options: &[&str]| Some(options.iter().map(|option| (*option).to_owned()).collect());
+    let security =
+        |options: &[&str]| Some(options.iter().map(|option| (*option).to_owned()).collect());
     match sandbox {
         // A process of the same preview could open a device file that the container creates, and raw sockets could
         // intercept the traffic of other containers on the bridge.
-        SandboxProfile::Default if is_preview => HostConfig { cap_drop: security(&["MKNOD", "NET_RAW"]), ..sandbox_config(sandbox, false) },
+        SandboxProfile::Default if is_preview => HostConfig {
+            cap_drop: security(&["MKNOD", "NET_RAW"]),
+            ..sandbox_config(sandbox, false)
+        },
         // By default the engine already applies a seccomp filter and drops most capabilities.
-        SandboxProfile::Default => HostConfig { security_opt: security(&["no-new-privileges"]), ..HostConfig::default() },
+        SandboxProfile::Default => HostConfig {
+            security_opt: security(&["no-new-privileges"]),
+            ..HostConfig::default()
+        },
         SandboxProfile::Strict => HostConfig {
             security_opt: security(&["no-new-privileges"]),
             cap_drop: security(&["ALL"]),
@@ -182,9 +281,10 @@ fn sandbox_config(sandbox: SandboxProfile, is_preview: bool) -> HostConfig {
             tmpfs: Some(HashMap::from([("/tmp".to_owned(), "mode=1777".to_owned())])),
             ..HostConfig::default()
         },
-        SandboxProfile::None => {
-            HostConfig { security_opt: security(&["seccomp=unconfined", "apparmor=unconfined"]), ..HostConfig::default() }
-        }
+        SandboxProfile::None => HostConfig {
+            security_opt: security(&["seccomp=unconfined", "apparmor=unconfined"]),
+            ..HostConfig::default()
+        },
     }
 }
 
@@ -229,17 +329,37 @@ fn bytes(size: Bytes) -> i64 {
     i64::try_from(size.0).unwrap_or(i64::MAX)
 }
 
-fn mount(alloc: &DesiredAlloc, mount: &Mount, index: usize, context: &CreateContext<'_>) -> EngineMount {
-    let Mount { source, target, read_only } = mount;
+fn mount(
+    alloc: &DesiredAlloc,
+    mount: &Mount,
+    index: usize,
+    context: &CreateContext<'_>,
+) -> EngineMount {
+    let Mount {
+        source,
+        target,
+        read_only,
+    } = mount;
     let (typ, source, volume_options) = match source {
         MountSource::Path(path) => (MountType::BIND, path.clone(), None),
-        MountSource::Upload(_) => (MountType::BIND, context.uploads.join(index.to_string()).display().to_string(), None),
+        MountSource::Upload(_) => (
+            MountType::BIND,
+            context
+                .uploads
+                .join(index.to_string())
+                .display()
+                .to_string(),
+            None,
+        ),
         MountSource::Volume(name) => {
             let labels = HashMap::from([(OWNER_LABEL.to_owned(), context.owner.to_owned())]);
             (
                 MountType::VOLUME,
                 volume_name(alloc, name),
-                Some(MountVolumeOptions { labels: Some(labels), ..MountVolumeOptions::default() }),
+                Some(MountVolumeOptions {
+                    labels: Some(labels),
+                    ..MountVolumeOptions::default()
+                }),
             )
         }
     };
@@ -275,9 +395,15 @@ fn read_only(source: &Path, target: String) -> EngineMount {
 
 /// Mounts the config file directory, in which updates replace files, and each file that has its own target path.
 fn config_file_mounts(rendered: &RenderedFiles) -> Vec<EngineMount> {
-    let individual_mounts =
-        rendered.files.iter().filter_map(|file| Some(read_only(&rendered.dir.join(&file.name), file.at.as_ref()?.display().to_string())));
-    std::iter::once(read_only(&rendered.dir, FILES_MOUNT.to_owned())).chain(individual_mounts).collect()
+    let individual_mounts = rendered.files.iter().filter_map(|file| {
+        Some(read_only(
+            &rendered.dir.join(&file.name),
+            file.at.as_ref()?.display().to_string(),
+        ))
+    });
+    std::iter::once(read_only(&rendered.dir, FILES_MOUNT.to_owned()))
+        .chain(individual_mounts)
+        .collect()
 }
 
 fn wal_inbox_mount(dir: &Path) -> EngineMount {
@@ -292,10 +418,17 @@ fn wal_inbox_mount(dir: &Path) -> EngineMount {
 /// Returns the engine's name for a volume. It is scoped to the project and environment, so that it cannot collide with
 /// another's.
 pub fn volume_name(alloc: &DesiredAlloc, name: &str) -> String {
-    format!("optimus.{}.{}.{name}", alloc.key.project, alloc.key.environment)
+    format!(
+        "optimus.{}.{}.{name}",
+        alloc.key.project, alloc.key.environment
+    )
 }
 
-fn labels(alloc: &DesiredAlloc, attempt: u32, context: &CreateContext<'_>) -> HashMap<String, String> {
+fn labels(
+    alloc: &DesiredAlloc,
+    attempt: u32,
+    context: &CreateContext<'_>,
+) -> HashMap<String, String> {
     let labels = [
         (OWNER_LABEL, context.owner.to_owned()),
         (ALLOC_LABEL, alloc.id.to_string()),
@@ -313,7 +446,10 @@ fn labels(alloc: &DesiredAlloc, attempt: u32, context: &CreateContext<'_>) -> Ha
 /// `PORT` is the port to listen on.
 fn environment(alloc: &DesiredAlloc, spec: &WorkloadSpec, node: &str) -> BTreeMap<String, String> {
     let mut env = spec.env.clone();
-    let variables = spec.secret_values.iter().filter(|(key, _)| spec.secrets.contains(*key));
+    let variables = spec
+        .secret_values
+        .iter()
+        .filter(|(key, _)| spec.secrets.contains(*key));
     env.extend(variables.map(|(key, value)| (key.clone(), value.reveal().to_owned())));
     env.extend(port_variables(alloc, spec));
     let ours = [
@@ -339,7 +475,10 @@ mod tests {
         create_body_in(&NetworkSetup::default(), change)
     }
 
-    fn create_body_in(network: &NetworkSetup, change: impl FnOnce(&mut WorkloadSpec, &mut Container)) -> ContainerCreateBody {
+    fn create_body_in(
+        network: &NetworkSetup,
+        change: impl FnOnce(&mut WorkloadSpec, &mut Container),
+    ) -> ContainerCreateBody {
         let mut spec = spec(&["serve", "--fast"]);
         let mut container = Container::from_image("app:1");
         change(&mut spec, &mut container);
@@ -347,11 +486,17 @@ mod tests {
         let mut alloc = desired(7, &spec);
         alloc.ports = vec![("http".into(), 20_001), ("admin-ui".into(), 20_002)];
         let device_access = DeviceAccess {
-            paths: spec.placement.assigned_devices.iter().map(|given| format!("/dev/{}", given.id)).collect(),
+            paths: spec
+                .placement
+                .assigned_devices
+                .iter()
+                .map(|given| format!("/dev/{}", given.id))
+                .collect(),
             env: BTreeMap::from([("OPTIMUS_DEVICE_GPU".to_owned(), "/dev/g0".to_owned())]),
             ..DeviceAccess::default()
         };
-        let volumes = crate::storage::volumes::for_alloc(std::path::Path::new("/volumes"), &alloc, &spec);
+        let volumes =
+            crate::storage::volumes::for_alloc(std::path::Path::new("/volumes"), &alloc, &spec);
         let context = CreateContext {
             owner: "me",
             node: "n1",
@@ -375,12 +520,30 @@ mod tests {
     fn job_run_input_is_passed_in_environment() {
         use optimus_common::spec::{RunInput, RunPolicy};
         let params = BTreeMap::from([("CUSTOMER".to_owned(), "7".to_owned())]);
-        let input = RunInput { run: "r".into(), number: 3, scheduled_for: None, params, payload: Some(vec![1]) };
-        let env = create_body(|spec, _| spec.runs = Some(RunPolicy { input: Some(Box::new(input)), ..RunPolicy::default_for(None) }))
-            .env
-            .unwrap();
-        for variable in ["OPTIMUS_RUN=r", "OPTIMUS_PARAM_CUSTOMER=7", "OPTIMUS_PAYLOAD_FILE=/run/optimus-payload"] {
-            assert!(env.iter().any(|known| known == variable), "{variable}: {env:?}");
+        let input = RunInput {
+            run: "r".into(),
+            number: 3,
+            scheduled_for: None,
+            params,
+            payload: Some(vec![1]),
+        };
+        let env = create_body(|spec, _| {
+            spec.runs = Some(RunPolicy {
+                input: Some(Box::new(input)),
+                ..RunPolicy::default_for(None)
+            })
+        })
+        .env
+        .unwrap();
+        for variable in [
+            "OPTIMUS_RUN=r",
+            "OPTIMUS_PARAM_CUSTOMER=7",
+            "OPTIMUS_PAYLOAD_FILE=/run/optimus-payload",
+        ] {
+            assert!(
+                env.iter().any(|known| known == variable),
+                "{variable}: {env:?}"
+            );
         }
     }
 
@@ -388,11 +551,25 @@ mod tests {
     fn node_volume_is_mounted_at_spec_path() {
         let body = create_body(|spec, _| {
             spec.placement.volumes = vec!["data".parse().unwrap(), "unseen".parse().unwrap()];
-            spec.placement.mounts = vec![optimus_common::spec::VolumeMount { volume: "data".parse().unwrap(), path: "/d".into() }];
+            spec.placement.mounts = vec![optimus_common::spec::VolumeMount {
+                volume: "data".parse().unwrap(),
+                path: "/d".into(),
+            }];
         });
         let mounts = body.host_config.unwrap().mounts.unwrap();
-        assert_eq!((mounts.len(), mounts[0].source.as_deref(), mounts[0].target.as_deref()), (1, Some("/volumes/p/dev/data"), Some("/d")));
-        assert!(body.env.unwrap().contains(&"OPTIMUS_VOLUME_DATA=/d".to_owned()));
+        assert_eq!(
+            (
+                mounts.len(),
+                mounts[0].source.as_deref(),
+                mounts[0].target.as_deref()
+            ),
+            (1, Some("/volumes/p/dev/data"), Some("/d"))
+        );
+        assert!(
+            body.env
+                .unwrap()
+                .contains(&"OPTIMUS_VOLUME_DATA=/d".to_owned())
+        );
     }
 
     #[test]
@@ -400,20 +577,39 @@ mod tests {
         let value = optimus_common::secret::SecretValue::new("t0p".to_owned()).unwrap();
         let body = create_body(|spec, _| {
             spec.secrets = vec!["TOKEN".to_owned()];
-            spec.secret_values = BTreeMap::from([("TOKEN".to_owned(), value.clone()), ("IN_A_FILE".to_owned(), value)]);
+            spec.secret_values = BTreeMap::from([
+                ("TOKEN".to_owned(), value.clone()),
+                ("IN_A_FILE".to_owned(), value),
+            ]);
         });
         let env = body.env.unwrap();
-        assert!(env.contains(&"TOKEN=t0p".to_owned()) && !env.iter().any(|line| line.starts_with("IN_A_FILE")));
+        assert!(
+            env.contains(&"TOKEN=t0p".to_owned())
+                && !env.iter().any(|line| line.starts_with("IN_A_FILE"))
+        );
     }
 
     #[test]
     fn a_container_gets_its_devices_and_no_others() {
         assert_eq!(create_body(|_, _| {}).host_config.unwrap().devices, None);
-        let given = optimus_common::spec::AssignedDevice { kind: "acme/gpu/x".into(), id: "g0".into() };
+        let given = optimus_common::spec::AssignedDevice {
+            kind: "acme/gpu/x".into(),
+            id: "g0".into(),
+        };
         let body = create_body(|spec, _| spec.placement.assigned_devices = vec![given]);
         let device = body.host_config.unwrap().devices.unwrap().remove(0);
-        assert_eq!((device.path_on_host.as_deref(), device.path_in_container.as_deref()), (Some("/dev/g0"), Some("/dev/g0")));
-        assert!(body.env.unwrap().contains(&"OPTIMUS_DEVICE_GPU=/dev/g0".to_owned()));
+        assert_eq!(
+            (
+                device.path_on_host.as_deref(),
+                device.path_in_container.as_deref()
+            ),
+            (Some("/dev/g0"), Some("/dev/g0"))
+        );
+        assert!(
+            body.env
+                .unwrap()
+                .contains(&"OPTIMUS_DEVICE_GPU=/dev/g0".to_owned())
+        );
     }
 
     #[test]
@@ -422,43 +618,109 @@ mod tests {
             container.ports.insert("http".into(), 80);
         });
         let env = body.env.unwrap();
-        for wanted in ["PORT=80", "PORT_HTTP=80", "PORT_ADMIN_UI=20002", "OPTIMUS_NODE=n1"] {
+        for wanted in [
+            "PORT=80",
+            "PORT_HTTP=80",
+            "PORT_ADMIN_UI=20002",
+            "OPTIMUS_NODE=n1",
+        ] {
             assert!(env.iter().any(|e| e == wanted), "{wanted}: {env:?}");
         }
         let bindings = body.host_config.unwrap().port_bindings.unwrap();
-        let host = |inner: &str| bindings[inner].as_ref().unwrap()[0].host_port.clone().unwrap();
-        assert_eq!((host("80/tcp"), host("20002/tcp")), ("20001".to_owned(), "20002".to_owned()));
-        let host = create_body(|_, container| container.network = ContainerNetwork::Host).host_config.unwrap();
-        assert_eq!((host.port_bindings, host.network_mode.as_deref()), (None, Some("host")));
+        let host = |inner: &str| {
+            bindings[inner].as_ref().unwrap()[0]
+                .host_port
+                .clone()
+                .unwrap()
+        };
+        assert_eq!(
+            (host("80/tcp"), host("20002/tcp")),
+            ("20001".to_owned(), "20002".to_owned())
+        );
+        let host = create_body(|_, container| container.network = ContainerNetwork::Host)
+            .host_config
+            .unwrap();
+        assert_eq!(
+            (host.port_bindings, host.network_mode.as_deref()),
+            (None, Some("host"))
+        );
     }
 
     #[test]
     fn exposed_port_is_private_or_else_published_on_loopback() {
         let expose = |spec: &mut WorkloadSpec, _: &mut Container| {
-            spec.network.expose = vec![optimus_common::spec::network::ExposedPort { name: "sql".parse().unwrap(), port: 5432 }];
+            spec.network.expose = vec![optimus_common::spec::network::ExposedPort {
+                name: "sql".parse().unwrap(),
+                port: 5432,
+            }];
         };
-        let network = NetworkSetup { is_private: true, namespace: None, mounts: vec![("/data/hosts".into(), "/etc/hosts")] };
+        let network = NetworkSetup {
+            is_private: true,
+            namespace: None,
+            mounts: vec![("/data/hosts".into(), "/etc/hosts")],
+        };
         let private = create_body_in(&network, expose).host_config.unwrap();
-        assert_eq!((private.network_mode.as_deref(), private.port_bindings), (Some("none"), None));
-        assert_eq!(private.mounts.unwrap()[0].target.as_deref(), Some("/etc/hosts"));
+        assert_eq!(
+            (private.network_mode.as_deref(), private.port_bindings),
+            (Some("none"), None)
+        );
+        assert_eq!(
+            private.mounts.unwrap()[0].target.as_deref(),
+            Some("/etc/hosts")
+        );
 
-        let bindings = create_body(expose).host_config.unwrap().port_bindings.unwrap();
-        let loopback = bollard::models::PortBinding { host_ip: Some("127.0.0.1".into()), host_port: Some("5432".into()) };
+        let bindings = create_body(expose)
+            .host_config
+            .unwrap()
+            .port_bindings
+            .unwrap();
+        let loopback = bollard::models::PortBinding {
+            host_ip: Some("127.0.0.1".into()),
+            host_port: Some("5432".into()),
+        };
         assert_eq!(bindings["5432/tcp"], Some(vec![loopback]));
     }
 
     #[test]
     fn limits_are_hard_and_engine_restarts_are_disabled() {
         let host = create_body(|_, _| {}).host_config.unwrap();
-        assert_eq!((host.cpu_quota, host.cpu_period, host.pids_limit), (Some(50_000), Some(100_000), Some(64)));
-        assert_eq!((host.memory, host.memory_swap, host.memory_reservation), (Some(128 << 20), Some(128 << 20), Some(16 << 20)));
-        assert_eq!(host.restart_policy.unwrap().name, Some(RestartPolicyNameEnum::NO));
-        assert_eq!(host.security_opt, Some(vec!["no-new-privileges".to_owned()]));
+        assert_eq!(
+            (host.cpu_quota, host.cpu_period, host.pids_limit),
+            (Some(50_000), Some(100_000), Some(64))
+        );
+        assert_eq!(
+            (host.memory, host.memory_swap, host.memory_reservation),
+            (Some(128 << 20), Some(128 << 20), Some(16 << 20))
+        );
+        assert_eq!(
+            host.restart_policy.unwrap().name,
+            Some(RestartPolicyNameEnum::NO)
+        );
+        assert_eq!(
+            host.security_opt,
+            Some(vec!["no-new-privileges".to_owned()])
+        );
         assert_eq!((host.privileged, host.readonly_rootfs), (None, None));
-        let strict = create_body(|spec, _| spec.runtime.sandbox = Some(SandboxProfile::Strict)).host_config.unwrap();
-        assert_eq!((strict.cap_drop, strict.readonly_rootfs), (Some(vec!["ALL".to_owned()]), Some(true)));
-        let preview = create_body(|spec, _| spec.labels.extend([(PREVIEW_LABEL.to_owned(), "pr-7".to_owned())])).host_config.unwrap();
-        assert_eq!((preview.cap_drop, preview.security_opt), (Some(vec!["MKNOD".to_owned(), "NET_RAW".to_owned()]), host.security_opt));
+        let strict = create_body(|spec, _| spec.runtime.sandbox = Some(SandboxProfile::Strict))
+            .host_config
+            .unwrap();
+        assert_eq!(
+            (strict.cap_drop, strict.readonly_rootfs),
+            (Some(vec!["ALL".to_owned()]), Some(true))
+        );
+        let preview = create_body(|spec, _| {
+            spec.labels
+                .extend([(PREVIEW_LABEL.to_owned(), "pr-7".to_owned())])
+        })
+        .host_config
+        .unwrap();
+        assert_eq!(
+            (preview.cap_drop, preview.security_opt),
+            (
+                Some(vec!["MKNOD".to_owned(), "NET_RAW".to_owned()]),
+                host.security_opt
+            )
+        );
     }
 
     #[test]
@@ -470,17 +732,27 @@ mod tests {
             spec.run = CommandLine::Argv(vec![]);
             container.entrypoint = Some(vec!["/app".into()]);
         });
-        assert_eq!((body.entrypoint.unwrap(), body.cmd), (vec!["/app".to_owned()], None));
+        assert_eq!(
+            (body.entrypoint.unwrap(), body.cmd),
+            (vec!["/app".to_owned()], None)
+        );
     }
 
     #[test]
     fn engine_volume_is_scoped_to_its_project() {
         let body = create_body(|_, container| {
             let source = MountSource::Volume("data".into());
-            container.mounts = vec![Mount { source, target: "/data".into(), read_only: true }];
+            container.mounts = vec![Mount {
+                source,
+                target: "/data".into(),
+                read_only: true,
+            }];
         });
         let mount = body.host_config.unwrap().mounts.unwrap().remove(0);
-        assert_eq!((mount.source.as_deref(), mount.read_only), (Some("optimus.p.dev.data"), Some(true)));
+        assert_eq!(
+            (mount.source.as_deref(), mount.read_only),
+            (Some("optimus.p.dev.data"), Some(true))
+        );
         assert_eq!(body.labels.unwrap()[ATTEMPT_LABEL], "3");
     }
 }

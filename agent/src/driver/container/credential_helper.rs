@@ -29,10 +29,19 @@ struct Reply {
 
 /// Returns the helper's credentials for a registry host, or `None` if it has none. The error is a user-facing message.
 pub async fn get(helper: &str, registry: &str) -> Result<Option<DockerCredentials>, String> {
-    let program = if helper.starts_with('/') { helper.to_owned() } else { format!("docker-credential-{helper}") };
+    let program = if helper.starts_with('/') {
+        helper.to_owned()
+    } else {
+        format!("docker-credential-{helper}")
+    };
     let failed = |why: String| format!("credential helper {program} failed for {registry}: {why}");
-    let key = if registry == super::login::DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
-    let (succeeded, stdout, stderr) = match tokio::time::timeout(TIMEOUT, run(&program, key)).await {
+    let key = if registry == super::login::DOCKER_HUB {
+        DOCKER_HUB_KEY
+    } else {
+        registry
+    };
+    let (succeeded, stdout, stderr) = match tokio::time::timeout(TIMEOUT, run(&program, key)).await
+    {
         Ok(output) => output.map_err(|error| failed(error.to_string()))?,
         Err(_) => return Err(failed(format!("timed out after {TIMEOUT:?}"))),
     };
@@ -41,27 +50,50 @@ pub async fn get(helper: &str, registry: &str) -> Result<Option<DockerCredential
             return Ok(None);
         }
         // The message reaches the workload's users, who must not see what a helper prints about the node's account.
-        tracing::warn!(program, registry, stdout = shorten(&stdout), stderr = shorten(&stderr), "a credential helper failed");
+        tracing::warn!(
+            program,
+            registry,
+            stdout = shorten(&stdout),
+            stderr = shorten(&stderr),
+            "a credential helper failed"
+        );
         return Err(failed("its output is in the agent's log".to_owned()));
     }
     // Do not include the parser's error, which could quote the secret.
-    let Reply { username, secret } =
-        serde_json::from_str(&stdout).map_err(|_| failed("expected JSON with Username and Secret".to_owned()))?;
+    let Reply { username, secret } = serde_json::from_str(&stdout)
+        .map_err(|_| failed("expected JSON with Username and Secret".to_owned()))?;
     Ok(Some(match username.as_str() {
-        TOKEN_USER => DockerCredentials { identitytoken: Some(secret), ..DockerCredentials::default() },
-        _ => DockerCredentials { username: Some(username), password: Some(secret), ..DockerCredentials::default() },
+        TOKEN_USER => DockerCredentials {
+            identitytoken: Some(secret),
+            ..DockerCredentials::default()
+        },
+        _ => DockerCredentials {
+            username: Some(username),
+            password: Some(secret),
+            ..DockerCredentials::default()
+        },
     }))
 }
 
 /// Runs the helper's `get` command. Returns whether it succeeded, its stdout and its stderr.
 async fn run(program: &str, key: &str) -> io::Result<(bool, String, String)> {
     let mut command = tokio::process::Command::new(program);
-    command.arg("get").env_remove(crate::systemd::NOTIFY_SOCKET_ENV).kill_on_drop(true);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    command
+        .arg("get")
+        .env_remove(crate::systemd::NOTIFY_SOCKET_ENV)
+        .kill_on_drop(true);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         let _ = stdin.write_all(key.as_bytes()).await; // a helper may exit without reading, and its status then decides
     }
-    let (stdout, stderr) = tokio::try_join!(read_text(child.stdout.take()), read_text(child.stderr.take()))?;
+    let (stdout, stderr) = tokio::try_join!(
+        read_text(child.stdout.take()),
+        read_text(child.stderr.take())
+    )?;
     Ok((child.wait().await?.success(), stdout, stderr))
 }
 
@@ -99,13 +131,37 @@ esac
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         crate::testing::wait_until_executable(&path);
         let helper = path.to_str().unwrap();
-        assert_eq!(get(helper, "r.example").await.unwrap().unwrap().password.as_deref(), Some("hunter2"));
-        assert_eq!(get(helper, "docker.io").await.unwrap().unwrap().identitytoken.as_deref(), Some("t0ken"));
+        assert_eq!(
+            get(helper, "r.example")
+                .await
+                .unwrap()
+                .unwrap()
+                .password
+                .as_deref(),
+            Some("hunter2")
+        );
+        assert_eq!(
+            get(helper, "docker.io")
+                .await
+                .unwrap()
+                .unwrap()
+                .identitytoken
+                .as_deref(),
+            Some("t0ken")
+        );
         assert!(get(helper, "other.example").await.unwrap().is_none());
         for registry in ["garbled.example", "broken.example"] {
             let error = get(helper, registry).await.unwrap_err();
-            assert!(error.contains(registry) && !error.contains("hunter2"), "{error}");
+            assert!(
+                error.contains(registry) && !error.contains("hunter2"),
+                "{error}"
+            );
         }
-        assert!(get("not-installed", "r.example").await.unwrap_err().contains("docker-credential-not-installed"));
+        assert!(
+            get("not-installed", "r.example")
+                .await
+                .unwrap_err()
+                .contains("docker-credential-not-installed")
+        );
     }
 }

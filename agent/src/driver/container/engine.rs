@@ -22,7 +22,11 @@ use tokio_util::sync::CancellationToken;
 use crate::ledger::error_chain;
 
 /// Default socket paths: Docker, then Podman.
-const SOCKETS: [&str; 3] = ["/run/docker.sock", "/var/run/docker.sock", "/run/podman/podman.sock"];
+const SOCKETS: [&str; 3] = [
+    "/run/docker.sock",
+    "/var/run/docker.sock",
+    "/run/podman/podman.sock",
+];
 /// The storage driver type of an engine that keeps its images in containerd, as new installations of Docker 29 do.
 const CONTAINERD_STORE: &str = "io.containerd.snapshotter.v1";
 /// Interval between engine probes.
@@ -106,7 +110,12 @@ impl Engine {
     /// Creates the handle and probes once, so that the initial state is known.
     pub async fn open(socket: Option<PathBuf>, env: Env) -> Self {
         let state = watch::Sender::new(EngineState::Down("not checked yet".to_owned()));
-        let engine = Engine { socket, state, probe_now: Notify::new(), env };
+        let engine = Engine {
+            socket,
+            state,
+            probe_now: Notify::new(),
+            env,
+        };
         engine.probe(STARTUP_CONNECT_TIMEOUT).await;
         engine
     }
@@ -158,7 +167,11 @@ impl Engine {
     }
 
     /// Makes one API call with a timeout.
-    pub async fn call<T, F>(&self, timeout: Duration, work: impl FnOnce(Docker) -> F) -> Result<T, EngineError>
+    pub async fn call<T, F>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce(Docker) -> F,
+    ) -> Result<T, EngineError>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -188,11 +201,21 @@ impl Engine {
     /// Distinguishes an error response from an unavailable engine. The latter triggers an immediate probe.
     pub fn classify_error(&self, error: Error) -> EngineError {
         match error {
-            Error::DockerResponseServerError { status_code, message } => {
-                EngineError::Refused { status: status_code, message: shorten(&message) }
-            }
-            Error::DockerStreamError { error } => EngineError::Refused { status: 0, message: shorten(&error) },
-            Error::DockerContainerWaitError { error, .. } => EngineError::Refused { status: 0, message: shorten(&error) },
+            Error::DockerResponseServerError {
+                status_code,
+                message,
+            } => EngineError::Refused {
+                status: status_code,
+                message: shorten(&message),
+            },
+            Error::DockerStreamError { error } => EngineError::Refused {
+                status: 0,
+                message: shorten(&error),
+            },
+            Error::DockerContainerWaitError { error, .. } => EngineError::Refused {
+                status: 0,
+                message: shorten(&error),
+            },
             Error::RequestTimeoutError => {
                 self.probe_now.notify_one();
                 EngineError::Late(CALL_TIMEOUT)
@@ -204,7 +227,11 @@ impl Engine {
         }
     }
 
-    pub async fn with_timeout<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn with_timeout<T>(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
             done = work => Some(done),
@@ -216,7 +243,8 @@ impl Engine {
     pub async fn watch(&self, end: CancellationToken) {
         let probes = async {
             loop {
-                self.with_timeout(PROBE_INTERVAL, self.probe_now.notified()).await;
+                self.with_timeout(PROBE_INTERVAL, self.probe_now.notified())
+                    .await;
                 self.probe(CONNECT_TIMEOUT).await;
             }
         };
@@ -231,11 +259,20 @@ impl Engine {
                 None => Err(format!("timed out after {PROBE_TIMEOUT:?}")),
             },
             EngineState::Down(_) => match self.socket() {
-                None => Err("no container engine found at any of the default socket paths".to_owned()),
+                None => {
+                    Err("no container engine found at any of the default socket paths".to_owned())
+                }
                 Some(socket) => match self.with_timeout(connect_max, connect(&socket)).await {
                     Some(Ok(up)) => Ok(up),
-                    Some(Err(error)) => Err(format!("{}: {}", socket.display(), shorten(&error_chain(&error)))),
-                    None => Err(format!("{}: timed out after {connect_max:?}", socket.display())),
+                    Some(Err(error)) => Err(format!(
+                        "{}: {}",
+                        socket.display(),
+                        shorten(&error_chain(&error))
+                    )),
+                    None => Err(format!(
+                        "{}: timed out after {connect_max:?}",
+                        socket.display()
+                    )),
                 },
             },
         };
@@ -266,20 +303,40 @@ impl Engine {
 async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
     // Set the client's own timeout high enough for any pull. Each call has a separate timeout.
     const CLIENT_MAX_SECS: u64 = 3700;
-    let docker = Docker::connect_with_unix(&socket.display().to_string(), CLIENT_MAX_SECS, bollard::API_DEFAULT_VERSION)?;
+    let docker = Docker::connect_with_unix(
+        &socket.display().to_string(),
+        CLIENT_MAX_SECS,
+        bollard::API_DEFAULT_VERSION,
+    )?;
     let docker = docker.negotiate_version().await?;
     let version = docker.version().await?;
     let info = docker.info().await?;
-    let limits = [("memory", info.memory_limit), ("cpu", info.cpu_cfs_quota), ("pids", info.pids_limit)];
-    let root_dir = PathBuf::from(info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".to_owned()));
-    let uses_containerd_store = info.driver_status.iter().flatten().flatten().any(|text| text == CONTAINERD_STORE);
+    let limits = [
+        ("memory", info.memory_limit),
+        ("cpu", info.cpu_cfs_quota),
+        ("pids", info.pids_limit),
+    ];
+    let root_dir = PathBuf::from(
+        info.docker_root_dir
+            .unwrap_or_else(|| "/var/lib/docker".to_owned()),
+    );
+    let uses_containerd_store = info
+        .driver_status
+        .iter()
+        .flatten()
+        .flatten()
+        .any(|text| text == CONTAINERD_STORE);
     // A containerd that the engine starts itself keeps its data below the engine's.
-    let is_system_containerd = uses_containerd_store && !root_dir.join("containerd/daemon").is_dir();
+    let is_system_containerd =
+        uses_containerd_store && !root_dir.join("containerd/daemon").is_dir();
     let facts = EngineInfo {
         version: shorten(&version.version.unwrap_or_default()),
         api: docker.client_version().to_string(),
         cgroupfs: info.cgroup_driver == Some(CgroupDriver::CGROUPFS),
-        image_dir: is_system_containerd.then(containerd_root).filter(|dir| dir.is_dir()).unwrap_or_else(|| root_dir.clone()),
+        image_dir: is_system_containerd
+            .then(containerd_root)
+            .filter(|dir| dir.is_dir())
+            .unwrap_or_else(|| root_dir.clone()),
         root_dir,
         unenforced: limits
             .iter()
@@ -287,13 +344,20 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
             .map(|(limit, _)| format!("{limit}: the container engine does not support this limit"))
             .collect(),
     };
-    Ok(EngineConnection { docker, facts: Arc::new(facts) })
+    Ok(EngineConnection {
+        docker,
+        facts: Arc::new(facts),
+    })
 }
 
 /// Returns the data directory of the host's containerd, which the engine does not report.
 fn containerd_root() -> PathBuf {
-    let config = std::fs::read_to_string("/etc/containerd/config.toml").ok().and_then(|text| toml::from_str::<toml::Table>(&text).ok());
-    config.and_then(|config| config.get("root")?.as_str().map(PathBuf::from)).unwrap_or_else(|| "/var/lib/containerd".into())
+    let config = std::fs::read_to_string("/etc/containerd/config.toml")
+        .ok()
+        .and_then(|text| toml::from_str::<toml::Table>(&text).ok());
+    config
+        .and_then(|config| config.get("root")?.as_str().map(PathBuf::from))
+        .unwrap_or_else(|| "/var/lib/containerd".into())
 }
 
 /// Parses an inspect response after mapping Podman-only container states to Docker's.
@@ -352,7 +416,11 @@ mod tests {
 
     async fn answer_slowly(stream: UnixStream, clock: Arc<dyn Clock>) -> std::io::Result<()> {
         let mut lines = BufReader::new(stream).lines();
-        while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+        while lines
+            .next_line()
+            .await?
+            .is_some_and(|line| !line.is_empty())
+        {}
         clock.sleep(STARTUP_CONNECT_TIMEOUT / 2).await;
         let response = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"Version\":\"4.3.1\",\"ApiVersion\":\"1.41\"}";
         lines.get_mut().write_all(response.as_bytes()).await
@@ -364,24 +432,38 @@ mod tests {
         let socket = dir.path().join("engine.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         let clock: Arc<dyn Clock> = Arc::new(FastClock(test_env().clock));
-        let env = Env { clock: Arc::clone(&clock), ..test_env() };
+        let env = Env {
+            clock: Arc::clone(&clock),
+            ..test_env()
+        };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(answer_slowly(stream, Arc::clone(&clock)));
             }
         });
         let engine = Engine::open(Some(socket), env).await;
-        assert!(matches!(engine.state(), EngineState::Down(why) if why.ends_with("timed out after 6s")));
+        assert!(
+            matches!(engine.state(), EngineState::Down(why) if why.ends_with("timed out after 6s"))
+        );
         let up = tokio::select! {
             up = engine.with_timeout(10 * CONNECT_TIMEOUT, engine.until_up()) => up,
             () = engine.watch(CancellationToken::new()) => None,
         };
-        assert_eq!(up.expect("the slow engine must be detected eventually").facts.version, "4.3.1");
+        assert_eq!(
+            up.expect("the slow engine must be detected eventually")
+                .facts
+                .version,
+            "4.3.1"
+        );
     }
 
     #[test]
     fn podman_states_are_mapped_to_docker_states() {
-        for (state_name, status) in [("stopped", Status::EXITED), ("configured", Status::CREATED), ("running", Status::RUNNING)] {
+        for (state_name, status) in [
+            ("stopped", Status::EXITED),
+            ("configured", Status::CREATED),
+            ("running", Status::RUNNING),
+        ] {
             let json = format!(r#"{{"Id":"x","State":{{"Status":"{state_name}","ExitCode":3}}}}"#);
             let state = parse_podman_inspect(&json).unwrap().state.unwrap();
             assert_eq!((state.status, state.exit_code), (Some(status), Some(3)));

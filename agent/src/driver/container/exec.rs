@@ -32,8 +32,15 @@ struct Exec {
 impl Drop for Exec {
     fn drop(&mut self) {
         if !self.ended {
-            let exec = Exec { run: Arc::clone(&self.run), id: std::mem::take(&mut self.id), ended: true };
-            self.run.env.spawn.spawn("exec-end", Box::pin(async move { exec.kill().await }));
+            let exec = Exec {
+                run: Arc::clone(&self.run),
+                id: std::mem::take(&mut self.id),
+                ended: true,
+            };
+            self.run
+                .env
+                .spawn
+                .spawn("exec-end", Box::pin(async move { exec.kill().await }));
         }
     }
 }
@@ -43,17 +50,34 @@ impl Exec {
     /// membership confirms that it belongs to this container.
     async fn signal(&self, signal: i32) {
         let id = self.id.clone();
-        let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
+        let found = self
+            .run
+            .engine
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.inspect_exec(&id).await
+            })
+            .await;
         let running = found.ok().filter(|found| found.running == Some(true));
-        let main = running.and_then(|found| i32::try_from(found.pid?).ok()).and_then(Pid::from_raw);
-        let (Some(main), Some(group)) = (main, &self.run.group) else { return };
-        let members = group.pids().into_iter().filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
+        let main = running
+            .and_then(|found| i32::try_from(found.pid?).ok())
+            .and_then(Pid::from_raw);
+        let (Some(main), Some(group)) = (main, &self.run.group) else {
+            return;
+        };
+        let members = group
+            .pids()
+            .into_iter()
+            .filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let session = rustix::process::getsid(Some(main)).unwrap_or(main);
         // A signal goes to the command only, but SIGKILL goes to its whole session.
-        let targets = members.filter(|&pid| pid == main || signal == libc::SIGKILL && rustix::process::getsid(Some(pid)) == Ok(session));
+        let targets = members.filter(|&pid| {
+            pid == main
+                || signal == libc::SIGKILL && rustix::process::getsid(Some(pid)) == Ok(session)
+        });
         for pid in targets {
             // SAFETY: signal numbers are validated where they are parsed.
-            let _ = rustix::process::kill_process(pid, unsafe { Signal::from_raw_unchecked(signal) }); // the process may already be gone
+            let _ =
+                rustix::process::kill_process(pid, unsafe { Signal::from_raw_unchecked(signal) }); // the process may already be gone
         }
     }
 
@@ -64,7 +88,13 @@ impl Exec {
         let mut waited = Duration::ZERO;
         while waited < CALL_TIMEOUT {
             let id = self.id.clone();
-            let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
+            let found = self
+                .run
+                .engine
+                .call(CALL_TIMEOUT, |docker| async move {
+                    docker.inspect_exec(&id).await
+                })
+                .await;
             match found {
                 Ok(found) if found.running == Some(true) => self.signal(libc::SIGKILL).await,
                 Ok(found) if found.exit_code.is_none() => {}
@@ -80,12 +110,20 @@ impl Exec {
         let mut delay = POLL_INTERVAL_MIN;
         loop {
             let id = self.id.clone();
-            let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
+            let found = self
+                .run
+                .engine
+                .call(CALL_TIMEOUT, |docker| async move {
+                    docker.inspect_exec(&id).await
+                })
+                .await;
             let found = found.map_err(|e| e.to_string())?;
             if found.running != Some(true) {
                 self.ended = true;
                 let code = found.exit_code.and_then(|code| i32::try_from(code).ok());
-                return code.map(CommandExit::Code).ok_or_else(|| "the container engine did not report the command's exit code".to_owned());
+                return code.map(CommandExit::Code).ok_or_else(|| {
+                    "the container engine did not report the command's exit code".to_owned()
+                });
             }
             self.run.env.clock.sleep(delay).await;
             delay = (2 * delay).min(POLL_INTERVAL_MAX);
@@ -93,24 +131,56 @@ impl Exec {
     }
 }
 
-pub(super) async fn run_command(run: &Arc<ContainerRun>, command: Command) -> Result<CommandExit, String> {
-    let Command { argv, terminal, mut input, output } = command;
+pub(super) async fn run_command(
+    run: &Arc<ContainerRun>,
+    command: Command,
+) -> Result<CommandExit, String> {
+    let Command {
+        argv,
+        terminal,
+        mut input,
+        output,
+    } = command;
     let config = ExecConfig {
         cmd: Some(argv),
         attach_stdin: Some(true),
         attach_stdout: Some(true),
         attach_stderr: Some(true),
         tty: Some(terminal.is_some()),
-        env: terminal.as_ref().map(|terminal| vec![format!("TERM={}", terminal.name)]),
+        env: terminal
+            .as_ref()
+            .map(|terminal| vec![format!("TERM={}", terminal.name)]),
         ..ExecConfig::default()
     };
     let name = run.name.clone();
-    let created = run.engine.call(CALL_TIMEOUT, |docker| async move { docker.create_exec(&name, config).await }).await;
-    let mut exec = Exec { run: Arc::clone(run), id: created.map_err(|e| e.to_string())?.id, ended: false };
-    let options = StartExecOptions { tty: terminal.is_some(), output_capacity: Some(STREAM_CHUNK_MAX), ..StartExecOptions::default() };
+    let created = run
+        .engine
+        .call(CALL_TIMEOUT, |docker| async move {
+            docker.create_exec(&name, config).await
+        })
+        .await;
+    let mut exec = Exec {
+        run: Arc::clone(run),
+        id: created.map_err(|e| e.to_string())?.id,
+        ended: false,
+    };
+    let options = StartExecOptions {
+        tty: terminal.is_some(),
+        output_capacity: Some(STREAM_CHUNK_MAX),
+        ..StartExecOptions::default()
+    };
     let id = exec.id.clone();
-    let started = run.engine.call(CALL_TIMEOUT, |docker| async move { docker.start_exec(&id, Some(options)).await }).await;
-    let StartExecResults::Attached { output: chunks, input: to_command } = started.map_err(|e| e.to_string())? else {
+    let started = run
+        .engine
+        .call(CALL_TIMEOUT, |docker| async move {
+            docker.start_exec(&id, Some(options)).await
+        })
+        .await;
+    let StartExecResults::Attached {
+        output: chunks,
+        input: to_command,
+    } = started.map_err(|e| e.to_string())?
+    else {
         return Err("the engine did not attach to the command".to_owned());
     };
     if let Some(terminal) = &terminal {
@@ -129,14 +199,28 @@ pub(super) async fn run_command(run: &Arc<ContainerRun>, command: Command) -> Re
 impl Exec {
     async fn resize(&self, size: TerminalSize) {
         let id = self.id.clone();
-        let options = ResizeExecOptions { height: size.rows, width: size.columns };
-        let resized = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.resize_exec(&id, options).await }).await;
+        let options = ResizeExecOptions {
+            height: size.rows,
+            width: size.columns,
+        };
+        let resized = self
+            .run
+            .engine
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.resize_exec(&id, options).await
+            })
+            .await;
         if let Err(error) = resized {
             tracing::debug!(%error, "failed to resize a terminal in a container");
         }
     }
 
-    async fn forward_input(&self, to_command: Pin<Box<dyn AsyncWrite + Send>>, input: &mut mpsc::Receiver<Input>, terminal: bool) {
+    async fn forward_input(
+        &self,
+        to_command: Pin<Box<dyn AsyncWrite + Send>>,
+        input: &mut mpsc::Receiver<Input>,
+        terminal: bool,
+    ) {
         let mut to_command = Some(to_command);
         while let Some(chunk) = input.recv().await {
             match (chunk, &mut to_command) {
@@ -170,7 +254,14 @@ async fn forward_output(
     while let Some(Ok(chunk)) = chunks.next().await {
         let errors = matches!(chunk, LogOutput::StdErr { .. });
         for bytes in chunk.into_bytes().chunks(STREAM_CHUNK_MAX) {
-            if output.send(Output { is_stderr: errors, bytes: bytes.to_vec() }).await.is_err() {
+            if output
+                .send(Output {
+                    is_stderr: errors,
+                    bytes: bytes.to_vec(),
+                })
+                .await
+                .is_err()
+            {
                 return;
             }
         }

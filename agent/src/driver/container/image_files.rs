@@ -29,15 +29,28 @@ pub struct ImageFiles<'a> {
 }
 
 impl<'a> ImageFiles<'a> {
-    pub async fn open(shared: &'a Shared, request: &StartRequest, image: &str) -> Result<Self, StartError> {
+    pub async fn open(
+        shared: &'a Shared,
+        request: &StartRequest,
+        image: &str,
+    ) -> Result<Self, StartError> {
         let alloc = request.alloc.id;
         let attempt = request.attempt;
-        let labels = [(OWNER_LABEL, shared.owner.clone()), (ALLOC_LABEL, alloc.to_string()), (ATTEMPT_LABEL, attempt.to_string())];
+        let labels = [
+            (OWNER_LABEL, shared.owner.clone()),
+            (ALLOC_LABEL, alloc.to_string()),
+            (ATTEMPT_LABEL, attempt.to_string()),
+        ];
         let body = ContainerCreateBody {
             image: Some(image.to_owned()),
             entrypoint: Some(vec!["never-started".to_owned()]), // engines refuse a container without a command
-            labels: Some(HashMap::from(labels.map(|(key, value)| (key.to_owned(), value)))),
-            host_config: Some(HostConfig { network_mode: Some("none".to_owned()), ..HostConfig::default() }),
+            labels: Some(HashMap::from(
+                labels.map(|(key, value)| (key.to_owned(), value)),
+            )),
+            host_config: Some(HostConfig {
+                network_mode: Some("none".to_owned()),
+                ..HostConfig::default()
+            }),
             ..ContainerCreateBody::default()
         };
         let container = container_name(alloc, attempt);
@@ -46,7 +59,10 @@ impl<'a> ImageFiles<'a> {
     }
 
     pub async fn close(self) -> Result<(), StartError> {
-        self.shared.remove(&self.container).await.map_err(super::start::engine_start_error)
+        self.shared
+            .remove(&self.container)
+            .await
+            .map_err(super::start::engine_start_error)
     }
 
     /// Writes `path` as a tar archive to the file `to`. Returns false if the image has no such path.
@@ -54,8 +70,11 @@ impl<'a> ImageFiles<'a> {
         let engine = &self.shared.engine;
         let docker = engine.connection().map_err(io::Error::other)?.docker;
         let copy = async {
-            let options = DownloadFromContainerOptionsBuilder::default().path(path).build();
-            let mut chunks = Box::pin(docker.download_from_container(&self.container, Some(options)));
+            let options = DownloadFromContainerOptionsBuilder::default()
+                .path(path)
+                .build();
+            let mut chunks =
+                Box::pin(docker.download_from_container(&self.container, Some(options)));
             let mut file = File::create(to)?;
             let mut size = 0;
             while let Some(chunk) = chunks.next().await {
@@ -66,14 +85,23 @@ impl<'a> ImageFiles<'a> {
                 };
                 size += chunk.len() as u64;
                 if size > size_max.0 {
-                    return Err(io::Error::other(format!("{path} in the image is larger than {size_max}")));
+                    return Err(io::Error::other(format!(
+                        "{path} in the image is larger than {size_max}"
+                    )));
                 }
                 file = run_blocking(move || file.write_all(&chunk).map(|()| file)).await?;
             }
             Ok(true)
         };
-        let timed_out = || io::Error::other(format!("copying {path} from the image timed out after {DOWNLOAD_TIMEOUT:?}"));
-        engine.with_timeout(DOWNLOAD_TIMEOUT, copy).await.unwrap_or_else(|| Err(timed_out()))
+        let timed_out = || {
+            io::Error::other(format!(
+                "copying {path} from the image timed out after {DOWNLOAD_TIMEOUT:?}"
+            ))
+        };
+        engine
+            .with_timeout(DOWNLOAD_TIMEOUT, copy)
+            .await
+            .unwrap_or_else(|| Err(timed_out()))
     }
 
     /// Reads a text file by way of the file `scratch`. A file that the image lacks counts as empty.

@@ -22,7 +22,13 @@ pub fn resolve(user: &str, passwd: &str, groups: &str) -> Option<Owner> {
 
 /// Returns a numeric column of the line for `name`.
 fn number_of(file: &str, name: &str, column: usize) -> Option<u32> {
-    file.lines().find(|line| line.split(':').next() == Some(name))?.split(':').nth(column)?.trim().parse().ok()
+    file.lines()
+        .find(|line| line.split(':').next() == Some(name))?
+        .split(':')
+        .nth(column)?
+        .trim()
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -31,9 +37,21 @@ mod tests {
 
     #[test]
     fn names_and_numbers_are_resolved() {
-        let find = |user| resolve(user, "root:x:0:0::/:/bin/sh\nnodejs:x:5:5\nnode:x:1000:100::/:/bin/sh\nbroken\n", "staff:x:50:\n");
-        assert_eq!(["node", "node:staff", "node:7", "9:staff"].map(find), [(1000, 100), (1000, 50), (1000, 7), (9, 50)].map(Some));
+        let find = |user| {
+            resolve(
+                user,
+                "root:x:0:0::/:/bin/sh\nnodejs:x:5:5\nnode:x:1000:100::/:/bin/sh\nbroken\n",
+                "staff:x:50:\n",
+            )
+        };
+        assert_eq!(
+            ["node", "node:staff", "node:7", "9:staff"].map(find),
+            [(1000, 100), (1000, 50), (1000, 7), (9, 50)].map(Some)
+        );
         assert_eq!(["nobody", "node:wheel", "broken", ""].map(find), [None; 4]);
-        assert_eq!(["1001", "7:8", "node"].map(numeric), [Some((1001, 1001)), Some((7, 8)), None]);
+        assert_eq!(
+            ["1001", "7:8", "node"].map(numeric),
+            [Some((1001, 1001)), Some((7, 8)), None]
+        );
     }
 }

@@ -48,7 +48,11 @@ pub struct ImageGcWatermarks {
 
 impl Default for ImageGcWatermarks {
     fn default() -> Self {
-        ImageGcWatermarks { high: 85, low: 75, unused_for: Duration::from_secs(600) }
+        ImageGcWatermarks {
+            high: 85,
+            low: 75,
+            unused_for: Duration::from_secs(600),
+        }
     }
 }
 
@@ -81,7 +85,12 @@ pub struct Images {
 
 impl Images {
     /// Reads the ledger. If it is unreadable, no image counts as managed. Blocking.
-    pub fn open(engine: Arc<Engine>, data_dir: &Path, registries: BTreeMap<String, RegistryAuth>, env: Env) -> Self {
+    pub fn open(
+        engine: Arc<Engine>,
+        data_dir: &Path,
+        registries: BTreeMap<String, RegistryAuth>,
+        env: Env,
+    ) -> Self {
         let ledger = match record::read(data_dir, LEDGER_FILE) {
             Ok(ledger) => ledger.unwrap_or_default(),
             Err(error) => {
@@ -92,7 +101,10 @@ impl Images {
         Images {
             engine,
             dir: data_dir.to_owned(),
-            logins: NodeLogins { dir: data_dir.join("registry-auth"), registries },
+            logins: NodeLogins {
+                dir: data_dir.join("registry-auth"),
+                registries,
+            },
             env,
             ledger: Mutex::new(ledger),
             pulls: Semaphore::new(PULLS_MAX),
@@ -106,7 +118,11 @@ impl Images {
     }
 
     /// Like [`Images::ensure`]. `secret` holds `USER:PASSWORD` for the image's registry, and overrides the node's logins.
-    pub async fn ensure_with_login(&self, container: &Container, secret: Option<&SecretValue>) -> Result<(), StartError> {
+    pub async fn ensure_with_login(
+        &self,
+        container: &Container,
+        secret: Option<&SecretValue>,
+    ) -> Result<(), StartError> {
         let image = &container.image;
         let lock = {
             let mut all = self.pull_locks.lock();
@@ -114,7 +130,10 @@ impl Images {
             Arc::clone(all.entry(image.clone()).or_default())
         };
         let _pull_guard = lock.lock().await;
-        let before = self.id_of(image).await.map_err(|e| StartError::step(&format!("look up image {image}"), e))?;
+        let before = self
+            .id_of(image)
+            .await
+            .map_err(|e| StartError::step(&format!("look up image {image}"), e))?;
         match (container.pull, &before) {
             (PullPolicy::Missing | PullPolicy::Never, Some(id)) => {
                 self.record_use(image, id);
@@ -126,9 +145,16 @@ impl Images {
             }
             (PullPolicy::Always, _) | (PullPolicy::Missing, None) => {
                 let step = format!("pull image {image}");
-                Box::pin(self.pull(container, secret)).await.map_err(|why| StartError::step(&step, why))?;
-                let id = self.id_of(image).await.map_err(|e| StartError::step(&step, e))?;
-                let id = id.ok_or_else(|| StartError::step(&step, "the image is missing after the pull"))?;
+                Box::pin(self.pull(container, secret))
+                    .await
+                    .map_err(|why| StartError::step(&step, why))?;
+                let id = self
+                    .id_of(image)
+                    .await
+                    .map_err(|e| StartError::step(&step, e))?;
+                let id = id.ok_or_else(|| {
+                    StartError::step(&step, "the image is missing after the pull")
+                })?;
                 self.record_pulled(image, before.as_deref(), id);
                 Ok(())
             }
@@ -149,21 +175,39 @@ impl Images {
 
     pub(super) async fn inspect(&self, image: &str) -> Result<ImageInspect, EngineError> {
         let image = image.to_owned();
-        self.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&image).await }).await
+        self.engine
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.inspect_image(&image).await
+            })
+            .await
     }
 
-    async fn pull(&self, container: &Container, secret: Option<&SecretValue>) -> Result<(), String> {
-        let Container { image, auth, pull_timeout, .. } = container;
-        let credentials = login::credentials_for(&self.logins, image, auth.as_deref(), secret).await?;
+    async fn pull(
+        &self,
+        container: &Container,
+        secret: Option<&SecretValue>,
+    ) -> Result<(), String> {
+        let Container {
+            image,
+            auth,
+            pull_timeout,
+            ..
+        } = container;
+        let credentials =
+            login::credentials_for(&self.logins, image, auth.as_deref(), secret).await?;
         let (repository, tag) = login::repository_and_tag(image);
-        let options = CreateImageOptionsBuilder::default().from_image(repository).tag(tag).build();
+        let options = CreateImageOptionsBuilder::default()
+            .from_image(repository)
+            .tag(tag)
+            .build();
         let up = self.engine.connection().map_err(|e| e.to_string())?;
         let timeout = pull_timeout.as_duration();
         let progress = Mutex::new(String::from("no data received yet"));
         let work = async {
             let _permit = self.pulls.acquire().await;
             tracing::info!(image, "pulling image");
-            let mut steps = std::pin::pin!(up.docker.create_image(Some(options), None, credentials));
+            let mut steps =
+                std::pin::pin!(up.docker.create_image(Some(options), None, credentials));
             let mut layers: BTreeMap<String, (i64, i64)> = BTreeMap::new();
             let mut logged_at = self.env.clock.monotonic();
             while let Some(step) = steps.next().await {
@@ -175,8 +219,15 @@ impl Images {
                 {
                     layers.insert(id, (current, total));
                 }
-                let (downloaded, total_size) = layers.values().fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
-                let now = format!("{} of {} MB in {} layers", downloaded >> 20, total_size >> 20, layers.len());
+                let (downloaded, total_size) = layers
+                    .values()
+                    .fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
+                let now = format!(
+                    "{} of {} MB in {} layers",
+                    downloaded >> 20,
+                    total_size >> 20,
+                    layers.len()
+                );
                 if self.env.clock.monotonic().saturating_sub(logged_at) >= PROGRESS_LOG_INTERVAL {
                     logged_at = self.env.clock.monotonic();
                     tracing::info!(image, progress = now, "still pulling image");
@@ -190,7 +241,9 @@ impl Images {
             Some(done) => done,
             None => {
                 let last_progress = progress.lock().clone();
-                Err(format!("timed out after {pull_timeout} (`container.pull_timeout`); {last_progress}"))
+                Err(format!(
+                    "timed out after {pull_timeout} (`container.pull_timeout`); {last_progress}"
+                ))
             }
         }
     }
@@ -198,8 +251,15 @@ impl Images {
     fn record_use(&self, reference: &str, id: &str) {
         let now = self.env.clock.now();
         let mut ledger = self.ledger.lock();
-        let found = ledger.images.iter_mut().find(|i| i.reference == reference && i.id == id);
-        let Some(image) = found.filter(|i| now.0.saturating_sub(i.used_at.0) >= USE_UPDATE_INTERVAL_MS) else { return };
+        let found = ledger
+            .images
+            .iter_mut()
+            .find(|i| i.reference == reference && i.id == id);
+        let Some(image) =
+            found.filter(|i| now.0.saturating_sub(i.used_at.0) >= USE_UPDATE_INTERVAL_MS)
+        else {
+            return;
+        };
         image.used_at = now;
         self.save(&ledger);
     }
@@ -216,12 +276,24 @@ impl Images {
     fn record_pulled(&self, reference: &str, before: Option<&str>, id: String) {
         let now = self.env.clock.now();
         let mut ledger = self.ledger.lock();
-        let is_ours = |known: &str| ledger.images.iter().any(|i| i.reference == reference && i.id == known);
+        let is_ours = |known: &str| {
+            ledger
+                .images
+                .iter()
+                .any(|i| i.reference == reference && i.id == known)
+        };
         if before.is_some_and(|before| !is_ours(before)) {
             return;
         }
-        ledger.images.retain(|i| i.reference != reference || i.id != id);
-        ledger.images.push(PulledImage { reference: reference.to_owned(), id, fetched_at: now, used_at: now });
+        ledger
+            .images
+            .retain(|i| i.reference != reference || i.id != id);
+        ledger.images.push(PulledImage {
+            reference: reference.to_owned(),
+            id,
+            fetched_at: now,
+            used_at: now,
+        });
         if ledger.images.len() > IMAGES_MAX {
             ledger.images.sort_by_key(|i| i.used_at);
             ledger.images.remove(0);
@@ -240,7 +312,9 @@ impl Images {
     /// If the engine's disk usage is above the high watermark, deletes managed images, least recently used first, until
     /// it is below the low watermark. Returns the number deleted.
     pub async fn collect(&self, watermarks: ImageGcWatermarks) -> usize {
-        let Ok(up) = self.engine.connection() else { return 0 };
+        let Ok(up) = self.engine.connection() else {
+            return 0;
+        };
         let root = up.facts.image_dir.clone();
         if used_percent(&root).is_none_or(|used| used < watermarks.high) {
             return 0;
@@ -253,7 +327,8 @@ impl Images {
             if used_percent(&root).is_none_or(|used| used < watermarks.low) {
                 break;
             }
-            if u128::from(now.0.saturating_sub(image.used_at.0)) < watermarks.unused_for.as_millis() {
+            if u128::from(now.0.saturating_sub(image.used_at.0)) < watermarks.unused_for.as_millis()
+            {
                 continue;
             }
             match self.delete(&image).await {
@@ -283,18 +358,31 @@ impl Images {
         } else {
             // The name now refers to another image. Delete this one only if it has no tags.
             let id = image.id.clone();
-            match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&id).await }).await {
+            match self
+                .engine
+                .call(CALL_TIMEOUT, |docker| async move {
+                    docker.inspect_image(&id).await
+                })
+                .await
+            {
                 Ok(found) if found.repo_tags.as_ref().is_none_or(Vec::is_empty) => image.id.clone(),
                 Ok(_) => return Ok(false),
                 Err(error) if error.is_not_found() => return Ok(false),
                 Err(error) => return Err(error),
             }
         };
-        let deleted =
-            self.engine.call(4 * CALL_TIMEOUT, |docker| async move { docker.remove_image(&name, None::<RemoveImageOptions>, None).await });
+        let deleted = self.engine.call(4 * CALL_TIMEOUT, |docker| async move {
+            docker
+                .remove_image(&name, None::<RemoveImageOptions>, None)
+                .await
+        });
         match deleted.await {
             Ok(_) => {
-                tracing::info!(image = image.reference, id = shorten(&image.id), "deleted an image to free disk space");
+                tracing::info!(
+                    image = image.reference,
+                    id = shorten(&image.id),
+                    "deleted an image to free disk space"
+                );
                 Ok(true)
             }
             Err(error) if error.is_not_found() => Ok(false),

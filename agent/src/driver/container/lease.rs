@@ -60,8 +60,12 @@ impl LeaseWatchdog {
 /// why.
 pub(super) fn attribute_exit(ended: RunEnd, watchdog: &Reason) -> RunEnd {
     match ended.reason {
-        Reason::Exited { exit } if exit.code == Some(KILLED) && matches!(watchdog, Reason::LeaseEnded { .. }) => {
-            RunEnd { reason: Reason::LeaseEnded { exit } }
+        Reason::Exited { exit }
+            if exit.code == Some(KILLED) && matches!(watchdog, Reason::LeaseEnded { .. }) =>
+        {
+            RunEnd {
+                reason: Reason::LeaseEnded { exit },
+            }
         }
         reason => RunEnd { reason },
     }
@@ -82,36 +86,67 @@ pub(super) fn make_gate(run_dir: &Path) -> io::Result<()> {
 impl Shared {
     /// Starts the watchdog for a container that is created but not started. `id` is the engine's container id. Returns
     /// `None` if the run needs no lease.
-    pub(super) async fn start_watchdog(&self, request: &StartRequest, id: &str) -> Result<Option<LeaseWatchdog>, StartError> {
-        let Some(lease) = request.lease.clone() else { return Ok(None) };
+    pub(super) async fn start_watchdog(
+        &self,
+        request: &StartRequest,
+        id: &str,
+    ) -> Result<Option<LeaseWatchdog>, StartError> {
+        let Some(lease) = request.lease.clone() else {
+            return Ok(None);
+        };
         if !rustix::process::geteuid().is_root() {
-            return Err(StartError::step(STEP, "the agent must run as root to kill a container without the container engine"));
+            return Err(StartError::step(
+                STEP,
+                "the agent must run as root to kill a container without the container engine",
+            ));
         }
         let alloc = request.alloc.id;
         let attempt = request.attempt;
-        let start = StartFile { alloc: alloc.to_string(), attempt, container: Some(id.to_owned()), ..StartFile::default() };
+        let start = StartFile {
+            alloc: alloc.to_string(),
+            attempt,
+            container: Some(id.to_owned()),
+            ..StartFile::default()
+        };
         let dir = self.run_dir(alloc, attempt).join(WATCHDOG_DIR);
         let watchdog_dir = dir.clone();
         let runner = self.config.runner.clone();
         let clock = Arc::clone(&self.env.clock);
         let launched = run_blocking(move || {
             let lease_until_ms = Some(supervisor::since_boot(*lease.borrow(), &*clock));
-            Ok(supervisor::launch(&runner, &watchdog_dir, &StartFile { lease_until_ms, ..start }))
+            Ok(supervisor::launch(
+                &runner,
+                &watchdog_dir,
+                &StartFile {
+                    lease_until_ms,
+                    ..start
+                },
+            ))
         });
-        let supervised = launched.await.map_err(|error| StartError::step(STEP, error))??;
-        let run = process::adopt_runner(self.env.clone(), None, dir, attempt, supervised).map_err(|error| StartError::step(STEP, error))?;
+        let supervised = launched
+            .await
+            .map_err(|error| StartError::step(STEP, error))??;
+        let run = process::adopt_runner(self.env.clone(), None, dir, attempt, supervised)
+            .map_err(|error| StartError::step(STEP, error))?;
         Ok(Some(LeaseWatchdog::Running(run)))
     }
 
     /// Forwards lease renewals while the container starts, since the worker can only do so once it has a run. Never
     /// returns.
     pub(super) async fn forward_renewals_during_start<T>(&self, request: &StartRequest) -> T {
-        let Some(mut renewals) = request.lease.clone() else { return pending().await };
-        let dir = self.run_dir(request.alloc.id, request.attempt).join(WATCHDOG_DIR);
+        let Some(mut renewals) = request.lease.clone() else {
+            return pending().await;
+        };
+        let dir = self
+            .run_dir(request.alloc.id, request.attempt)
+            .join(WATCHDOG_DIR);
         while renewals.changed().await.is_ok() {
             let until_ms = supervisor::since_boot(*renewals.borrow_and_update(), &*self.env.clock);
             let dir = dir.clone();
-            if let Err(error) = run_blocking(move || supervisor::send_request(&dir, Request::Lease { until_ms })).await {
+            if let Err(error) =
+                run_blocking(move || supervisor::send_request(&dir, Request::Lease { until_ms }))
+                    .await
+            {
                 tracing::warn!(alloc = %request.alloc.id, %error, "failed to forward a lease renewal");
             }
         }
@@ -124,7 +159,11 @@ impl Shared {
         let deadline = self.env.clock.monotonic() + EXIT_NOTICE_TIMEOUT;
         loop {
             if optimus_runner::is_in_container(pid, id)
-                || self.inspect(name).await.is_ok_and(|found| found.state.is_some_and(|state| state.running == Some(false)))
+                || self.inspect(name).await.is_ok_and(|found| {
+                    found
+                        .state
+                        .is_some_and(|state| state.running == Some(false))
+                })
             {
                 return true;
             }
@@ -136,18 +175,31 @@ impl Shared {
     }
 
     /// Recovers the watchdog of an existing attempt. Returns `None` if the attempt had no lease.
-    pub(super) async fn recover_watchdog(&self, alloc: AllocId, attempt: u32) -> Option<LeaseWatchdog> {
+    pub(super) async fn recover_watchdog(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+    ) -> Option<LeaseWatchdog> {
         let dir = self.run_dir(alloc, attempt).join(WATCHDOG_DIR);
         let watchdog_dir = dir.clone();
-        let found = run_blocking(move || Ok(watchdog_dir.exists().then(|| supervisor::find(&watchdog_dir)))).await;
+        let found = run_blocking(move || {
+            Ok(watchdog_dir
+                .exists()
+                .then(|| supervisor::find(&watchdog_dir)))
+        })
+        .await;
         let lost = |what: String| LeaseWatchdog::Exited(Reason::ExitUnknown { what });
         Some(match found {
             Ok(None) => return None,
-            Ok(Some(RunDirState::Alive(supervised))) => match process::adopt_runner(self.env.clone(), None, dir, attempt, supervised) {
-                Ok(run) => LeaseWatchdog::Running(run),
-                Err(error) => lost(error.to_string()),
-            },
-            Ok(Some(RunDirState::Ended(exit))) => LeaseWatchdog::Exited(supervisor::exit_reason(exit)),
+            Ok(Some(RunDirState::Alive(supervised))) => {
+                match process::adopt_runner(self.env.clone(), None, dir, attempt, supervised) {
+                    Ok(run) => LeaseWatchdog::Running(run),
+                    Err(error) => lost(error.to_string()),
+                }
+            }
+            Ok(Some(RunDirState::Ended(exit))) => {
+                LeaseWatchdog::Exited(supervisor::exit_reason(exit))
+            }
             Ok(Some(RunDirState::Lost(what))) => lost(what),
             Ok(Some(RunDirState::Nothing)) => lost("the lease watchdog never started".to_owned()),
             Err(error) => lost(error.to_string()),
@@ -165,15 +217,34 @@ mod tests {
 
     #[test]
     fn container_killed_by_watchdog_is_reported_as_lease_ended() {
-        let exit = |code| Exit { code: Some(code), signal: None, oom: None, at: Timestamp(1), ran_for: Span(1) };
-        let reported =
-            |code: i32, watchdog: Reason| attribute_exit(RunEnd { reason: Reason::Exited { exit: exit(code) } }, &watchdog).reason;
-        assert_eq!(reported(137, Reason::LeaseEnded { exit: exit(0) }), Reason::LeaseEnded { exit: exit(137) });
+        let exit = |code| Exit {
+            code: Some(code),
+            signal: None,
+            oom: None,
+            at: Timestamp(1),
+            ran_for: Span(1),
+        };
+        let reported = |code: i32, watchdog: Reason| {
+            attribute_exit(
+                RunEnd {
+                    reason: Reason::Exited { exit: exit(code) },
+                },
+                &watchdog,
+            )
+            .reason
+        };
+        assert_eq!(
+            reported(137, Reason::LeaseEnded { exit: exit(0) }),
+            Reason::LeaseEnded { exit: exit(137) }
+        );
         assert_eq!(
             reported(3, Reason::LeaseEnded { exit: exit(0) }),
             Reason::Exited { exit: exit(3) },
             "a container that exited on its own keeps its exit reason"
         );
-        assert_eq!(reported(137, Reason::Exited { exit: exit(0) }), Reason::Exited { exit: exit(137) });
+        assert_eq!(
+            reported(137, Reason::Exited { exit: exit(0) }),
+            Reason::Exited { exit: exit(137) }
+        );
     }
 }

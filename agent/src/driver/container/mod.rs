@@ -134,8 +134,17 @@ impl ContainerDriver {
     pub async fn new(config: ContainerConfig, env: Env) -> io::Result<Self> {
         let owner = owner_id(&config.data_dir, &env)?;
         let engine = Arc::new(Engine::open(config.socket.clone(), env.clone()).await);
-        let images = Images::open(Arc::clone(&engine), &config.data_dir, config.settings.registries.clone(), env.clone());
-        let enforcer = Enforcer::open(&cgroup_owner(&config), config.allow_unenforced, &config.allocs_dir);
+        let images = Images::open(
+            Arc::clone(&engine),
+            &config.data_dir,
+            config.settings.registries.clone(),
+            env.clone(),
+        );
+        let enforcer = Enforcer::open(
+            &cgroup_owner(&config),
+            config.allow_unenforced,
+            &config.allocs_dir,
+        );
         let driver = ContainerDriver {
             shared: Arc::new(Shared {
                 owner,
@@ -150,17 +159,27 @@ impl ContainerDriver {
                 config,
             }),
         };
-        driver.shared.spawn_loop("container-engine", |shared| async move { shared.engine.watch(shared.close.clone()).await });
-        driver.shared.spawn_loop("container-leftovers", |shared| async move { shared.retry_removals().await });
-        driver.shared.spawn_loop("container-images", |shared| async move {
-            loop {
-                tokio::select! {
-                    () = shared.env.clock.sleep(IMAGE_GC_INTERVAL) => {}
-                    () = shared.close.cancelled() => return,
+        driver
+            .shared
+            .spawn_loop("container-engine", |shared| async move {
+                shared.engine.watch(shared.close.clone()).await
+            });
+        driver
+            .shared
+            .spawn_loop("container-leftovers", |shared| async move {
+                shared.retry_removals().await
+            });
+        driver
+            .shared
+            .spawn_loop("container-images", |shared| async move {
+                loop {
+                    tokio::select! {
+                        () = shared.env.clock.sleep(IMAGE_GC_INTERVAL) => {}
+                        () = shared.close.cancelled() => return,
+                    }
+                    shared.images.collect(ImageGcWatermarks::default()).await;
                 }
-                shared.images.collect(ImageGcWatermarks::default()).await;
-            }
-        });
+            });
         Ok(driver)
     }
 
@@ -221,7 +240,9 @@ fn owner_id(data_dir: &Path, env: &Env) -> io::Result<String> {
     match record::read::<String>(data_dir, FILE) {
         Ok(Some(owner)) => return Ok(owner),
         Ok(None) => {}
-        Err(error) => tracing::error!(%error, "this agent's container owner ID is corrupt; containers created with it cannot be recovered"),
+        Err(error) => {
+            tracing::error!(%error, "this agent's container owner ID is corrupt; containers created with it cannot be recovered")
+        }
     }
     let owner = env.new_id().to_string();
     record::write(data_dir, FILE, &owner)?;
@@ -230,7 +251,9 @@ fn owner_id(data_dir: &Path, env: &Env) -> io::Result<String> {
 
 impl Shared {
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
+        self.env
+            .spawn
+            .spawn(name, Box::pin(self.tasks.track_future(task)));
     }
     /// Spawns a loop that is kept running until the driver closes.
     fn spawn_loop<F: Future<Output = ()> + Send + 'static>(
@@ -241,7 +264,9 @@ impl Shared {
         let shared = Arc::clone(self);
         let task_shared = Arc::clone(self);
         let begin = move || run(Arc::clone(&task_shared));
-        self.spawn(name, async move { restart_on_panic(name, &*shared.env.clock, &shared.close, begin).await });
+        self.spawn(name, async move {
+            restart_on_panic(name, &*shared.env.clock, &shared.close, begin).await
+        });
     }
     fn leftovers(&self) -> MutexGuard<'_, sweep::Leftovers> {
         self.leftovers.lock()
@@ -257,12 +282,23 @@ impl Shared {
     /// Whether a container carries this agent's label.
     fn is_ours(&self, found: &ContainerInspectResponse) -> bool {
         let labels = found.config.as_ref().and_then(|c| c.labels.as_ref());
-        labels.and_then(|l| l.get(create::OWNER_LABEL)).is_some_and(|owner| *owner == self.owner)
+        labels
+            .and_then(|l| l.get(create::OWNER_LABEL))
+            .is_some_and(|owner| *owner == self.owner)
     }
 
     /// Starts supervising a running container.
     fn supervise(self: &Arc<Self>, run: RunParts, store: OutputStore) -> Arc<dyn Run> {
-        let RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: locks, watchdog: lease_watchdog } = run;
+        let RunParts {
+            alloc,
+            attempt,
+            record,
+            group,
+            memory_limit,
+            up,
+            volume_locks: locks,
+            watchdog: lease_watchdog,
+        } = run;
         let started = self.env.clock.monotonic().saturating_sub(up);
         let run = Arc::new(ContainerRun {
             env: self.env.clone(),
@@ -302,7 +338,13 @@ impl Shared {
             match self.recover_attempt(alloc, attempt).await {
                 AttemptRecovery::Nothing => {}
                 AttemptRecovery::Alive(run) => return Some(RecoveredRun::Alive(run)),
-                AttemptRecovery::Ended(reason) => return Some(RecoveredRun::Ended { attempt, newest, ended: RunEnd { reason } }),
+                AttemptRecovery::Ended(reason) => {
+                    return Some(RecoveredRun::Ended {
+                        attempt,
+                        newest,
+                        ended: RunEnd { reason },
+                    });
+                }
             }
         }
         None
@@ -311,9 +353,15 @@ impl Shared {
     async fn recover_attempt(self: &Arc<Self>, alloc: AllocId, attempt: u32) -> AttemptRecovery {
         let run_dir = self.run_dir(alloc, attempt);
         let dir = run_dir.clone();
-        let read =
-            run_blocking(move || Ok((record::read::<ContainerRecord>(&dir, CONTAINER_FILE), record::read::<EndRecord>(&dir, END_FILE))));
-        let Ok((record, end)) = read.await else { return AttemptRecovery::Nothing };
+        let read = run_blocking(move || {
+            Ok((
+                record::read::<ContainerRecord>(&dir, CONTAINER_FILE),
+                record::read::<EndRecord>(&dir, END_FILE),
+            ))
+        });
+        let Ok((record, end)) = read.await else {
+            return AttemptRecovery::Nothing;
+        };
         if let Ok(Some(EndRecord { reason })) = end {
             return AttemptRecovery::Ended(reason);
         }
@@ -331,22 +379,37 @@ impl Shared {
                 let locked_paths = vec![];
                 let stop_signal = None;
                 let bind = None;
-                ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced, locked_paths, stop_signal, bind }
+                ContainerRecord {
+                    name,
+                    started: true,
+                    pid,
+                    started_at,
+                    memory_limit,
+                    logs,
+                    unenforced,
+                    locked_paths,
+                    stop_signal,
+                    bind,
+                }
             }
         };
         self.leftovers().known.insert(record.name.clone());
         match self.inspect(&record.name).await {
-            Ok(found) if self.is_ours(&found) => self.recover_container(alloc, attempt, record, found).await,
+            Ok(found) if self.is_ours(&found) => {
+                self.recover_container(alloc, attempt, record, found).await
+            }
             Ok(_) => {
                 tracing::error!(%alloc, container = record.name, "ignoring a container that has the expected name but not this agent's label");
-                AttemptRecovery::Ended(Reason::ExitUnknown { what: "another container is using the container's name".to_owned() })
+                AttemptRecovery::Ended(Reason::ExitUnknown {
+                    what: "another container is using the container's name".to_owned(),
+                })
             }
             // Interrupted before the engine created the container. Had it run, an exit record or the container would
             // exist.
             Err(error) if error.is_not_found() && !record.started => AttemptRecovery::Nothing,
-            Err(error) if error.is_not_found() => {
-                AttemptRecovery::Ended(Reason::ExitUnknown { what: "the container was removed outside Optimus".to_owned() })
-            }
+            Err(error) if error.is_not_found() => AttemptRecovery::Ended(Reason::ExitUnknown {
+                what: "the container was removed outside Optimus".to_owned(),
+            }),
             // The state is unknown. Assume the container is running, because starting a second one would be worse.
             Err(error) => {
                 tracing::warn!(%alloc, attempt, %error, "failed to inspect a container; assuming it is running until the engine responds");
@@ -369,13 +432,28 @@ impl Shared {
             return AttemptRecovery::Nothing;
         }
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
-        let started_at = exit_status::parse_time(state.started_at.as_deref()).unwrap_or(record.started_at);
-        self.assume_alive(alloc, attempt, ContainerRecord { pid: if pid == 0 { record.pid } else { pid }, started_at, ..record }).await
+        let started_at =
+            exit_status::parse_time(state.started_at.as_deref()).unwrap_or(record.started_at);
+        self.assume_alive(
+            alloc,
+            attempt,
+            ContainerRecord {
+                pid: if pid == 0 { record.pid } else { pid },
+                started_at,
+                ..record
+            },
+        )
+        .await
     }
 
     /// Supervises the container as if it were alive. The supervising task detects an exit, and collects the remaining
     /// logs either way.
-    async fn assume_alive(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord) -> AttemptRecovery {
+    async fn assume_alive(
+        self: &Arc<Self>,
+        alloc: AllocId,
+        attempt: u32,
+        record: ContainerRecord,
+    ) -> AttemptRecovery {
         let run_dir = self.run_dir(alloc, attempt);
         let logs = record.logs;
         let lock_paths = record.locked_paths.clone();
@@ -410,8 +488,19 @@ impl Shared {
         let memory_limit = record.memory_limit;
         let up = Duration::from_millis(self.env.clock.now().0.saturating_sub(record.started_at.0));
         let lease_watchdog = self.recover_watchdog(alloc, attempt).await;
-        let run = self
-            .supervise(RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: locks, watchdog: lease_watchdog }, store);
+        let run = self.supervise(
+            RunParts {
+                alloc,
+                attempt,
+                record,
+                group,
+                memory_limit,
+                up,
+                volume_locks: locks,
+                watchdog: lease_watchdog,
+            },
+            store,
+        );
         // The engine can usually report right away whether the container has exited.
         let mut ended = None;
         if matches!(self.inspect(&container_name(alloc, attempt)).await, Ok(found) if exit_status::exit_reason(&found, None, memory_limit).is_some())
@@ -429,7 +518,9 @@ impl Shared {
 
     /// Returns the agent's cgroup for an attempt, or the cgroup of its process if the engine chose the location.
     fn group(&self, alloc: AllocId, attempt: u32, pid: u32) -> Option<Arc<ControlGroup>> {
-        self.enforcer.group(alloc, attempt).or_else(|| cgroup_of(pid).map(Arc::new))
+        self.enforcer
+            .group(alloc, attempt)
+            .or_else(|| cgroup_of(pid).map(Arc::new))
     }
 }
 
@@ -460,10 +551,16 @@ impl Driver for ContainerDriver {
         let (usable, unenforced) = match shared.engine.state() {
             EngineState::Up(up) => (true, up.facts.unenforced.clone()),
             // Report no problem on a host that was never meant to have an engine.
-            EngineState::Down(why) if shared.engine.expected() => (false, vec![format!("container: {why}")]),
+            EngineState::Down(why) if shared.engine.expected() => {
+                (false, vec![format!("container: {why}")])
+            }
             EngineState::Down(_) => (false, vec![]),
         };
-        DriverFingerprint { name: "container", usable, unenforced }
+        DriverFingerprint {
+            name: "container",
+            usable,
+            unenforced,
+        }
     }
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(Arc::clone(&self.shared).start(request))
@@ -472,7 +569,12 @@ impl Driver for ContainerDriver {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             // Without the secret that it needs, the pull is left to the start.
-            match spec.container().filter(|container| container.auth_secret.iter().all(|name| spec.secret_values.contains_key(name))) {
+            match spec.container().filter(|container| {
+                container
+                    .auth_secret
+                    .iter()
+                    .all(|name| spec.secret_values.contains_key(name))
+            }) {
                 Some(container) => Box::pin(shared.fetch(&spec, container)).await.map(drop),
                 None => Ok(()),
             }
@@ -492,7 +594,12 @@ impl Driver for ContainerDriver {
             shared.sweep_groups(keep).await;
         })
     }
-    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
+    fn resize(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        resources: Resources,
+    ) -> BoxFuture<'static, Result<(), Reason>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.resize(alloc, attempt, resources).await })
     }

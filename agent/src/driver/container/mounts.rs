@@ -26,13 +26,28 @@ const SEED_MAX: Bytes = Bytes::mib(8 * 1024);
 
 impl Shared {
     /// Fetches the bundles of a container's uploads, with the index of each mount.
-    pub(super) async fn fetch_uploads(&self, container: &Container) -> Result<Vec<(usize, ArtifactTree)>, StartError> {
+    pub(super) async fn fetch_uploads(
+        &self,
+        container: &Container,
+    ) -> Result<Vec<(usize, ArtifactTree)>, StartError> {
         let mut trees = Vec::new();
         for (index, mount) in container.mounts.iter().enumerate() {
-            let MountSource::Upload(Upload { path, digest }) = &mount.source else { continue };
+            let MountSource::Upload(Upload { path, digest }) = &mount.source else {
+                continue;
+            };
             let step = format!("fetch {path}");
-            let digest = digest.ok_or_else(|| StartError::step(&step, "it was not uploaded; deploy it with `optimus deploy`"))?;
-            trees.push((index, Box::pin(self.config.artifacts.tree(digest)).await.map_err(|error| StartError::step(&step, error))?));
+            let digest = digest.ok_or_else(|| {
+                StartError::step(
+                    &step,
+                    "it was not uploaded; deploy it with `optimus deploy`",
+                )
+            })?;
+            trees.push((
+                index,
+                Box::pin(self.config.artifacts.tree(digest))
+                    .await
+                    .map_err(|error| StartError::step(&step, error))?,
+            ));
         }
         Ok(trees)
     }
@@ -45,41 +60,70 @@ impl Shared {
         image: &ImageConfig,
         uploads: Vec<(usize, ArtifactTree)>,
     ) -> Result<(), StartError> {
-        let StartRequest { alloc, spec, attempt, .. } = request;
+        let StartRequest {
+            alloc,
+            spec,
+            attempt,
+            ..
+        } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
         let all = volumes::for_alloc(&self.config.volumes_dir, alloc, spec);
-        let (existing, new): (Vec<_>, Vec<_>) = all.into_iter().partition(|volume| volume.dir.exists());
-        let user = spec.user.as_deref().or(image.user.as_deref()).unwrap_or_default();
-        let has_writable_upload = uploads.iter().any(|(index, _)| !container.mounts[*index].read_only);
+        let (existing, new): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|volume| volume.dir.exists());
+        let user = spec
+            .user
+            .as_deref()
+            .or(image.user.as_deref())
+            .unwrap_or_default();
+        let has_writable_upload = uploads
+            .iter()
+            .any(|(index, _)| !container.mounts[*index].read_only);
         let needs_owner = !existing.is_empty() || !new.is_empty() || has_writable_upload;
-        let needs_lookup = needs_owner && !matches!(user, "" | "root") && image_user::numeric(user).is_none();
+        let needs_lookup =
+            needs_owner && !matches!(user, "" | "root") && image_user::numeric(user).is_none();
 
         let mut owner = image_user::numeric(user);
         if needs_lookup || new.iter().any(|volume| volume.target.is_some()) {
             let files = ImageFiles::open(self, request, &container.image).await?;
             if needs_lookup {
                 let found = look_up_user(&files, user, &run_dir.join("image-file.tar")).await;
-                owner = found.map_err(|error| StartError::step(&format!("look up user {user} in the image"), error))?;
+                owner = found.map_err(|error| {
+                    StartError::step(&format!("look up user {user} in the image"), error)
+                })?;
             }
             for volume in &new {
-                seed(&files, volume, request, owner).await.map_err(|error| volume_error(volume, error))?;
+                seed(&files, volume, request, owner)
+                    .await
+                    .map_err(|error| volume_error(volume, error))?;
             }
             files.close().await?;
         }
         // Only root can change ownership. A container that starts as root changes it itself, unless the spec has a number.
-        let owner = numeric_user(spec).or(owner.filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root()));
+        let owner = numeric_user(spec)
+            .or(owner.filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root()));
 
         let lock_paths = volumes::locks(&self.config.volumes_dir, alloc, spec);
-        for volume in new.iter().chain(existing.iter().filter(|volume| may_change_owner(volume, &lock_paths, spec))) {
+        for volume in new.iter().chain(
+            existing
+                .iter()
+                .filter(|volume| may_change_owner(volume, &lock_paths, spec)),
+        ) {
             let dir = volume.dir.clone();
-            run_blocking(move || volumes::create_owned(&dir, owner)).await.map_err(|error| volume_error(volume, error))?;
+            run_blocking(move || volumes::create_owned(&dir, owner))
+                .await
+                .map_err(|error| volume_error(volume, error))?;
         }
         for (index, tree) in uploads {
             let dir = run_dir.join(UPLOADS_DIR);
             let mount = &container.mounts[index];
             let owner = owner.filter(|_| !mount.read_only);
-            let copied = run_blocking(move || copy_upload(&tree.path().join(Upload::ENTRY), &dir, index, owner)).await;
-            copied.map_err(|error| StartError::step(&format!("copy the files for {}", mount.target), error))?;
+            let copied = run_blocking(move || {
+                copy_upload(&tree.path().join(Upload::ENTRY), &dir, index, owner)
+            })
+            .await;
+            copied.map_err(|error| {
+                StartError::step(&format!("copy the files for {}", mount.target), error)
+            })?;
         }
         Ok(())
     }
@@ -108,23 +152,55 @@ pub fn volume_error(volume: &AllocVolume, error: io::Error) -> StartError {
     StartError::step(&format!("prepare volume {}", volume.name), error)
 }
 
-async fn look_up_user(files: &ImageFiles<'_>, user: &str, scratch: &Path) -> io::Result<Option<Owner>> {
+async fn look_up_user(
+    files: &ImageFiles<'_>,
+    user: &str,
+    scratch: &Path,
+) -> io::Result<Option<Owner>> {
     let passwd = files.read_text("/etc/passwd", scratch).await?;
-    let groups = if user.contains(':') { files.read_text("/etc/group", scratch).await? } else { String::new() };
+    let groups = if user.contains(':') {
+        files.read_text("/etc/group", scratch).await?
+    } else {
+        String::new()
+    };
     Ok(image_user::resolve(user, &passwd, &groups))
 }
 
 /// Creates a volume from what the image has at its mount path.
-async fn seed(files: &ImageFiles<'_>, volume: &AllocVolume, request: &StartRequest, owner: Option<Owner>) -> io::Result<()> {
-    let Some(target) = &volume.target else { return Ok(()) };
+async fn seed(
+    files: &ImageFiles<'_>,
+    volume: &AllocVolume,
+    request: &StartRequest,
+    owner: Option<Owner>,
+) -> io::Result<()> {
+    let Some(target) = &volume.target else {
+        return Ok(());
+    };
     let dir = volume.dir.clone();
     let alloc = request.alloc.id;
     let seed = run_blocking(move || Seed::begin(&dir, alloc)).await?;
     // The trailing slash makes the engine follow a symlink.
-    let exists = files.download(&target.join("").to_string_lossy(), &seed.archive(), SEED_MAX).await?;
+    let exists = files
+        .download(
+            &target.join("").to_string_lossy(),
+            &seed.archive(),
+            SEED_MAX,
+        )
+        .await?;
     // A container that starts as root usually switches to a user, which must be able to enter the volume.
-    let empty_mode = if owner.is_some_and(|(uid, _)| uid != 0) { 0o700 } else { 0o755 };
-    run_blocking(move || if exists { seed.finish() } else { seed.finish_empty(empty_mode) }).await
+    let empty_mode = if owner.is_some_and(|(uid, _)| uid != 0) {
+        0o700
+    } else {
+        0o755
+    };
+    run_blocking(move || {
+        if exists {
+            seed.finish()
+        } else {
+            seed.finish_empty(empty_mode)
+        }
+    })
+    .await
 }
 
 /// Whether to change the owner of an existing volume. A user that comes from the image must not take over a volume that
@@ -136,14 +212,22 @@ fn may_change_owner(volume: &AllocVolume, lock_paths: &[PathBuf], spec: &Workloa
 /// Copies an uploaded file or directory to `dir/index`, readable by every user of the container. Blocking.
 fn copy_upload(source: &Path, dir: &Path, index: usize, owner: Option<Owner>) -> io::Result<()> {
     // This directory keeps the host's users out.
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
     let copy = dir.join(index.to_string());
     let meta = fs::symlink_metadata(source)?;
     // The agent's umask may have removed permissions.
     let readable = |mode: u32| if mode & 0o100 == 0 { 0o644 } else { 0o755 };
     if meta.is_dir() {
         copy_tree(source, &copy, owner)?;
-        ConfinedDir::open(&copy)?.walk(|file, _| Ok(fchmod(file, Mode::from_raw_mode(readable(fstat(file)?.st_mode)))?))?;
+        ConfinedDir::open(&copy)?.walk(|file, _| {
+            Ok(fchmod(
+                file,
+                Mode::from_raw_mode(readable(fstat(file)?.st_mode)),
+            )?)
+        })?;
     } else if meta.is_file() {
         fs::copy(source, &copy)?;
         lchown(&copy, owner.map(|(uid, _)| uid), owner.map(|(_, gid)| gid))?;
@@ -151,7 +235,10 @@ fn copy_upload(source: &Path, dir: &Path, index: usize, owner: Option<Owner>) ->
         // The engine would follow a symlink on the host.
         return Err(io::Error::other("the upload is not a file or directory"));
     }
-    fs::set_permissions(&copy, fs::Permissions::from_mode(readable(meta.permissions().mode())))
+    fs::set_permissions(
+        &copy,
+        fs::Permissions::from_mode(readable(meta.permissions().mode())),
+    )
 }
 
 #[cfg(test)]
@@ -166,13 +253,24 @@ mod tests {
     fn job_image_user_does_not_take_over_service_volume() {
         let mut service = spec(&[]);
         service.placement.volumes = vec!["data".parse().unwrap()];
-        let job = |user: Option<&str>| WorkloadSpec { kind: Kind::Job, user: user.map(str::to_owned), ..service.clone() };
+        let job = |user: Option<&str>| WorkloadSpec {
+            kind: Kind::Job,
+            user: user.map(str::to_owned),
+            ..service.clone()
+        };
         let chowns = |spec: WorkloadSpec| {
             let dir = Path::new("/volumes");
             let alloc = desired(1, &spec);
-            may_change_owner(&volumes::for_alloc(dir, &alloc, &spec)[0], &volumes::locks(dir, &alloc, &spec), &spec)
+            may_change_owner(
+                &volumes::for_alloc(dir, &alloc, &spec)[0],
+                &volumes::locks(dir, &alloc, &spec),
+                &spec,
+            )
         };
-        assert_eq!([service.clone(), job(None), job(Some("app")), job(Some("7"))].map(chowns), [true, false, false, true]);
+        assert_eq!(
+            [service.clone(), job(None), job(Some("app")), job(Some("7"))].map(chowns),
+            [true, false, false, true]
+        );
     }
 
     #[test]
@@ -180,13 +278,20 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let source = root.path().join("source");
         let dir = root.path().join("mounts");
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(source.join("sub")).unwrap();
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(source.join("sub"))
+            .unwrap();
         fs::write(source.join("sub/file"), "x").unwrap();
         fs::set_permissions(source.join("sub/file"), fs::Permissions::from_mode(0o600)).unwrap();
         copy_upload(&source, &dir, 0, None).unwrap();
         copy_upload(&source.join("sub/file"), &dir, 1, None).unwrap();
         let mode = |path: &str| fs::metadata(dir.join(path)).unwrap().permissions().mode() & 0o777;
-        assert_eq!(["", "0", "0/sub", "0/sub/file", "1"].map(mode), [0o700, 0o755, 0o755, 0o644, 0o644]);
+        assert_eq!(
+            ["", "0", "0/sub", "0/sub/file", "1"].map(mode),
+            [0o700, 0o755, 0o755, 0o644, 0o644]
+        );
         std::os::unix::fs::symlink("sub", source.join("link")).unwrap();
         assert!(copy_upload(&source.join("link"), &dir, 2, None).is_err());
     }

@@ -67,7 +67,9 @@ pub fn read<T: DeserializeOwned>(run_dir: &Path, file: &str) -> io::Result<Optio
     };
     let mut bytes = Vec::new();
     opened.take(FILE_MAX).read_to_end(&mut bytes)?;
-    serde_json::from_slice(&bytes).map(Some).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+    serde_json::from_slice(&bytes)
+        .map(Some)
+        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
 /// Writes a JSON record atomically: temporary file, sync, rename.

@@ -19,25 +19,69 @@ use crate::driver::process::limits::{IO, enforceable_limits};
 use crate::isolation::{Disk, cgroup_of};
 
 impl Shared {
-    pub(super) async fn resize(self: &Arc<Self>, alloc: AllocId, attempt: u32, wanted: Resources) -> Result<(), Reason> {
-        let failed = |why: String| Reason::LimitNotEnforceable { what: "the container's limits".into(), why };
+    pub(super) async fn resize(
+        self: &Arc<Self>,
+        alloc: AllocId,
+        attempt: u32,
+        wanted: Resources,
+    ) -> Result<(), Reason> {
+        let failed = |why: String| Reason::LimitNotEnforceable {
+            what: "the container's limits".into(),
+            why,
+        };
         let name = container_name(alloc, attempt);
-        let found = self.inspect(&name).await.map_err(|e| failed(e.to_string()))?;
-        let pid = found.state.and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
+        let found = self
+            .inspect(&name)
+            .await
+            .map_err(|e| failed(e.to_string()))?;
+        let pid = found
+            .state
+            .and_then(|state| u32::try_from(state.pid?).ok())
+            .unwrap_or(0);
         // Podman keeps reporting the quota that the container started with, so the kernel's value counts as well.
-        let reported = found.host_config.and_then(|host| host.cpu_quota).filter(|quota| *quota > 0).map(create::cores);
-        let enforced = run_blocking(move || Ok(cgroup_of(pid).and_then(|group| group.read_back().cpu_millicores))).await.ok().flatten();
-        let max_cpu = reported.into_iter().chain(enforced.map(Millicores)).fold(wanted.cpu, Millicores::max);
+        let reported = found
+            .host_config
+            .and_then(|host| host.cpu_quota)
+            .filter(|quota| *quota > 0)
+            .map(create::cores);
+        let enforced = run_blocking(move || {
+            Ok(cgroup_of(pid).and_then(|group| group.read_back().cpu_millicores))
+        })
+        .await
+        .ok()
+        .flatten();
+        let max_cpu = reported
+            .into_iter()
+            .chain(enforced.map(Millicores))
+            .fold(wanted.cpu, Millicores::max);
         self.limit_io(pid, wanted.io).await?;
-        self.resize_group(alloc, attempt, Resources { cpu: max_cpu, ..wanted }).await?;
+        self.resize_group(
+            alloc,
+            attempt,
+            Resources {
+                cpu: max_cpu,
+                ..wanted
+            },
+        )
+        .await?;
         let body = create::update(&wanted);
-        match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.update_container(&name, body).await }).await {
+        match self
+            .engine
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.update_container(&name, body).await
+            })
+            .await
+        {
             Ok(_) => {}
             // Podman has no update endpoint, so write to its cgroup directly.
             Err(error) if error.is_not_found() => {
                 let done = run_blocking(move || {
-                    let Some(group) = cgroup_of(pid) else { return Ok(()) }; // the container has exited
-                    group.resize(&enforceable_limits(&[], &wanted)).map_err(io::Error::other)
+                    let Some(group) = cgroup_of(pid) else {
+                        return Ok(());
+                    }; // the container has exited
+                    group
+                        .resize(&enforceable_limits(&[], &wanted))
+                        .map_err(io::Error::other)
                 });
                 done.await.map_err(|e| failed(e.to_string()))?;
             }
@@ -52,26 +96,47 @@ impl Shared {
         let facts = self.engine.connection().map(|up| up.facts);
         let volumes = self.config.data_dir.clone();
         let done = run_blocking(move || {
-            let Some(group) = cgroup_of(pid) else { return Ok(()) }; // the container has exited
-            let root = facts.map(|facts| facts.root_dir.clone()).unwrap_or_default();
+            let Some(group) = cgroup_of(pid) else {
+                return Ok(());
+            }; // the container has exited
+            let root = facts
+                .map(|facts| facts.root_dir.clone())
+                .unwrap_or_default();
             let mut last = None;
             for disk in [root, volumes].iter().map(|path| Disk::from_path(path)) {
                 match &disk {
-                    Ok(found_disk) if last.as_ref() != Some(found_disk) => group.limit_io(found_disk, &limits).map_err(io::Error::other)?,
-                    Err(why) if !limits.is_unlimited() => return Err(io::Error::other(why.clone())),
+                    Ok(found_disk) if last.as_ref() != Some(found_disk) => group
+                        .limit_io(found_disk, &limits)
+                        .map_err(io::Error::other)?,
+                    Err(why) if !limits.is_unlimited() => {
+                        return Err(io::Error::other(why.clone()));
+                    }
                     _ => {}
                 }
                 last = disk.ok();
             }
             Ok(())
         });
-        done.await.map_err(|error| Reason::LimitNotEnforceable { what: IO.to_owned(), why: error.to_string() })
+        done.await.map_err(|error| Reason::LimitNotEnforceable {
+            what: IO.to_owned(),
+            why: error.to_string(),
+        })
     }
 
-    async fn resize_group(self: &Arc<Self>, alloc: AllocId, attempt: u32, limits: Resources) -> Result<(), Reason> {
+    async fn resize_group(
+        self: &Arc<Self>,
+        alloc: AllocId,
+        attempt: u32,
+        limits: Resources,
+    ) -> Result<(), Reason> {
         let this = Arc::clone(self);
         run_blocking(move || Ok(this.enforcer.resize(alloc, attempt, &limits)))
             .await
-            .unwrap_or_else(|error| Err(Reason::LimitNotEnforceable { what: "limits".into(), why: error.to_string() }))
+            .unwrap_or_else(|error| {
+                Err(Reason::LimitNotEnforceable {
+                    what: "limits".into(),
+                    why: error.to_string(),
+                })
+            })
     }
 }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bollard::query_parameters::{KillContainerOptionsBuilder, LogsOptionsBuilder, WaitContainerOptionsBuilder};
+use bollard::query_parameters::{
+    KillContainerOptionsBuilder, LogsOptionsBuilder, WaitContainerOptionsBuilder,
+};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
@@ -103,7 +105,9 @@ impl ContainerRun {
                     break ended;
                 }
                 Ok(None) => {}
-                Err(error) => tracing::debug!(alloc = %self.alloc, %error, "failed to inspect a container"),
+                Err(error) => {
+                    tracing::debug!(alloc = %self.alloc, %error, "failed to inspect a container")
+                }
             }
             if let EngineState::Down(why) = self.engine.state() {
                 self.set_degraded(Some(Reason::EngineDown { error: why }));
@@ -118,7 +122,9 @@ impl ContainerRun {
             None => ended,
         };
         let run_dir = self.run_dir.clone();
-        let end = EndRecord { reason: ended.reason.clone() };
+        let end = EndRecord {
+            reason: ended.reason.clone(),
+        };
         let written = run_blocking(move || record::write(&run_dir, END_FILE, &end)).await;
         if let Err(error) = written {
             tracing::warn!(alloc = %self.alloc, %error, "failed to record a container's exit");
@@ -129,10 +135,14 @@ impl ContainerRun {
 
     /// Kills the container if its watchdog was killed, since nothing would then enforce the lease.
     pub async fn kill_if_watchdog_dies(self: Arc<Self>) {
-        let Some(watchdog) = &self.watchdog else { return };
+        let Some(watchdog) = &self.watchdog else {
+            return;
+        };
         let mut ended = self.ended.subscribe();
         let end = async {
-            let Reason::ExitUnknown { what } = watchdog.wait().await else { return };
+            let Reason::ExitUnknown { what } = watchdog.wait().await else {
+                return;
+            };
             if matches!(self.check_exit().await, Ok(Some(_))) {
                 return; // both have ended, for example in a host reboot
             }
@@ -151,10 +161,14 @@ impl ContainerRun {
 
     /// Follows the logs until the container exits, the engine goes down or the driver closes.
     async fn follow_and_wait(&self, store: OutputStore) -> Option<OutputStore> {
-        let Ok(up) = self.engine.connection() else { return Some(store) };
+        let Ok(up) = self.engine.connection() else {
+            return Some(store);
+        };
         let stop = self.close.child_token();
         let wait_for_end = async {
-            let options = WaitContainerOptionsBuilder::default().condition("not-running").build();
+            let options = WaitContainerOptionsBuilder::default()
+                .condition("not-running")
+                .build();
             let mut wait = std::pin::pin!(up.docker.wait_container(&self.name, Some(options)));
             tokio::select! {
                 _ = wait.next() => {} // ignore the result; the container is inspected afterwards
@@ -194,10 +208,23 @@ impl ContainerRun {
 
     /// Copies logs from the engine, starting at the store's checkpoint, until the stream ends or `stop` is cancelled.
     /// Never stops in the middle of a batch. Returns `None` if the runtime is shutting down.
-    async fn copy_output(&self, mut store: OutputStore, follow: bool, stop: &CancellationToken) -> Option<OutputStore> {
-        let Ok(up) = self.engine.connection() else { return Some(store) };
+    async fn copy_output(
+        &self,
+        mut store: OutputStore,
+        follow: bool,
+        stop: &CancellationToken,
+    ) -> Option<OutputStore> {
+        let Ok(up) = self.engine.connection() else {
+            return Some(store);
+        };
         let since = store.resume();
-        let options = LogsOptionsBuilder::default().follow(follow).stdout(true).stderr(true).timestamps(true).since(since).build();
+        let options = LogsOptionsBuilder::default()
+            .follow(follow)
+            .stdout(true)
+            .stderr(true)
+            .timestamps(true)
+            .since(since)
+            .build();
         let mut messages = std::pin::pin!(up.docker.logs(&self.name, Some(options)).fuse());
         loop {
             let first = tokio::select! {
@@ -205,7 +232,9 @@ impl ContainerRun {
                 () = stop.cancelled() => return Some(store),
                 first = messages.next() => first,
             };
-            let Some(first) = first else { return Some(store) };
+            let Some(first) = first else {
+                return Some(store);
+            };
             let mut batch = vec![first];
             let mut batch_timeout = self.env.clock.sleep(BATCH_WINDOW);
             while batch.len() < BATCH_MAX {
@@ -269,10 +298,17 @@ impl ContainerRun {
     /// Inspects the container and returns how it ended, or `None` while it runs.
     async fn check_exit(&self) -> Result<Option<RunEnd>, EngineError> {
         match self.engine.inspect(&self.name).await {
-            Ok(found) => Ok(exit_status::exit_reason(&found, self.group.as_deref(), self.memory_limit).map(|reason| RunEnd { reason })),
+            Ok(found) => {
+                Ok(
+                    exit_status::exit_reason(&found, self.group.as_deref(), self.memory_limit)
+                        .map(|reason| RunEnd { reason }),
+                )
+            }
             Err(error) if error.is_not_found() => {
                 let what = "the container was removed outside Optimus".to_owned();
-                Ok(Some(RunEnd { reason: Reason::ExitUnknown { what } }))
+                Ok(Some(RunEnd {
+                    reason: Reason::ExitUnknown { what },
+                }))
             }
             Err(error) => Err(error),
         }
@@ -321,11 +357,23 @@ impl ContainerRun {
     /// Signals the main process through the engine, or directly if the engine is unavailable.
     async fn signal(&self, signal: i32) -> Result<(), EngineError> {
         let name = self.name.clone();
-        let options = KillContainerOptionsBuilder::default().signal(&signal.to_string()).build();
-        match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.kill_container(&name, Some(options)).await }).await {
+        let options = KillContainerOptionsBuilder::default()
+            .signal(&signal.to_string())
+            .build();
+        match self
+            .engine
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.kill_container(&name, Some(options)).await
+            })
+            .await
+        {
             // The container is not running or does not exist.
-            Err(EngineError::Refused { status: 404 | 409, .. }) => Ok(()),
-            Err(error) if error.is_unavailable() => self.signal_directly(signal).await.map_err(|_| error),
+            Err(EngineError::Refused {
+                status: 404 | 409, ..
+            }) => Ok(()),
+            Err(error) if error.is_unavailable() => {
+                self.signal_directly(signal).await.map_err(|_| error)
+            }
             other => other,
         }
     }
@@ -336,13 +384,22 @@ impl ContainerRun {
     /// the exit, Podman reports the container as running for ever.
     async fn signal_directly(&self, signal: i32) -> io::Result<()> {
         // The cgroup proves that the pid has not been reused.
-        let group = self.group.clone().filter(|_| self.pid != 0).ok_or_else(|| io::Error::other("its main process is unknown"))?;
+        let group = self
+            .group
+            .clone()
+            .filter(|_| self.pid != 0)
+            .ok_or_else(|| io::Error::other("its main process is unknown"))?;
         let pid = self.pid;
         run_blocking(move || {
             // SAFETY: kill takes no pointers, and the pid is a positive one from the cgroup.
-            if group.pids().contains(&pid) && unsafe { libc::kill(pid.cast_signed(), signal) } != 0 {
+            if group.pids().contains(&pid) && unsafe { libc::kill(pid.cast_signed(), signal) } != 0
+            {
                 let error = io::Error::last_os_error();
-                return if error.raw_os_error() == Some(libc::ESRCH) { Ok(()) } else { Err(error) };
+                return if error.raw_os_error() == Some(libc::ESRCH) {
+                    Ok(())
+                } else {
+                    Err(error)
+                };
             }
             Ok(())
         })
@@ -351,13 +408,20 @@ impl ContainerRun {
 
     /// Kills the container, directly if the engine fails. Podman answers 500 for a container that has just exited.
     async fn kill_all(&self) -> Result<(), RunError> {
-        let Err(error) = self.signal(libc::SIGKILL).await else { return Ok(()) };
+        let Err(error) = self.signal(libc::SIGKILL).await else {
+            return Ok(());
+        };
         let killed = self.signal_directly(libc::SIGKILL).await;
-        killed.map_err(|direct| RunError { step: "kill the container", source: io::Error::other(format!("{error}, and {direct}")) })
+        killed.map_err(|direct| RunError {
+            step: "kill the container",
+            source: io::Error::other(format!("{error}, and {direct}")),
+        })
     }
 }
 
-pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
@@ -396,9 +460,16 @@ impl Run for ContainerHandle {
     }
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
-            let signal = self.0.stop_signal.filter(|_| signal == libc::SIGTERM).unwrap_or(signal);
+            let signal = self
+                .0
+                .stop_signal
+                .filter(|_| signal == libc::SIGTERM)
+                .unwrap_or(signal);
             let signalled = self.0.signal(signal).await;
-            signalled.map_err(|e| RunError { step: "stop the container", source: io::Error::other(e) })?;
+            signalled.map_err(|e| RunError {
+                step: "stop the container",
+                source: io::Error::other(e),
+            })?;
             let run = Arc::clone(&self.0);
             let mut ended = self.0.ended.subscribe();
             let env = self.0.env.clone();
@@ -422,11 +493,21 @@ impl Run for ContainerHandle {
         Box::pin(self.0.kill_all())
     }
     fn pids(&self) -> Vec<u32> {
-        self.0.group.as_ref().map_or_else(|| vec![self.0.pid], |g| g.pids())
+        self.0
+            .group
+            .as_ref()
+            .map_or_else(|| vec![self.0.pid], |g| g.pids())
     }
     fn stats(&self) -> Result<Stats, RunError> {
-        let failed = |source| RunError { step: "read resource usage", source };
-        let group = self.0.group.as_ref().ok_or_else(|| failed(io::ErrorKind::Unsupported.into()))?;
+        let failed = |source| RunError {
+            step: "read resource usage",
+            source,
+        };
+        let group = self
+            .0
+            .group
+            .as_ref()
+            .ok_or_else(|| failed(io::ErrorKind::Unsupported.into()))?;
         let usage = group.usage().map_err(failed)?;
         Ok(Stats {
             cpu: Duration::from_micros(usage.cpu_usec),
@@ -438,8 +519,14 @@ impl Run for ContainerHandle {
     fn group_files(&self) -> Option<CgroupStatFiles> {
         // Prefer the engine's cgroup to the agent's above it: a parent lists no processes, and on v1 it counts no I/O.
         let outer = self.0.group.as_ref()?;
-        let is_inside = |own: &ControlGroup| Path::new(own.path()).starts_with(outer.path().trim_start_matches('/'));
-        Some(cgroup_of(self.0.pid).filter(is_inside).map_or_else(|| outer.files(), |own| own.files()))
+        let is_inside = |own: &ControlGroup| {
+            Path::new(own.path()).starts_with(outer.path().trim_start_matches('/'))
+        };
+        Some(
+            cgroup_of(self.0.pid)
+                .filter(is_inside)
+                .map_or_else(|| outer.files(), |own| own.files()),
+        )
     }
     fn bind_address(&self) -> Option<IpAddr> {
         self.0.bind
@@ -459,7 +546,10 @@ impl Run for ContainerHandle {
     fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let sent = self.0.signal(signal).await;
-            sent.map_err(|e| RunError { step: "signal the container", source: io::Error::other(e) })
+            sent.map_err(|e| RunError {
+                step: "signal the container",
+                source: io::Error::other(e),
+            })
         })
     }
     fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {

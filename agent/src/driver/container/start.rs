@@ -9,7 +9,9 @@ use std::time::Duration;
 use bollard::query_parameters::CreateContainerOptionsBuilder;
 use optimus_common::artifact::Digest;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Container, ContinuousDatabase, Driver as SpecDriver, MountSource, WorkloadSpec};
+use optimus_common::spec::{
+    Container, ContinuousDatabase, Driver as SpecDriver, MountSource, WorkloadSpec,
+};
 use optimus_common::time::Timestamp;
 use optimus_host::bundle;
 
@@ -18,7 +20,9 @@ use super::engine::{CALL_TIMEOUT, EngineError, EngineState};
 use super::output::OutputStore;
 use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
 use super::run::run_blocking;
-use super::{RunParts, Shared, exit_status, lease, mounts, privileges, publish, sidecars, stop_signal};
+use super::{
+    RunParts, Shared, exit_status, lease, mounts, privileges, publish, sidecars, stop_signal,
+};
 use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
 use crate::driver::process::limits::Enforcement;
@@ -33,11 +37,18 @@ const ENGINE_WAIT: Duration = Duration::from_secs(5);
 
 impl Shared {
     /// Starts a container. On failure, nothing is left behind.
-    pub(super) async fn start(self: Arc<Self>, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
+    pub(super) async fn start(
+        self: Arc<Self>,
+        request: StartRequest,
+    ) -> Result<Arc<dyn Run>, StartError> {
         let SpecDriver::Container(container) = request.spec.driver.clone() else {
             return Err(StartError::step("read the spec", "not a container spec"));
         };
-        if self.engine.with_timeout(ENGINE_WAIT, self.engine.until_up()).await.is_none()
+        if self
+            .engine
+            .with_timeout(ENGINE_WAIT, self.engine.until_up())
+            .await
+            .is_none()
             && let EngineState::Down(error) = self.engine.state()
         {
             return Err(StartError::retryable(Reason::EngineDown { error }));
@@ -68,32 +79,61 @@ impl Shared {
     }
 
     /// Gets the image and the uploads of a container onto the node.
-    pub(super) async fn fetch(&self, spec: &WorkloadSpec, container: &Container) -> Result<Vec<(usize, ArtifactTree)>, StartError> {
+    pub(super) async fn fetch(
+        &self,
+        spec: &WorkloadSpec,
+        container: &Container,
+    ) -> Result<Vec<(usize, ArtifactTree)>, StartError> {
         if let Some(artifact) = spec.artifact {
             self.load_built_image(&container.image, artifact).await?;
         }
-        let secret = container.auth_secret.as_ref().and_then(|name| spec.secret_values.get(name));
+        let secret = container
+            .auth_secret
+            .as_ref()
+            .and_then(|name| spec.secret_values.get(name));
         // A built image is in no registry. The workload's pull policy applies to its base images.
-        let built = spec.artifact.map(|_| Container::from_image(&container.image));
-        self.images.ensure_with_login(built.as_ref().unwrap_or(container), secret).await?;
+        let built = spec
+            .artifact
+            .map(|_| Container::from_image(&container.image));
+        self.images
+            .ensure_with_login(built.as_ref().unwrap_or(container), secret)
+            .await?;
         self.fetch_uploads(container).await
     }
 
     /// Loads an image that a node built into the engine, unless it is already present.
-    pub(super) async fn load_built_image(&self, image: &str, artifact: Digest) -> Result<(), StartError> {
-        let failed = |error: &dyn std::fmt::Display| StartError::step(&format!("load built image {image}"), error.to_string());
+    pub(super) async fn load_built_image(
+        &self,
+        image: &str,
+        artifact: Digest,
+    ) -> Result<(), StartError> {
+        let failed = |error: &dyn std::fmt::Display| {
+            StartError::step(&format!("load built image {image}"), error.to_string())
+        };
         let _permit = self.starts.acquire().await;
         if self.images.has(image).await.map_err(|e| failed(&e))? {
             return Ok(());
         }
-        let file = self.config.artifacts.file(artifact).await.map_err(|e| failed(&e))?;
+        let file = self
+            .config
+            .artifacts
+            .file(artifact)
+            .await
+            .map_err(|e| failed(&e))?;
         let tar = file.path().with_extension("tar");
         let from = file.path().to_owned();
         let to = tar.clone();
-        let unpacked = run_blocking(move || bundle::write_tar(fs::File::open(from)?, &mut fs::File::create(to)?)).await;
+        let unpacked = run_blocking(move || {
+            bundle::write_tar(fs::File::open(from)?, &mut fs::File::create(to)?)
+        })
+        .await;
         let loaded = match unpacked {
             Ok(()) => match self.load_image(&tar).await {
-                Ok(()) => self.images.record_built(image).await.map_err(|e| failed(&e)),
+                Ok(()) => self
+                    .images
+                    .record_built(image)
+                    .await
+                    .map_err(|e| failed(&e)),
                 Err(error) => Err(failed(&error)),
             },
             Err(error) => Err(failed(&error)),
@@ -112,14 +152,26 @@ impl Shared {
         let attempt = request.attempt;
         let spec = &request.spec;
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
-        let device_access = self.config.devices.access_for(&spec.placement.assigned_devices);
+        let device_access = self
+            .config
+            .devices
+            .access_for(&spec.placement.assigned_devices);
         let device_access = device_access.map_err(|why| StartError::step("assign devices", why))?;
         if let (Some(first), false) = (facts.unenforced.first(), self.config.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
-            return Err(StartError::retryable(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() }));
+            return Err(StartError::retryable(Reason::LimitNotEnforceable {
+                what: what.to_owned(),
+                why: why.to_owned(),
+            }));
         }
         let volumes = volumes::for_alloc(&self.config.volumes_dir, &request.alloc, spec);
-        let image = self.images.inspect(&container.image).await.map_err(engine_start_error)?.config.unwrap_or_default();
+        let image = self
+            .images
+            .inspect(&container.image)
+            .await
+            .map_err(engine_start_error)?
+            .config
+            .unwrap_or_default();
         let bind = self.bind_address(request, container).await?;
         let this = Arc::clone(self);
         let start_request = request.clone();
@@ -130,20 +182,32 @@ impl Shared {
         let prepared = tokio::task::spawn_blocking(move || {
             publish::check(&start_request, &settings, bind)?;
             for volume in &node_volumes {
-                volumes::create_parent(&volume.dir).map_err(|error| mounts::volume_error(volume, error))?;
+                volumes::create_parent(&volume.dir)
+                    .map_err(|error| mounts::volume_error(volume, error))?;
             }
             for mount in &settings.mounts {
                 if let MountSource::Path(path) = &mount.source {
-                    this.check_mount_allowed(Path::new(path)).map_err(|why| StartError::step(&format!("mount {path}"), why))?;
+                    this.check_mount_allowed(Path::new(path))
+                        .map_err(|why| StartError::step(&format!("mount {path}"), why))?;
                 }
             }
             if let Some(files) = &start_request.files {
-                let reader = owner.map_or(FileReader::Container, |(uid, gid)| FileReader::User { uid, gid });
-                files.write(reader).map_err(|e| StartError::step("write the config files", e))?;
+                let reader = owner.map_or(FileReader::Container, |(uid, gid)| FileReader::User {
+                    uid,
+                    gid,
+                });
+                files
+                    .write(reader)
+                    .map_err(|e| StartError::step("write the config files", e))?;
             }
-            let continuous =
-                start_request.spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
-            let inbox = continuous.then(|| create_wal_inbox(&this.config.data_dir, &start_request.alloc.key)).transpose();
+            let continuous = start_request
+                .spec
+                .backup
+                .as_ref()
+                .is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
+            let inbox = continuous
+                .then(|| create_wal_inbox(&this.config.data_dir, &start_request.alloc.key))
+                .transpose();
             let inbox = inbox.map_err(|e| StartError::step("create the WAL directory", e))?;
             let (record, enforced, store) = this.prepare(&start_request, in_our_group)?;
             match optimus_runner::acquire_locks(&record.locked_paths) {
@@ -158,15 +222,26 @@ impl Shared {
             Err(panicked) => return Err(StartError::step("prepare the container", panicked)),
         };
         Box::pin(self.prepare_mounts(request, container, &image, uploads)).await?;
-        let stop_signal = image.stop_signal.as_deref().filter(|_| spec.uses_image_stop_signal()).and_then(stop_signal::parse);
+        let stop_signal = image
+            .stop_signal
+            .as_deref()
+            .filter(|_| spec.uses_image_stop_signal())
+            .and_then(stop_signal::parse);
         let image = Some(image);
         let uploads = self.run_dir(alloc, attempt).join(mounts::UPLOADS_DIR);
-        let cgroup_parent = enforced.group.as_ref().map(|g| format!("/{}", g.path().trim_start_matches('/')));
+        let cgroup_parent = enforced
+            .group
+            .as_ref()
+            .map(|g| format!("/{}", g.path().trim_start_matches('/')));
         let files = request.files.as_deref();
-        let payload = environment::payload(spec).map(|_| self.run_dir(alloc, attempt).join(environment::PAYLOAD));
+        let payload = environment::payload(spec)
+            .map(|_| self.run_dir(alloc, attempt).join(environment::PAYLOAD));
         let owner = &self.owner;
         let node = &self.config.node;
-        let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
+        let gate = request
+            .lease
+            .as_ref()
+            .map(|_| lease::gate(&self.run_dir(alloc, attempt)));
         let devices = device_access;
         let network = &request.network;
         let context = CreateContext {
@@ -187,24 +262,42 @@ impl Shared {
         };
         let body = create::body(&request.alloc, spec, container, attempt, &context);
         let id = Box::pin(self.create(&record.name, body)).await?;
-        let record = ContainerRecord { stop_signal, bind, ..record };
+        let record = ContainerRecord {
+            stop_signal,
+            bind,
+            ..record
+        };
         if stop_signal.is_some() || bind.is_some() {
             // The next agent needs these even if this one dies while the engine starts the container.
             self.save_record(request, &record).await?;
         }
         let lease_watchdog = self.start_watchdog(request, &id).await?;
         let name = record.name.clone();
-        let started = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.start_container(&name, None).await }).await;
+        let started = self
+            .engine
+            .call(2 * CALL_TIMEOUT, |docker| async move {
+                docker.start_container(&name, None).await
+            })
+            .await;
         started.map_err(|error| match &context.gate {
-            Some(gate) if !gate.exists() => StartError::step("start the container", "the lease expired before the container started"),
+            Some(gate) if !gate.exists() => StartError::step(
+                "start the container",
+                "the lease expired before the container started",
+            ),
             _ => classify_start_error(error, request, container),
         })?;
-        let found = self.inspect(&record.name).await.map_err(engine_start_error)?;
+        let found = self
+            .inspect(&record.name)
+            .await
+            .map_err(engine_start_error)?;
         let state = found.state.unwrap_or_default();
         let now = self.env.clock.now();
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
         if lease_watchdog.is_some() && !self.watchdog_can_reach(&record.name, &id, pid).await {
-            return Err(StartError::step(lease::STEP, "the container's processes are not visible to the agent"));
+            return Err(StartError::step(
+                lease::STEP,
+                "the container's processes are not visible to the agent",
+            ));
         }
         let mut unenforced = record.unenforced.clone();
         if !spec.resources.io.is_unlimited()
@@ -223,16 +316,31 @@ impl Shared {
             ..record
         };
         self.save_record(request, &record).await?;
-        let group = enforced.group.or_else(|| self.group(alloc, attempt, record.pid));
+        let group = enforced
+            .group
+            .or_else(|| self.group(alloc, attempt, record.pid));
         let memory_limit = spec.resources.memory_limit;
         let up = Duration::from_millis(now.0.saturating_sub(record.started_at.0));
         Ok(self.supervise(
-            RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: volume_lock_files, watchdog: lease_watchdog },
+            RunParts {
+                alloc,
+                attempt,
+                record,
+                group,
+                memory_limit,
+                up,
+                volume_locks: volume_lock_files,
+                watchdog: lease_watchdog,
+            },
             store,
         ))
     }
 
-    async fn save_record(&self, request: &StartRequest, record: &ContainerRecord) -> Result<(), StartError> {
+    async fn save_record(
+        &self,
+        request: &StartRequest,
+        record: &ContainerRecord,
+    ) -> Result<(), StartError> {
         let run_dir = self.run_dir(request.alloc.id, request.attempt);
         let record = record.clone();
         run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &record))
@@ -241,8 +349,20 @@ impl Shared {
     }
 
     /// Creates the run directory, its record, the cgroup and the log store. Blocking.
-    fn prepare(&self, request: &StartRequest, in_our_group: bool) -> Result<(ContainerRecord, Enforcement, OutputStore), StartError> {
-        let StartRequest { alloc, spec, attempt, files: _, lease, cancel: _, network: _ } = request;
+    fn prepare(
+        &self,
+        request: &StartRequest,
+        in_our_group: bool,
+    ) -> Result<(ContainerRecord, Enforcement, OutputStore), StartError> {
+        let StartRequest {
+            alloc,
+            spec,
+            attempt,
+            files: _,
+            lease,
+            cancel: _,
+            network: _,
+        } = request;
         let dir = alloc_dir(&self.config.allocs_dir, alloc.id);
         make_dir(&dir).map_err(|e| StartError::step("create the run directory", e))?;
         if let Err(error) = retention::trim_attempts(&dir, *attempt, spec.logs.size) {
@@ -275,32 +395,54 @@ impl Shared {
         };
         let enforced = if in_our_group {
             // The engine configures device access itself.
-            self.enforcer.create(alloc.id, *attempt, &spec.resources, &[]).map_err(StartError::retryable)?
+            self.enforcer
+                .create(alloc.id, *attempt, &spec.resources, &[])
+                .map_err(StartError::retryable)?
         } else {
             // The engine manages its own cgroups and limits, and has reported any it cannot enforce.
-            Enforcement { group: None, unenforced: vec![] }
+            Enforcement {
+                group: None,
+                unenforced: vec![],
+            }
         };
-        let record = ContainerRecord { unenforced: enforced.unenforced.clone(), ..record };
-        record::write(&run_dir, CONTAINER_FILE, &record).map_err(|e| StartError::step("record the container", e))?;
-        let store = OutputStore::open(&run_dir, spec.logs.size).map_err(|e| StartError::step("open the log", e))?;
+        let record = ContainerRecord {
+            unenforced: enforced.unenforced.clone(),
+            ..record
+        };
+        record::write(&run_dir, CONTAINER_FILE, &record)
+            .map_err(|e| StartError::step("record the container", e))?;
+        let store = OutputStore::open(&run_dir, spec.logs.size)
+            .map_err(|e| StartError::step("open the log", e))?;
         Ok((record, enforced, store))
     }
 
     /// Creates the container and returns its engine id.
-    pub(super) async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
+    pub(super) async fn create(
+        &self,
+        name: &str,
+        body: bollard::models::ContainerCreateBody,
+    ) -> Result<String, StartError> {
         for is_last_attempt in [false, true] {
             let options = CreateContainerOptionsBuilder::default().name(name).build();
             let body = body.clone();
             self.leftovers().create_sent(name);
-            let created =
-                self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.create_container(Some(options), body).await }).await;
+            let created = self
+                .engine
+                .call(2 * CALL_TIMEOUT, |docker| async move {
+                    docker.create_container(Some(options), body).await
+                })
+                .await;
             if !created.as_ref().is_err_and(EngineError::is_unavailable) {
                 self.leftovers().create_answered(name);
             }
             match created {
                 Ok(created) => {
                     for warning in created.warnings {
-                        tracing::warn!(container = name, warning, "the container engine returned a warning for a new container");
+                        tracing::warn!(
+                            container = name,
+                            warning,
+                            "the container engine returned a warning for a new container"
+                        );
                     }
                     return Ok(created.id);
                 }
@@ -312,39 +454,72 @@ impl Shared {
                 Err(error) => return Err(StartError::step("create the container", error)),
             }
         }
-        Err(StartError::step("create the container", "the container name is already in use")) // unreachable: the last iteration returns
+        Err(StartError::step(
+            "create the container",
+            "the container name is already in use",
+        )) // unreachable: the last iteration returns
     }
 }
 
 pub(super) fn engine_start_error(error: EngineError) -> StartError {
     match error {
         EngineError::Down(error) => StartError::retryable(Reason::EngineDown { error }),
-        EngineError::Late(_) => StartError::retryable(Reason::EngineDown { error: error.to_string() }),
+        EngineError::Late(_) => StartError::retryable(Reason::EngineDown {
+            error: error.to_string(),
+        }),
         other => StartError::step("call the container engine", other),
     }
 }
 
 /// Maps an engine start error to the reason that the process driver reports for the same problem.
-fn classify_start_error(error: EngineError, request: &StartRequest, container: &Container) -> StartError {
+fn classify_start_error(
+    error: EngineError,
+    request: &StartRequest,
+    container: &Container,
+) -> StartError {
     if error.is_unavailable() {
         return engine_start_error(error);
     }
     let text = error.to_string();
-    let is_port_taken = ["address already in use", "port is already allocated"].iter().any(|t| text.contains(t));
-    let port = request.alloc.ports.iter().find(|(_, port)| text.contains(&format!(":{port}")));
+    let is_port_taken = ["address already in use", "port is already allocated"]
+        .iter()
+        .any(|t| text.contains(t));
+    let port = request
+        .alloc
+        .ports
+        .iter()
+        .find(|(_, port)| text.contains(&format!(":{port}")));
     if let (true, Some((name, port))) = (is_port_taken, port) {
-        let fixed = request.spec.ports.iter().any(|p| p.name.as_str() == name && p.fixed.is_some());
+        let fixed = request
+            .spec
+            .ports
+            .iter()
+            .any(|p| p.name.as_str() == name && p.fixed.is_some());
         let holder = crate::network::ports::holder(*port);
-        return StartError { reason: Reason::PortTaken { port: *port, holder }, elsewhere: !fixed };
+        return StartError {
+            reason: Reason::PortTaken {
+                port: *port,
+                holder,
+            },
+            elsewhere: !fixed,
+        };
     }
     let command = || {
         if sidecars::is_needed(&request.spec) {
             return sidecars::SHELL.to_owned(); // the image's shell, which `before` and `sidecars` need
         }
-        let first = container.entrypoint.clone().unwrap_or_else(|| request.spec.run.argv());
-        first.first().cloned().unwrap_or_else(|| container.image.clone())
+        let first = container
+            .entrypoint
+            .clone()
+            .unwrap_or_else(|| request.spec.run.argv());
+        first
+            .first()
+            .cloned()
+            .unwrap_or_else(|| container.image.clone())
     };
-    if text.contains("executable file not found") || text.contains("no such file or directory: unknown") {
+    if text.contains("executable file not found")
+        || text.contains("no such file or directory: unknown")
+    {
         return StartError::retryable(Reason::CommandNotFound { command: command() });
     }
     if text.contains("permission denied: unknown") {

@@ -24,11 +24,21 @@ const NAMES: [(&str, i32); 13] = [
 pub fn parse(text: &str) -> Option<i32> {
     let text = text.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);
-    let relative = |base: i32, offset: &str| if offset.is_empty() { Some(base) } else { base.checked_add(offset.parse().ok()?) };
+    let relative = |base: i32, offset: &str| {
+        if offset.is_empty() {
+            Some(base)
+        } else {
+            base.checked_add(offset.parse().ok()?)
+        }
+    };
     let number = match (name.strip_prefix("RTMIN"), name.strip_prefix("RTMAX")) {
         (Some(offset), _) => relative(REALTIME_MIN, offset),
         (_, Some(offset)) => relative(REALTIME_MAX, offset),
-        _ => NAMES.iter().find(|(known, _)| *known == name).map(|(_, number)| *number).or_else(|| name.parse().ok()),
+        _ => NAMES
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, number)| *number)
+            .or_else(|| name.parse().ok()),
     };
     number.filter(|number| (1..=REALTIME_MAX).contains(number))
 }
@@ -39,7 +49,19 @@ mod tests {
 
     #[test]
     fn names_numbers_and_realtime_signals_are_parsed() {
-        assert_eq!(["SIGINT", "quit", "2", "SIGWINCH", "SIGRTMIN+3", "RTMAX-1", "RTMIN"].map(parse), [2, 3, 2, 28, 37, 63, 34].map(Some));
+        assert_eq!(
+            [
+                "SIGINT",
+                "quit",
+                "2",
+                "SIGWINCH",
+                "SIGRTMIN+3",
+                "RTMAX-1",
+                "RTMIN"
+            ]
+            .map(parse),
+            [2, 3, 2, 28, 37, 63, 34].map(Some)
+        );
         assert_eq!(["", "0", "65", "SIGNONE", "RTMIN+99"].map(parse), [None; 5]);
     }
 }

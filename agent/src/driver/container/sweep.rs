@@ -79,15 +79,23 @@ impl Shared {
         match self.inspect(name).await {
             Ok(found) if self.is_ours(&found) => {}
             Ok(_) => {
-                return Err(EngineError::Refused { status: NOT_OURS, message: format!("container {name} is not managed by this agent") });
+                return Err(EngineError::Refused {
+                    status: NOT_OURS,
+                    message: format!("container {name} is not managed by this agent"),
+                });
             }
             Err(error) if error.is_not_found() => return Ok(()),
             Err(error) => return Err(error),
         }
         let name = name.to_owned();
         // Also remove its anonymous volumes, which nothing could refer to afterwards.
-        let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
-        let removed = self.engine.call(4 * CALL_TIMEOUT, |docker| async move { docker.remove_container(&name, Some(options)).await });
+        let options = RemoveContainerOptionsBuilder::default()
+            .force(true)
+            .v(true)
+            .build();
+        let removed = self.engine.call(4 * CALL_TIMEOUT, |docker| async move {
+            docker.remove_container(&name, Some(options)).await
+        });
         match removed.await {
             Err(error) if error.is_not_found() => Ok(()),
             other => other,
@@ -107,8 +115,13 @@ impl Shared {
                 limits::destroy(&group);
             }
             remove_cgroup_dirs(&format!("{}/{alloc}.{attempt}", cgroup_owner(&this.config)));
-            let uploads = this.run_dir(alloc, attempt).join(super::mounts::UPLOADS_DIR);
-            if let Some(error) = std::fs::remove_dir_all(&uploads).err().filter(|_| uploads.exists()) {
+            let uploads = this
+                .run_dir(alloc, attempt)
+                .join(super::mounts::UPLOADS_DIR);
+            if let Some(error) = std::fs::remove_dir_all(&uploads)
+                .err()
+                .filter(|_| uploads.exists())
+            {
                 tracing::warn!(%alloc, %error, "failed to delete a container's copy of the project files");
             }
             Ok(())
@@ -119,7 +132,10 @@ impl Shared {
         let now = self.env.clock.monotonic();
         match removed {
             Ok(()) => self.leftovers().removed(&name, now),
-            Err(EngineError::Refused { status: NOT_OURS, message }) => tracing::warn!(%alloc, message, "a container was not removed"),
+            Err(EngineError::Refused {
+                status: NOT_OURS,
+                message,
+            }) => tracing::warn!(%alloc, message, "a container was not removed"),
             Err(error) => {
                 tracing::warn!(%alloc, %error, "failed to remove a container; will retry later");
                 self.leftovers().remove_later(&name, now);
@@ -166,7 +182,9 @@ impl Shared {
         };
         let allocs_dir = self.config.allocs_dir.clone();
         let newest = |id: &AllocId| {
-            let attempt = *segments::attempts(&alloc_dir(&allocs_dir, *id)).ok()?.last()?;
+            let attempt = *segments::attempts(&alloc_dir(&allocs_dir, *id))
+                .ok()?
+                .last()?;
             Some(container_name(*id, attempt))
         };
         let names_to_keep: BTreeSet<String> = keep.iter().filter_map(newest).collect();
@@ -176,7 +194,9 @@ impl Shared {
             }
             match self.remove(&name).await {
                 Ok(()) => tracing::warn!(container = name, "removed a leaked container"),
-                Err(error) => tracing::warn!(container = name, %error, "failed to remove a leaked container"),
+                Err(error) => {
+                    tracing::warn!(container = name, %error, "failed to remove a leaked container")
+                }
             }
         }
     }
@@ -195,10 +215,23 @@ impl Shared {
 
     /// Lists the names of all containers with this agent's label.
     async fn list_owned(&self) -> Result<Vec<String>, EngineError> {
-        let filters = HashMap::from([("label".to_owned(), vec![format!("{OWNER_LABEL}={}", self.owner)])]);
-        let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        let found = self.engine.call(CALL_TIMEOUT, |docker| async move { docker.list_containers(Some(options)).await }).await?;
-        let names = found.into_iter().filter_map(|c| Some(c.names?.first()?.trim_start_matches('/').to_owned()));
+        let filters = HashMap::from([(
+            "label".to_owned(),
+            vec![format!("{OWNER_LABEL}={}", self.owner)],
+        )]);
+        let options = ListContainersOptionsBuilder::default()
+            .all(true)
+            .filters(&filters)
+            .build();
+        let found = self
+            .engine
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.list_containers(Some(options)).await
+            })
+            .await?;
+        let names = found
+            .into_iter()
+            .filter_map(|c| Some(c.names?.first()?.trim_start_matches('/').to_owned()));
         Ok(names.collect())
     }
 
@@ -211,7 +244,9 @@ impl Shared {
                     }
                 }
             }
-            Err(error) if self.engine.expected() => tracing::warn!(%error, "failed to look for containers to remove"),
+            Err(error) if self.engine.expected() => {
+                tracing::warn!(%error, "failed to look for containers to remove")
+            }
             Err(_) => {} // this host has no engine
         }
     }
@@ -220,9 +255,15 @@ impl Shared {
 /// Removes a cgroup's directories and their children, which the engine's runtime created under controllers the agent
 /// does not use (v1). The kernel only allows this for empty cgroups. Blocking.
 pub(crate) fn remove_cgroup_dirs(group: &str) {
-    let Ok(mounts) = fs::read_dir("/sys/fs/cgroup") else { return };
+    let Ok(mounts) = fs::read_dir("/sys/fs/cgroup") else {
+        return;
+    };
     let group = Path::new(group.trim_start_matches('/'));
-    if group.as_os_str().is_empty() || group.components().any(|c| !matches!(c, std::path::Component::Normal(_))) {
+    if group.as_os_str().is_empty()
+        || group
+            .components()
+            .any(|c| !matches!(c, std::path::Component::Normal(_)))
+    {
         return;
     }
     for mount in mounts.filter_map(Result::ok) {
@@ -232,9 +273,13 @@ pub(crate) fn remove_cgroup_dirs(group: &str) {
 
 /// Removes directories bottom-up. Their files are kernel control files and disappear with them.
 fn remove_tree(dir: &Path, depth: u32) {
-    let Ok(entries) = fs::read_dir(dir) else { return };
+    let Ok(entries) = fs::read_dir(dir) else {
+        return;
+    };
     if depth > 0 {
-        let children = entries.filter_map(Result::ok).filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
+        let children = entries
+            .filter_map(Result::ok)
+            .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
         children.for_each(|e| remove_tree(&e.path(), depth - 1));
     }
     if let Err(error) = fs::remove_dir(dir) {

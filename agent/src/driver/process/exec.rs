@@ -50,23 +50,43 @@ fn make_stdio(terminal: Option<&Terminal>) -> io::Result<(StdioEnds, [OwnedFd; 3
         rustix::pty::unlockpt(&ours)?;
         let theirs = rustix::pty::ioctl_tiocgptpeer(&ours, flags)?;
         resize(&ours, *size)?;
-        let ends = StdioEnds { input: ours.try_clone()?, output: ours, errors: None };
+        let ends = StdioEnds {
+            input: ours.try_clone()?,
+            output: ours,
+            errors: None,
+        };
         return Ok((ends, [theirs.try_clone()?, theirs.try_clone()?, theirs]));
     }
     let pipe = || rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC);
     let (their_input, input) = pipe()?;
     let (output, their_output) = pipe()?;
     let (errors, their_errors) = pipe()?;
-    Ok((StdioEnds { input, output, errors: Some(errors) }, [their_input, their_output, their_errors]))
+    Ok((
+        StdioEnds {
+            input,
+            output,
+            errors: Some(errors),
+        },
+        [their_input, their_output, their_errors],
+    ))
 }
 
 fn resize(terminal: impl AsFd, size: TerminalSize) -> io::Result<()> {
-    let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
+    let size = Winsize {
+        ws_row: size.rows,
+        ws_col: size.columns,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
     Ok(rustix::termios::tcsetwinsize(terminal, size)?)
 }
 
 /// Asks the runner to start the command.
-fn start(run_dir: &Path, request: &ExecSpec, terminal: Option<&Terminal>) -> io::Result<(StdioEnds, UnixStream)> {
+fn start(
+    run_dir: &Path,
+    request: &ExecSpec,
+    terminal: Option<&Terminal>,
+) -> io::Result<(StdioEnds, UnixStream)> {
     let (ends, theirs) = make_stdio(terminal)?;
     let mut file = File::from(rustix::fs::memfd_create("order", MemfdFlags::CLOEXEC)?);
     file.write_all(&request.encode())?;
@@ -78,9 +98,17 @@ fn start(run_dir: &Path, request: &ExecSpec, terminal: Option<&Terminal>) -> io:
     let mut control_space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
     let mut control = SendAncillaryBuffer::new(&mut control_space);
     control.push(SendAncillaryMessage::ScmRights(&files));
-    rustix::net::sendmsg(&socket, &[IoSlice::new(Request::Exec.encode().as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
+    rustix::net::sendmsg(
+        &socket,
+        &[IoSlice::new(Request::Exec.encode().as_bytes())],
+        &mut control,
+        SendFlags::NOSIGNAL,
+    )?;
     let mut line = Vec::new();
-    #[expect(clippy::unbuffered_bytes, reason = "the bytes after the line belong to another reader")]
+    #[expect(
+        clippy::unbuffered_bytes,
+        reason = "the bytes after the line belong to another reader"
+    )]
     for byte in (&socket).take(LINE_MAX).bytes() {
         match byte? {
             b'\n' => break,
@@ -90,9 +118,9 @@ fn start(run_dir: &Path, request: &ExecSpec, terminal: Option<&Terminal>) -> io:
     let line = String::from_utf8_lossy(&line);
     match line.split_once(' ') {
         Some(("ok", _)) => Ok((ends, socket)),
-        Some(("error", "not a request")) => {
-            Err(io::Error::other("the replica was started by an older agent; restart it to run commands in it"))
-        }
+        Some(("error", "not a request")) => Err(io::Error::other(
+            "the replica was started by an older agent; restart it to run commands in it",
+        )),
         Some(("error", why)) => Err(io::Error::other(why.to_owned())),
         _ => Err(io::Error::other("the replica is stopping")),
     }
@@ -100,13 +128,27 @@ fn start(run_dir: &Path, request: &ExecSpec, terminal: Option<&Terminal>) -> io:
 
 /// Executes a command beside the process in `run_dir`.
 pub(super) async fn run(run_dir: &Path, command: Command) -> Result<CommandExit, String> {
-    let Command { argv, terminal, mut input, output } = command;
-    let env = terminal.iter().map(|terminal| ("TERM".to_owned(), terminal.name.clone())).collect();
-    let request = ExecSpec { argv, env, terminal: terminal.is_some() };
+    let Command {
+        argv,
+        terminal,
+        mut input,
+        output,
+    } = command;
+    let env = terminal
+        .iter()
+        .map(|terminal| ("TERM".to_owned(), terminal.name.clone()))
+        .collect();
+    let request = ExecSpec {
+        argv,
+        env,
+        terminal: terminal.is_some(),
+    };
     let run_dir = run_dir.to_owned();
     let started = run_blocking(move || start(&run_dir, &request, terminal.as_ref())).await;
     let (ends, socket) = started.map_err(|e| e.to_string())?;
-    relay_io(ends, socket, &mut input, output).await.map_err(|e| e.to_string())
+    relay_io(ends, socket, &mut input, output)
+        .await
+        .map_err(|e| e.to_string())
 }
 
 async fn relay_io(
@@ -115,9 +157,15 @@ async fn relay_io(
     input: &mut tokio::sync::mpsc::Receiver<Input>,
     output: tokio::sync::mpsc::Sender<Output>,
 ) -> io::Result<CommandExit> {
-    let StdioEnds { input: to_command, output: from_command, errors } = ends;
+    let StdioEnds {
+        input: to_command,
+        output: from_command,
+        errors,
+    } = ends;
     let from_command = register_async(from_command, Interest::READABLE)?;
-    let errors = errors.map(|e| register_async(e, Interest::READABLE)).transpose()?;
+    let errors = errors
+        .map(|e| register_async(e, Interest::READABLE))
+        .transpose()?;
     let terminal = errors.is_none();
     let to_command = register_async(to_command, Interest::WRITABLE)?;
     socket.set_nonblocking(true)?;
@@ -133,18 +181,26 @@ async fn relay_io(
                 None => {} // acknowledgement of a signal
             }
         }
-        Err(io::Error::other("the command ended because the replica stopped"))
+        Err(io::Error::other(
+            "the command ended because the replica stopped",
+        ))
     };
     let forward_input = async {
         let mut to_command = Some(to_command);
         while let Some(item) = input.recv().await {
             match (item, &to_command) {
-                (Input::Bytes(bytes), Some(fd)) if write_all(fd, &bytes).await.is_err() => to_command = None, // the command closed its input
+                (Input::Bytes(bytes), Some(fd)) if write_all(fd, &bytes).await.is_err() => {
+                    to_command = None
+                } // the command closed its input
                 // A terminal has no EOF, so send Ctrl-D.
                 (Input::End, Some(fd)) if terminal => drop(write_all(fd, &[4]).await),
                 (Input::End, _) => to_command = None,
                 (Input::Resize(size), Some(fd)) if terminal => resize(fd.get_ref(), size)?,
-                (Input::Signal(signal), _) => to_runner.write_all(Request::ExecSignal { signal }.encode().as_bytes()).await?,
+                (Input::Signal(signal), _) => {
+                    to_runner
+                        .write_all(Request::ExecSignal { signal }.encode().as_bytes())
+                        .await?
+                }
                 _ => {}
             }
         }
@@ -187,17 +243,35 @@ fn register_async(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd
 
 async fn write_all(fd: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
-        let n = fd.async_io(Interest::WRITABLE, |fd| Ok(rustix::io::write(fd, bytes)?)).await?;
+        let n = fd
+            .async_io(Interest::WRITABLE, |fd| Ok(rustix::io::write(fd, bytes)?))
+            .await?;
         bytes = &bytes[n..];
     }
     Ok(())
 }
 
 /// Forwards output until EOF, which a terminal reports as an error, or until the receiver is dropped.
-async fn forward_output(fd: &AsyncFd<OwnedFd>, is_error_output: bool, output: &tokio::sync::mpsc::Sender<Output>) {
+async fn forward_output(
+    fd: &AsyncFd<OwnedFd>,
+    is_error_output: bool,
+    output: &tokio::sync::mpsc::Sender<Output>,
+) {
     let mut buffer = vec![0; STREAM_CHUNK_MAX];
-    while let Ok(n @ 1..) = fd.async_io(Interest::READABLE, |fd| Ok(rustix::io::read(fd, &mut buffer[..])?)).await {
-        if output.send(Output { is_stderr: is_error_output, bytes: buffer[..n].to_vec() }).await.is_err() {
+    while let Ok(n @ 1..) = fd
+        .async_io(Interest::READABLE, |fd| {
+            Ok(rustix::io::read(fd, &mut buffer[..])?)
+        })
+        .await
+    {
+        if output
+            .send(Output {
+                is_stderr: is_error_output,
+                bytes: buffer[..n].to_vec(),
+            })
+            .await
+            .is_err()
+        {
             return;
         }
     }

@@ -50,10 +50,21 @@ impl Enforcer {
         let root = CgroupRoot::open(owner).map_err(|error| error_chain(&error));
         match &root {
             Ok(root) if root.missing().is_empty() => {}
-            Ok(root) => tracing::warn!(missing = ?root.missing(), allow_unenforced, "this node cannot enforce all resource limits"),
-            Err(why) => tracing::warn!(why, allow_unenforced, "cgroups are not available on this node; no resource limits can be enforced"),
+            Ok(root) => {
+                tracing::warn!(missing = ?root.missing(), allow_unenforced, "this node cannot enforce all resource limits")
+            }
+            Err(why) => tracing::warn!(
+                why,
+                allow_unenforced,
+                "cgroups are not available on this node; no resource limits can be enforced"
+            ),
         }
-        Enforcer { root, allow_unenforced, shared_limit: Default::default(), disk: Disk::from_path(disk) }
+        Enforcer {
+            root,
+            allow_unenforced,
+            shared_limit: Default::default(),
+            disk: Disk::from_path(disk),
+        }
     }
 
     /// Limits all workloads together so that they cannot use the host's reserved resources.
@@ -67,8 +78,14 @@ impl Enforcer {
                     (vec![], None)
                 }
                 Err(error) => {
-                    tracing::warn!(error = error_chain(&error), "failed to reserve the configured resources for the system");
-                    (vec![], Some(format!("{KEPT_FOR_HOST}: {}", error_chain(&error))))
+                    tracing::warn!(
+                        error = error_chain(&error),
+                        "failed to reserve the configured resources for the system"
+                    );
+                    (
+                        vec![],
+                        Some(format!("{KEPT_FOR_HOST}: {}", error_chain(&error))),
+                    )
                 }
             };
         }
@@ -88,7 +105,12 @@ impl Enforcer {
     /// Returns the limits that cannot be enforced on this host, each with the reason.
     pub fn unenforced(&self) -> Vec<String> {
         match &self.root {
-            Ok(root) => root.missing().iter().chain(&self.shared_limit.1).cloned().collect(),
+            Ok(root) => root
+                .missing()
+                .iter()
+                .chain(&self.shared_limit.1)
+                .cloned()
+                .collect(),
             Err(why) => KINDS.iter().map(|kind| format!("{kind}: {why}")).collect(),
         }
     }
@@ -105,7 +127,10 @@ impl Enforcer {
         let mut unenforced = self.unenforced();
         if let (Some(first), false) = (unenforced.first(), self.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
-            return Err(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() });
+            return Err(Reason::LimitNotEnforceable {
+                what: what.to_owned(),
+                why: why.to_owned(),
+            });
         }
         let root = match &self.root {
             Ok(root) => root,
@@ -113,46 +138,84 @@ impl Enforcer {
                 if !denied_devices.is_empty() {
                     unenforced.push(format!("{DEVICES}: {why}"));
                 }
-                return Ok(Enforcement { group: None, unenforced });
+                return Ok(Enforcement {
+                    group: None,
+                    unenforced,
+                });
             }
         };
         let limits = enforceable_limits(&unenforced, resources);
         let name = group_name(alloc, attempt);
         match root.create(&name, &limits) {
             Ok(group) => {
-                let devices = group.deny(denied_devices).map_err(|error| (DEVICES, error_chain(&error)));
-                for (what, why) in
-                    [devices, self.limit_io(&group, &resources.io).map_err(|why| (IO, why))].into_iter().filter_map(Result::err)
+                let devices = group
+                    .deny(denied_devices)
+                    .map_err(|error| (DEVICES, error_chain(&error)));
+                for (what, why) in [
+                    devices,
+                    self.limit_io(&group, &resources.io)
+                        .map_err(|why| (IO, why)),
+                ]
+                .into_iter()
+                .filter_map(Result::err)
                 {
                     if !self.allow_unenforced {
                         destroy(&group);
-                        return Err(Reason::LimitNotEnforceable { what: what.to_owned(), why });
+                        return Err(Reason::LimitNotEnforceable {
+                            what: what.to_owned(),
+                            why,
+                        });
                     }
                     unenforced.push(format!("{what}: {why}"));
                 }
-                Ok(Enforcement { group: Some(Arc::new(group)), unenforced })
+                Ok(Enforcement {
+                    group: Some(Arc::new(group)),
+                    unenforced,
+                })
             }
             Err(error) => {
                 if let Some(partial) = root.open_group(&name) {
                     destroy(&partial);
                 }
-                Err(Reason::LimitNotEnforceable { what: error.limit_name(), why: error_chain(&error) })
+                Err(Reason::LimitNotEnforceable {
+                    what: error.limit_name(),
+                    why: error_chain(&error),
+                })
             }
         }
     }
 
     /// Changes the limits of a run's cgroup. Limits that this host cannot enforce are skipped. Blocking.
-    pub fn resize(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> Result<(), Reason> {
-        let Some(group) = self.group(alloc, attempt) else { return Ok(()) };
+    pub fn resize(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        resources: &Resources,
+    ) -> Result<(), Reason> {
+        let Some(group) = self.group(alloc, attempt) else {
+            return Ok(());
+        };
         let limits = enforceable_limits(&self.unenforced(), resources);
-        let before = self.disk.as_ref().map(|disk| group.io_limits(disk)).unwrap_or_default();
+        let before = self
+            .disk
+            .as_ref()
+            .map(|disk| group.io_limits(disk))
+            .unwrap_or_default();
         match self.limit_io(&group, &resources.io) {
-            Err(why) if !self.allow_unenforced => return Err(Reason::LimitNotEnforceable { what: IO.to_owned(), why }),
+            Err(why) if !self.allow_unenforced => {
+                return Err(Reason::LimitNotEnforceable {
+                    what: IO.to_owned(),
+                    why,
+                });
+            }
             _ => {}
         }
         group.resize(&limits).map_err(|error| {
             let _ = self.limit_io(&group, &before); // restore the previous limits, which were just in force
-            Reason::LimitNotEnforceable { what: error.limit_name(), why: error_chain(&error) }
+            Reason::LimitNotEnforceable {
+                what: error.limit_name(),
+                why: error_chain(&error),
+            }
         })
     }
 
@@ -170,31 +233,54 @@ impl Enforcer {
 
     /// Whether the kernel still has the limits that were set. Blocking.
     pub fn limits_match(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> bool {
-        let Some(group) = self.group(alloc, attempt) else { return true };
+        let Some(group) = self.group(alloc, attempt) else {
+            return true;
+        };
         let wanted = enforceable_limits(&self.unenforced(), resources);
         // The kernel rounds down to pages, and caps the request at the limit.
         let pages = |bytes: Option<u64>| bytes.map(|bytes| bytes & !4095);
-        let memory_request = pages(wanted.memory_request.map(|request| request.min(wanted.memory_limit.unwrap_or(request))));
-        let wanted = Limits { memory_limit: pages(wanted.memory_limit), memory_request, ..wanted };
+        let memory_request = pages(
+            wanted
+                .memory_request
+                .map(|request| request.min(wanted.memory_limit.unwrap_or(request))),
+        );
+        let wanted = Limits {
+            memory_limit: pages(wanted.memory_limit),
+            memory_request,
+            ..wanted
+        };
         let found = group.read_back();
         // Ignore limits that are not enforced on this host.
         (wanted.cpu_millicores.is_none() || wanted.cpu_millicores == found.cpu_millicores)
             && (wanted.memory_limit.is_none() || wanted.memory_limit == found.memory_limit)
-            && wanted.memory_request.zip(found.memory_request).is_none_or(|(wanted, found)| wanted == found)
+            && wanted
+                .memory_request
+                .zip(found.memory_request)
+                .is_none_or(|(wanted, found)| wanted == found)
             && (wanted.pids.is_none() || wanted.pids == found.pids)
-            && (resources.io.is_unlimited() || self.disk.as_ref().is_ok_and(|disk| group.io_limits(disk) == resources.io))
+            && (resources.io.is_unlimited()
+                || self
+                    .disk
+                    .as_ref()
+                    .is_ok_and(|disk| group.io_limits(disk) == resources.io))
     }
 
     /// Returns the cgroup of an attempt, if it exists.
     pub fn group(&self, alloc: AllocId, attempt: u32) -> Option<Arc<ControlGroup>> {
-        self.root.as_ref().ok()?.open_group(&group_name(alloc, attempt)).map(Arc::new)
+        self.root
+            .as_ref()
+            .ok()?
+            .open_group(&group_name(alloc, attempt))
+            .map(Arc::new)
     }
 
     /// Returns the cgroup of a live run. Unless unenforced runs are allowed, it is returned even if missing, so that
     /// its external removal is detected.
     pub fn group_of_run(&self, alloc: AllocId, attempt: u32) -> Option<Arc<ControlGroup>> {
         match &self.root {
-            Ok(root) if !self.allow_unenforced => Some(Arc::new(root.group(&group_name(alloc, attempt)))),
+            Ok(root) if !self.allow_unenforced => {
+                Some(Arc::new(root.group(&group_name(alloc, attempt))))
+            }
             _ => self.group(alloc, attempt),
         }
     }
@@ -202,9 +288,19 @@ impl Enforcer {
     /// Kills and removes every cgroup except that of the newest attempt of each allocation in `keep`. Blocking.
     pub fn sweep(&self, allocs_dir: &Path, keep: &BTreeSet<AllocId>) {
         let Ok(root) = &self.root else { return };
-        let newest = |id: &AllocId| Some(group_name(*id, *segments::attempts(&alloc_dir(allocs_dir, *id)).ok()?.last()?));
+        let newest = |id: &AllocId| {
+            Some(group_name(
+                *id,
+                *segments::attempts(&alloc_dir(allocs_dir, *id))
+                    .ok()?
+                    .last()?,
+            ))
+        };
         for name in root.sweep(&keep.iter().filter_map(newest).collect()) {
-            tracing::warn!(cgroup = name, "removed a leaked cgroup and killed its processes");
+            tracing::warn!(
+                cgroup = name,
+                "removed a leaked cgroup and killed its processes"
+            );
         }
     }
 
@@ -213,7 +309,9 @@ impl Enforcer {
         let Ok(root) = &self.root else { return };
         root.sweep(&BTreeSet::new());
         // Open a second handle: `remove` consumes it, and this one is shared.
-        let removed = CgroupRoot::open(owner).map_err(|e| error_chain(&e)).and_then(|root| root.remove().map_err(|e| e.to_string()));
+        let removed = CgroupRoot::open(owner)
+            .map_err(|e| error_chain(&e))
+            .and_then(|root| root.remove().map_err(|e| e.to_string()));
         if let Err(error) = removed {
             tracing::warn!(owner, error, "failed to remove the cgroup directory");
         }
@@ -223,7 +321,13 @@ impl Enforcer {
 /// Returns the subset of `resources` that this host can enforce.
 pub fn enforceable_limits(unenforced: &[String], resources: &Resources) -> Limits {
     let can = |kind: &str| !unenforced.iter().any(|u| u.starts_with(kind));
-    let Resources { cpu, memory_request, memory_limit, pids, io: _ } = resources;
+    let Resources {
+        cpu,
+        memory_request,
+        memory_limit,
+        pids,
+        io: _,
+    } = resources;
     Limits {
         cpu_millicores: can("cpu").then_some(cpu.0.max(CPU_LIMIT_MIN)),
         memory_limit: can("memory").then_some(memory_limit.0),

@@ -85,9 +85,17 @@ impl ProcessDriver {
     /// Creates the driver and opens its parent cgroup. Without cgroups, starts are rejected, or with `allow_unenforced`
     /// reported as unenforced.
     pub fn new(config: ProcessConfig, env: Env) -> Self {
-        let enforcer = Enforcer::open(&config.cgroup_owner, config.allow_unenforced, &config.allocs_dir);
+        let enforcer = Enforcer::open(
+            &config.cgroup_owner,
+            config.allow_unenforced,
+            &config.allocs_dir,
+        );
         let enforcer = Arc::new(enforcer.reserve_for_host(&config.reserved, fingerprint::memory()));
-        ProcessDriver { config: Arc::new(config), enforcer, env }
+        ProcessDriver {
+            config: Arc::new(config),
+            enforcer,
+            env,
+        }
     }
 
     /// `v1`, `v2`, `hybrid` or `none`.
@@ -116,9 +124,22 @@ impl ProcessDriver {
         alloc_dir(&self.config.allocs_dir, alloc).join(attempt.to_string())
     }
 
-    fn make_run(&self, alloc: AllocId, attempt: u32, runner_handle: RunnerHandle, enforced: Enforcement) -> io::Result<Arc<dyn Run>> {
+    fn make_run(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        runner_handle: RunnerHandle,
+        enforced: Enforcement,
+    ) -> io::Result<Arc<dyn Run>> {
         let Enforcement { group, unenforced } = enforced;
-        let run = ProcessRun::new(self.env.clone(), group, self.run_dir(alloc, attempt), attempt, runner_handle, unenforced)?;
+        let run = ProcessRun::new(
+            self.env.clone(),
+            group,
+            self.run_dir(alloc, attempt),
+            attempt,
+            runner_handle,
+            unenforced,
+        )?;
         Ok(Arc::new(run))
     }
 
@@ -127,7 +148,13 @@ impl ProcessDriver {
         let alloc = request.alloc.id;
         let attempt = request.attempt;
         let tree = match request.spec.artifact {
-            Some(digest) => Some(self.config.artifacts.tree(digest).await.map_err(|e| StartError::step("fetch the artifact", e))?),
+            Some(digest) => Some(
+                self.config
+                    .artifacts
+                    .tree(digest)
+                    .await
+                    .map_err(|e| StartError::step("fetch the artifact", e))?,
+            ),
             None => None,
         };
         let cancel = request.cancel.clone();
@@ -138,12 +165,19 @@ impl ProcessDriver {
         };
         let started = tokio::task::spawn_blocking(move || {
             let tree = tree; // hold the cache entry until it is copied
-            let (runner_handle, enforced) = this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path), &tools)?;
+            let (runner_handle, enforced) =
+                this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path), &tools)?;
             // If the start is cancelled just after this check, the canceller finds the run alive and kills it.
             if cancel.is_cancelled() {
                 supervisor::kill_and_reap_runner(runner_handle.pidfd.as_fd());
-                enforced.group.iter().for_each(|group| limits::destroy(group));
-                return Err(StartError::step("start the process", "the start was aborted"));
+                enforced
+                    .group
+                    .iter()
+                    .for_each(|group| limits::destroy(group));
+                return Err(StartError::step(
+                    "start the process",
+                    "the start was aborted",
+                ));
             }
             Ok((runner_handle, enforced))
         });
@@ -155,13 +189,14 @@ impl ProcessDriver {
             Err(panicked) => return Err(StartError::step("start the process", panicked)),
         };
         let group = enforced.group.clone();
-        self.make_run(alloc, attempt, runner_handle, enforced).map_err(|error| {
-            // A run that cannot be supervised must not stay alive.
-            if let Some(group) = group {
-                group.kill_all();
-            }
-            StartError::step("watch the process", error)
-        })
+        self.make_run(alloc, attempt, runner_handle, enforced)
+            .map_err(|error| {
+                // A run that cannot be supervised must not stay alive.
+                if let Some(group) = group {
+                    group.kill_all();
+                }
+                StartError::step("watch the process", error)
+            })
     }
 
     /// Starts a run. `tree` is its unpacked artifact, of which the run gets a copy.
@@ -171,32 +206,61 @@ impl ProcessDriver {
         tree: Option<PathBuf>,
         tools: &Selection,
     ) -> Result<(RunnerHandle, Enforcement), StartError> {
-        let StartRequest { alloc, spec, attempt, files: _, lease: _, cancel: _, network } = request;
+        let StartRequest {
+            alloc,
+            spec,
+            attempt,
+            files: _,
+            lease: _,
+            cancel: _,
+            network,
+        } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
         let fresh = !run_dir.exists();
-        let started = prepare::prepare(request, &self.config, tree.as_deref(), tools).and_then(|prepared| {
-            failpoint::hit("agent.prepared");
-            let mut enforced =
-                self.enforcer.create(alloc.id, *attempt, &spec.resources, &prepared.denied_devices).map_err(StartError::retryable)?;
-            enforced.unenforced.extend(prepared.unenforced.iter().cloned());
-            failpoint::hit("agent.grouped");
-            let start = start_file(request, &prepared, enforced.group.as_deref(), &*self.env.clock);
-            let lock_paths = volumes::locks(&self.config.volumes_dir, alloc, spec);
-            let start = StartFile { cgroup_enter: self.enforcer.shared_cgroup_files().to_vec(), lock_files: lock_paths, ..start };
-            let launch = || supervisor::launch(&self.config.runner, &prepared.run_dir, &start);
-            // The runner inherits the namespace, and passes it on to sidecars, hooks and executed commands.
-            let launched = match &network.namespace {
-                Some(namespace) => namespace.run(|| Ok(launch())).unwrap_or_else(|e| Err(StartError::step("enter the private network", e))),
-                None => launch(),
-            };
-            match launched {
-                Ok(runner_handle) => Ok((runner_handle, enforced)),
-                Err(error) => {
-                    enforced.group.iter().for_each(|g| limits::destroy(g));
-                    Err(error)
+        let started =
+            prepare::prepare(request, &self.config, tree.as_deref(), tools).and_then(|prepared| {
+                failpoint::hit("agent.prepared");
+                let mut enforced = self
+                    .enforcer
+                    .create(
+                        alloc.id,
+                        *attempt,
+                        &spec.resources,
+                        &prepared.denied_devices,
+                    )
+                    .map_err(StartError::retryable)?;
+                enforced
+                    .unenforced
+                    .extend(prepared.unenforced.iter().cloned());
+                failpoint::hit("agent.grouped");
+                let start = start_file(
+                    request,
+                    &prepared,
+                    enforced.group.as_deref(),
+                    &*self.env.clock,
+                );
+                let lock_paths = volumes::locks(&self.config.volumes_dir, alloc, spec);
+                let start = StartFile {
+                    cgroup_enter: self.enforcer.shared_cgroup_files().to_vec(),
+                    lock_files: lock_paths,
+                    ..start
+                };
+                let launch = || supervisor::launch(&self.config.runner, &prepared.run_dir, &start);
+                // The runner inherits the namespace, and passes it on to sidecars, hooks and executed commands.
+                let launched = match &network.namespace {
+                    Some(namespace) => namespace
+                        .run(|| Ok(launch()))
+                        .unwrap_or_else(|e| Err(StartError::step("enter the private network", e))),
+                    None => launch(),
+                };
+                match launched {
+                    Ok(runner_handle) => Ok((runner_handle, enforced)),
+                    Err(error) => {
+                        enforced.group.iter().for_each(|g| limits::destroy(g));
+                        Err(error)
+                    }
                 }
-            }
-        });
+            });
         if started.is_err() && fresh {
             // Nothing ran, so recovery must not report this directory as a lost run.
             match fs::remove_dir_all(&run_dir) {
@@ -243,12 +307,17 @@ impl ProcessDriver {
         let reason = match found {
             RunDirState::Alive(runner_handle) => {
                 let group = self.enforcer.group_of_run(alloc, attempt);
-                let enforced = Enforcement { group, unenforced: self.enforcer.unenforced() };
+                let enforced = Enforcement {
+                    group,
+                    unenforced: self.enforcer.unenforced(),
+                };
                 match self.make_run(alloc, attempt, runner_handle, enforced) {
                     Ok(run) => return Some(RecoveredRun::Alive(run)),
                     Err(error) => {
                         self.reap_run(alloc, attempt).await;
-                        Reason::ExitUnknown { what: format!("failed to resume monitoring the process: {error}") }
+                        Reason::ExitUnknown {
+                            what: format!("failed to resume monitoring the process: {error}"),
+                        }
                     }
                 }
             }
@@ -256,7 +325,11 @@ impl ProcessDriver {
             RunDirState::Lost(what) => Reason::ExitUnknown { what },
             RunDirState::Nothing => return None,
         };
-        Some(RecoveredRun::Ended { attempt, newest, ended: RunEnd { reason } })
+        Some(RecoveredRun::Ended {
+            attempt,
+            newest,
+            ended: RunEnd { reason },
+        })
     }
 
     async fn reap_run(&self, alloc: AllocId, attempt: u32) {
@@ -282,13 +355,47 @@ pub(crate) fn adopt_runner(
     attempt: u32,
     runner_handle: RunnerHandle,
 ) -> io::Result<Arc<dyn Run>> {
-    Ok(Arc::new(ProcessRun::new(env, group, run_dir, attempt, runner_handle, vec![])?))
+    Ok(Arc::new(ProcessRun::new(
+        env,
+        group,
+        run_dir,
+        attempt,
+        runner_handle,
+        vec![],
+    )?))
 }
 
-fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&ControlGroup>, clock: &dyn Clock) -> StartFile {
-    let StartRequest { alloc, spec, attempt, files: _, lease, cancel: _, network: _ } = request;
-    let PreparedStart { run_dir: _, argv, dir, env, denied_devices: _, binds, unenforced: _, sandbox_policy: policy, user } = prepared;
-    let SandboxPolicy { seccomp, writable, capabilities } = policy.clone();
+fn start_file(
+    request: &StartRequest,
+    prepared: &PreparedStart,
+    group: Option<&ControlGroup>,
+    clock: &dyn Clock,
+) -> StartFile {
+    let StartRequest {
+        alloc,
+        spec,
+        attempt,
+        files: _,
+        lease,
+        cancel: _,
+        network: _,
+    } = request;
+    let PreparedStart {
+        run_dir: _,
+        argv,
+        dir,
+        env,
+        denied_devices: _,
+        binds,
+        unenforced: _,
+        sandbox_policy: policy,
+        user,
+    } = prepared;
+    let SandboxPolicy {
+        seccomp,
+        writable,
+        capabilities,
+    } = policy.clone();
     let budget = retention::attempt_budget(spec.logs.size);
     let sidecars = &spec.runtime.sidecars;
     let ready = sidecars.iter().filter_map(|sidecar| sidecar.ready.as_ref());
@@ -298,12 +405,19 @@ fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&C
         attempt: *attempt,
         argv: argv.clone(),
         container: None,
-        before: ready.chain(&spec.runtime.before).map(|run| run.argv()).collect(),
+        before: ready
+            .chain(&spec.runtime.before)
+            .map(|run| run.argv())
+            .collect(),
         waits,
         sidecars: sidecars.iter().map(|sidecar| sidecar.run.argv()).collect(),
         env: env.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
         cwd: dir.display().to_string(),
-        user: user.as_ref().map(|u| RunnerUser { uid: u.uid, gid: u.gid, groups: u.groups.clone() }),
+        user: user.as_ref().map(|u| RunnerUser {
+            uid: u.uid,
+            gid: u.gid,
+            groups: u.groups.clone(),
+        }),
         cgroup_procs: group.map_or_else(Vec::new, ControlGroup::procs_files),
         cgroup_enter: vec![],
         cgroup_kill: group.and_then(ControlGroup::kill_file),
@@ -323,7 +437,9 @@ fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&C
         capabilities,
         allow_new_privs: false,
         // Read the latest lease: the preparation may have taken longer than a lease lasts.
-        lease_until_ms: lease.as_ref().map(|until| supervisor::since_boot(*until.borrow(), clock)),
+        lease_until_ms: lease
+            .as_ref()
+            .map(|until| supervisor::since_boot(*until.borrow(), clock)),
         lock_files: vec![],
     }
 }
@@ -345,7 +461,11 @@ impl Driver for ProcessDriver {
         "process"
     }
     fn fingerprint(&self) -> DriverFingerprint {
-        DriverFingerprint { name: "process", usable: true, unenforced: self.enforcer.unenforced() }
+        DriverFingerprint {
+            name: "process",
+            usable: true,
+            unenforced: self.enforcer.unenforced(),
+        }
     }
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(self.clone().start_run(request))
@@ -354,9 +474,18 @@ impl Driver for ProcessDriver {
         let artifacts = self.config.artifacts.clone();
         let toolchains = self.config.toolchains.clone();
         Box::pin(async move {
-            let Some(digest) = spec.artifact else { return Ok(()) };
-            artifacts.tree(digest).await.map_err(|e| StartError::step("fetch the artifact", e))?;
-            toolchains.for_run(&spec).await.map(drop).map_err(|e| StartError::step("provide the toolchain", e))
+            let Some(digest) = spec.artifact else {
+                return Ok(());
+            };
+            artifacts
+                .tree(digest)
+                .await
+                .map_err(|e| StartError::step("fetch the artifact", e))?;
+            toolchains
+                .for_run(&spec)
+                .await
+                .map(drop)
+                .map_err(|e| StartError::step("provide the toolchain", e))
         })
     }
     fn is_fetching_toolchain(&self, spec: &WorkloadSpec) -> bool {
@@ -373,18 +502,42 @@ impl Driver for ProcessDriver {
         let this = self.clone();
         let enforcer = Arc::clone(&self.enforcer);
         let allocs_dir = self.config.allocs_dir.clone();
-        Box::pin(async move { this.blocking(move || enforcer.sweep(&allocs_dir, &keep)).await })
-    }
-    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
-        let enforcer = Arc::clone(&self.enforcer);
         Box::pin(async move {
-            let done = tokio::task::spawn_blocking(move || enforcer.resize(alloc, attempt, &resources)).await;
-            done.unwrap_or_else(|error| Err(Reason::LimitNotEnforceable { what: "limits".into(), why: error.to_string() }))
+            this.blocking(move || enforcer.sweep(&allocs_dir, &keep))
+                .await
         })
     }
-    fn has_drifted(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, bool> {
+    fn resize(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        resources: Resources,
+    ) -> BoxFuture<'static, Result<(), Reason>> {
         let enforcer = Arc::clone(&self.enforcer);
-        Box::pin(async move { run_blocking(move || Ok(!enforcer.limits_match(alloc, attempt, &resources))).await.unwrap_or(false) })
+        Box::pin(async move {
+            let done =
+                tokio::task::spawn_blocking(move || enforcer.resize(alloc, attempt, &resources))
+                    .await;
+            done.unwrap_or_else(|error| {
+                Err(Reason::LimitNotEnforceable {
+                    what: "limits".into(),
+                    why: error.to_string(),
+                })
+            })
+        })
+    }
+    fn has_drifted(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        resources: Resources,
+    ) -> BoxFuture<'static, bool> {
+        let enforcer = Arc::clone(&self.enforcer);
+        Box::pin(async move {
+            run_blocking(move || Ok(!enforcer.limits_match(alloc, attempt, &resources)))
+                .await
+                .unwrap_or(false)
+        })
     }
     fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let this = self.clone();
@@ -422,8 +575,15 @@ mod tests {
         let alloc = Arc::new(desired(1, &spec));
         let spec = Arc::new(spec);
         let cancel_token = CancellationToken::new();
-        let request =
-            StartRequest { alloc, spec, attempt: 1, files: None, lease: Some(lease), cancel: cancel_token, network: Default::default() };
+        let request = StartRequest {
+            alloc,
+            spec,
+            attempt: 1,
+            files: None,
+            lease: Some(lease),
+            cancel: cancel_token,
+            network: Default::default(),
+        };
         let prepared = PreparedStart {
             run_dir: PathBuf::new(),
             argv: vec!["true".into()],
@@ -435,7 +595,11 @@ mod tests {
             sandbox_policy: SandboxPolicy::default(),
             user: None,
         };
-        let until = || start_file(&request, &prepared, None, &*env.clock).lease_until_ms.unwrap();
+        let until = || {
+            start_file(&request, &prepared, None, &*env.clock)
+                .lease_until_ms
+                .unwrap()
+        };
         let first = until();
         renew.send_replace(Duration::from_secs(70));
         assert!((59_000..=61_000).contains(&(until() - first)), "{first}");

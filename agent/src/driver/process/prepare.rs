@@ -64,34 +64,66 @@ pub fn prepare(
     tree: Option<&Path>,
     tools: &Selection,
 ) -> Result<PreparedStart, StartError> {
-    let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _, network } = request;
+    let StartRequest {
+        alloc,
+        spec,
+        attempt,
+        files,
+        lease: _,
+        cancel: _,
+        network,
+    } = request;
     check_ports_free(alloc, spec)?;
-    let ChosenUser { user, switch_user: switches_user, is_dynamic: uses_dynamic_user } = choose_user(request, config)?;
-    let device_access =
-        config.devices.access_for(&spec.placement.assigned_devices).map_err(|why| StartError::step("assign devices", why))?;
+    let ChosenUser {
+        user,
+        switch_user: switches_user,
+        is_dynamic: uses_dynamic_user,
+    } = choose_user(request, config)?;
+    let device_access = config
+        .devices
+        .access_for(&spec.placement.assigned_devices)
+        .map_err(|why| StartError::step("assign devices", why))?;
     check_device_permissions(&device_access.paths, &user)?;
     let dir = match tree {
         None => PathBuf::from(spec.dir.as_deref().unwrap_or("/")),
         Some(tree) => {
-            let app = copy_artifact(request, config, tree, switches_user.then_some((user.uid, user.gid)))?;
+            let app = copy_artifact(
+                request,
+                config,
+                tree,
+                switches_user.then_some((user.uid, user.gid)),
+            )?;
             let run_dir = alloc_dir(&config.allocs_dir, alloc.id).join(attempt.to_string());
-            tools.prepare_run(spec, &run_dir, &app).map_err(|e| StartError::step("provide the toolchain", e))?;
-            spec.dir.as_deref().map_or_else(|| app.clone(), |subdir| app.join(subdir))
+            tools
+                .prepare_run(spec, &run_dir, &app)
+                .map_err(|e| StartError::step("provide the toolchain", e))?;
+            spec.dir
+                .as_deref()
+                .map_or_else(|| app.clone(), |subdir| app.join(subdir))
         }
     };
     match fs::metadata(&dir) {
         Ok(meta) if meta.is_dir() && may_enter(&meta, &user) => {}
         _ => {
             // The node-local path of the artifact copy would mean nothing to the user.
-            let dir = if tree.is_some() { spec.dir.clone().unwrap_or_default() } else { dir.display().to_string() };
+            let dir = if tree.is_some() {
+                spec.dir.clone().unwrap_or_default()
+            } else {
+                dir.display().to_string()
+            };
             return Err(StartError::retryable(Reason::DirMissing { dir }));
         }
     }
     let argv = spec.run.argv();
     // A built workload uses the same PATH as its build steps.
-    let path = tools.path(spec.build.as_ref().map_or(&[][..], |plan| &plan.path), &dir, environment::default_path());
+    let path = tools.path(
+        spec.build.as_ref().map_or(&[][..], |plan| &plan.path),
+        &dir,
+        environment::default_path(),
+    );
     let path = spec.env.get("PATH").cloned().unwrap_or(path);
-    find_program(argv.first().map_or("", String::as_str), &dir, &path, &user).map_err(StartError::retryable)?;
+    find_program(argv.first().map_or("", String::as_str), &dir, &path, &user)
+        .map_err(StartError::retryable)?;
 
     let alloc_dir = alloc_dir(&config.allocs_dir, alloc.id);
     make_dir(&alloc_dir).map_err(|e| StartError::step("create the run directory", e))?;
@@ -102,11 +134,22 @@ pub fn prepare(
     make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
     let tmp = make_tmp(&run_dir, &user, switches_user)?;
     if let Some(payload) = environment::payload(spec) {
-        write_payload(&tmp.join(environment::PAYLOAD), payload, switches_user.then_some(&user))
-            .map_err(|e| StartError::step("write the run's payload", e))?;
+        write_payload(
+            &tmp.join(environment::PAYLOAD),
+            payload,
+            switches_user.then_some(&user),
+        )
+        .map_err(|e| StartError::step("write the run's payload", e))?;
     }
-    let host = ["LANG", "TZ"].into_iter().filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?))).collect();
-    let PreparedVolumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, switches_user)?;
+    let host = ["LANG", "TZ"]
+        .into_iter()
+        .filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?)))
+        .collect();
+    let PreparedVolumes {
+        mut binds,
+        mut unmounted,
+        env: volumes,
+    } = prepare_volumes(request, config, &user, switches_user)?;
     let sandbox = spec.runtime.sandbox.unwrap_or_default();
     // Mount a private /tmp, unless it would hide a path that the workload needs.
     let in_tmp = |path: &Path| path.starts_with("/tmp");
@@ -120,31 +163,63 @@ pub fn prepare(
     }
     // Even the strict sandbox allows writes to the run's own copy of the artifact.
     let app = tree.map(|_| run_dir.join(APP));
-    let writes =
-        [tmp.clone()].into_iter().chain(app).chain(volumes.values().map(PathBuf::from)).chain(binds.iter().map(|(_, to)| to.clone()));
+    let writes = [tmp.clone()]
+        .into_iter()
+        .chain(app)
+        .chain(volumes.values().map(PathBuf::from))
+        .chain(binds.iter().map(|(_, to)| to.clone()));
     let sandbox_settings = match sandbox::build_policy(sandbox, writes) {
         Ok(sandbox_settings) => sandbox_settings,
         Err(why) if config.allow_unenforced => {
             unmounted.push(format!("sandbox: {why}"));
             SandboxPolicy::default()
         }
-        Err(why) => return Err(StartError::retryable(Reason::LimitNotEnforceable { what: "the sandbox".to_owned(), why })),
+        Err(why) => {
+            return Err(StartError::retryable(Reason::LimitNotEnforceable {
+                what: "the sandbox".to_owned(),
+                why,
+            }));
+        }
     };
     // These come first, because a later mount may hide their sources. A mount needs an existing target.
-    let network_files = network.mounts.iter().map(|(source, target)| (source.clone(), PathBuf::from(target)));
+    let network_files = network
+        .mounts
+        .iter()
+        .map(|(source, target)| (source.clone(), PathBuf::from(target)));
     binds.splice(..0, network_files.filter(|(_, target)| target.exists()));
     if uses_dynamic_user {
         let user_databases = dynamic_user::write_user_databases(&run_dir.join(ETC), &user)
             .map_err(|e| StartError::step("write the passwd and group files", e))?;
         binds.extend(user_databases);
     }
-    let continuous = spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
-    let socket = config.allocs_dir.with_file_name(WAL_SOCKET).display().to_string();
+    let continuous = spec
+        .backup
+        .as_ref()
+        .is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
+    let socket = config
+        .allocs_dir
+        .with_file_name(WAL_SOCKET)
+        .display()
+        .to_string();
     let agent = continuous.then(|| (SOCKET_VARIABLE.to_owned(), socket));
-    let mut extra_env: BTreeMap<String, String> = device_access.env.into_iter().chain(volumes).chain(agent).collect();
+    let mut extra_env: BTreeMap<String, String> = device_access
+        .env
+        .into_iter()
+        .chain(volumes)
+        .chain(agent)
+        .collect();
     if let Some(rendered) = files {
-        let reader = if switches_user { FileReader::User { uid: user.uid, gid: user.gid } } else { FileReader::Agent };
-        rendered.write(reader).map_err(|e| StartError::step("write the config files", e))?;
+        let reader = if switches_user {
+            FileReader::User {
+                uid: user.uid,
+                gid: user.gid,
+            }
+        } else {
+            FileReader::Agent
+        };
+        rendered
+            .write(reader)
+            .map_err(|e| StartError::step("write the config files", e))?;
         extra_env.extend(rendered.variables(&rendered.dir));
         bind_config_files(rendered, config, &mut binds, &mut unmounted)?;
     }
@@ -176,26 +251,38 @@ fn bind_config_files(
     for file in &rendered.files {
         let Some(target) = &file.at else { continue };
         if users::current().uid != 0 {
-            let why = format!("file {}: cannot be mounted at {} because the agent is not running as root", file.name, target.display());
+            let why = format!(
+                "file {}: cannot be mounted at {} because the agent is not running as root",
+                file.name,
+                target.display()
+            );
             if !config.allow_unenforced {
                 return Err(StartError::step("mount the config files", why));
             }
             unmounted.push(why);
             continue;
         }
-        volumes::create_mount_file(target).map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
+        volumes::create_mount_file(target)
+            .map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
         binds.push((rendered.dir.join(&file.name), target.clone()));
     }
     Ok(())
 }
 
 /// Copies the artifact into the run directory, replacing any remains of an interrupted start.
-fn copy_artifact(request: &StartRequest, config: &ProcessConfig, tree: &Path, owner: Option<Owner>) -> Result<PathBuf, StartError> {
+fn copy_artifact(
+    request: &StartRequest,
+    config: &ProcessConfig,
+    tree: &Path,
+    owner: Option<Owner>,
+) -> Result<PathBuf, StartError> {
     let failed = |error: io::Error| StartError::step("copy the artifact", error);
     let alloc_dir = alloc_dir(&config.allocs_dir, request.alloc.id);
     let run_dir = alloc_dir.join(request.attempt.to_string());
     let app = run_dir.join(APP);
-    make_dir(&alloc_dir).and_then(|()| make_dir(&run_dir)).map_err(failed)?;
+    make_dir(&alloc_dir)
+        .and_then(|()| make_dir(&run_dir))
+        .map_err(failed)?;
     match fs::remove_dir_all(&app) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
@@ -212,16 +299,27 @@ struct PreparedVolumes {
 }
 
 /// Creates the allocation's volumes, owned by the user it runs as.
-fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, switch_user: bool) -> Result<PreparedVolumes, StartError> {
+fn prepare_volumes(
+    request: &StartRequest,
+    config: &ProcessConfig,
+    user: &User,
+    switch_user: bool,
+) -> Result<PreparedVolumes, StartError> {
     let mut prepared = PreparedVolumes::default();
     for mut volume in volumes::for_alloc(&config.volumes_dir, &request.alloc, &request.spec) {
-        let failed = |error: io::Error| StartError::step(&format!("prepare volume {}", volume.name), error);
-        volumes::prepare(&volume.dir, switch_user.then_some((user.uid, user.gid))).map_err(failed)?;
+        let failed =
+            |error: io::Error| StartError::step(&format!("prepare volume {}", volume.name), error);
+        volumes::prepare(&volume.dir, switch_user.then_some((user.uid, user.gid)))
+            .map_err(failed)?;
         // Mounting requires root.
         if users::current().uid != 0
             && let Some(target) = volume.target.take()
         {
-            let why = format!("volume {}: cannot be mounted at {} because the agent is not running as root", volume.name, target.display());
+            let why = format!(
+                "volume {}: cannot be mounted at {} because the agent is not running as root",
+                volume.name,
+                target.display()
+            );
             if !config.allow_unenforced {
                 return Err(StartError::step("mount volumes", why));
             }
@@ -229,15 +327,23 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
         }
         match &volume.target {
             Some(target) => {
-                volumes::create_mount_dir(target).map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
+                volumes::create_mount_dir(target)
+                    .map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
                 prepared.binds.push((volume.dir.clone(), target.clone()));
             }
             // The volume is used at its host path, so the user must be able to traverse to it.
             None => {
                 for ancestor in volume.dir.ancestors().filter(|_| switch_user) {
                     if !may_enter(&fs::metadata(ancestor).map_err(failed)?, user) {
-                        let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, ancestor.display());
-                        return Err(StartError::step(&format!("prepare volume {}", volume.name), why));
+                        let why = format!(
+                            "user {} has no permission to traverse {}; set its mode to 711",
+                            user.name,
+                            ancestor.display()
+                        );
+                        return Err(StartError::step(
+                            &format!("prepare volume {}", volume.name),
+                            why,
+                        ));
                     }
                 }
             }
@@ -250,11 +356,14 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.
 fn check_device_permissions(paths: &[String], user: &User) -> Result<(), StartError> {
     for path in paths.iter().filter(|_| user.uid != 0) {
-        let meta = fs::metadata(path).map_err(|error| StartError::step(&format!("inspect device file {path}"), error))?;
+        let meta = fs::metadata(path)
+            .map_err(|error| StartError::step(&format!("inspect device file {path}"), error))?;
         // Read or write access is enough, since the spec does not say which is needed.
         if meta.mode() & (execute_bit(&meta, user) * 6) == 0 {
-            let why =
-                format!("user {} cannot read or write {path}; set `user` to a user with access, or change the file's mode", user.name);
+            let why = format!(
+                "user {} cannot read or write {path}; set `user` to a user with access, or change the file's mode",
+                user.name
+            );
             return Err(StartError::step("assign devices", why));
         }
     }
@@ -263,13 +372,25 @@ fn check_device_permissions(paths: &[String], user: &User) -> Result<(), StartEr
 
 /// Checks that the allocation's ports are free. A taken dynamic port causes a new placement; a taken fixed port is
 /// retried.
-pub(crate) fn check_ports_free(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(), StartError> {
+pub(crate) fn check_ports_free(
+    alloc: &DesiredAlloc,
+    spec: &WorkloadSpec,
+) -> Result<(), StartError> {
     for (name, port) in &alloc.ports {
         match ports::is_free(*port) {
             Ok(true) => {}
             Ok(false) => {
-                let fixed = spec.ports.iter().any(|p| p.name.as_str() == name && p.fixed.is_some());
-                return Err(StartError { reason: Reason::PortTaken { port: *port, holder: ports::holder(*port) }, elsewhere: !fixed });
+                let fixed = spec
+                    .ports
+                    .iter()
+                    .any(|p| p.name.as_str() == name && p.fixed.is_some());
+                return Err(StartError {
+                    reason: Reason::PortTaken {
+                        port: *port,
+                        holder: ports::holder(*port),
+                    },
+                    elsewhere: !fixed,
+                });
             }
             // Usually a port below 1024 without privileges, which the workload could not bind either.
             Err(error) => return Err(StartError::step(&format!("bind port {port}"), error)),
@@ -293,26 +414,61 @@ fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenU
     let name = match (&spec.user, &config.workload_user) {
         (Some(name), _) | (None, Some(WorkloadUser::Named(name))) => name,
         (None, Some(WorkloadUser::Own)) if current.uid == 0 => {
-            if let Some(reason) = dynamic_user::unavailable_reason(dynamic_user::is_range_available()) {
+            if let Some(reason) =
+                dynamic_user::unavailable_reason(dynamic_user::is_range_available())
+            {
                 return Err(StartError::retryable(reason));
             }
-            let home = alloc_dir(&config.allocs_dir, request.alloc.id).join(request.attempt.to_string()).join(TMP);
-            let user = dynamic_user::for_alloc(&config.allocs_dir.with_file_name(USERS), &request.alloc, spec, &home);
+            let home = alloc_dir(&config.allocs_dir, request.alloc.id)
+                .join(request.attempt.to_string())
+                .join(TMP);
+            let user = dynamic_user::for_alloc(
+                &config.allocs_dir.with_file_name(USERS),
+                &request.alloc,
+                spec,
+                &home,
+            );
             let user = user.map_err(|e| StartError::step("allocate a dedicated user", e))?;
-            return Ok(ChosenUser { is_dynamic: true, switch_user: true, user });
+            return Ok(ChosenUser {
+                is_dynamic: true,
+                switch_user: true,
+                user,
+            });
         }
-        (None, _) => return Ok(ChosenUser { user: current, switch_user: false, is_dynamic: false }),
+        (None, _) => {
+            return Ok(ChosenUser {
+                user: current,
+                switch_user: false,
+                is_dynamic: false,
+            });
+        }
     };
-    let found = users::by_name(name).map_err(|e| StartError::step(&format!("look up user {name}"), e))?;
-    let Some(user) = found else { return Err(StartError::retryable(Reason::UserUnknown { user: name.clone() })) };
+    let found =
+        users::by_name(name).map_err(|e| StartError::step(&format!("look up user {name}"), e))?;
+    let Some(user) = found else {
+        return Err(StartError::retryable(Reason::UserUnknown {
+            user: name.clone(),
+        }));
+    };
     if user.uid == current.uid {
-        return Ok(ChosenUser { user, switch_user: false, is_dynamic: false });
+        return Ok(ChosenUser {
+            user,
+            switch_user: false,
+            is_dynamic: false,
+        });
     }
     if current.uid != 0 {
-        let why = format!("the agent runs as {}, and only root can start processes as another user", current.name);
+        let why = format!(
+            "the agent runs as {}, and only root can start processes as another user",
+            current.name
+        );
         return Err(StartError::step(&format!("switch to user {name}"), why));
     }
-    Ok(ChosenUser { user, switch_user: true, is_dynamic: false })
+    Ok(ChosenUser {
+        user,
+        switch_user: true,
+        is_dynamic: false,
+    })
 }
 
 /// Whether the mode bits let the user enter the directory. ACLs may differ; the kernel has the final say.
@@ -332,13 +488,24 @@ fn execute_bit(meta: &fs::Metadata, user: &User) -> u32 {
 
 /// Looks a command up as `execvp` would, in the workload's own PATH and directory.
 fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<PathBuf, Reason> {
-    let candidates: Vec<PathBuf> =
-        if command.contains('/') { vec![dir.join(command)] } else { path.split(':').map(|part| dir.join(part).join(command)).collect() };
+    let candidates: Vec<PathBuf> = if command.contains('/') {
+        vec![dir.join(command)]
+    } else {
+        path.split(':')
+            .map(|part| dir.join(part).join(command))
+            .collect()
+    };
     let mut found_non_executable = false;
     if !command.is_empty() {
         for candidate in candidates {
-            let Ok(meta) = fs::metadata(&candidate) else { continue };
-            let bits = if user.uid == 0 { 0o111 } else { execute_bit(&meta, user) };
+            let Ok(meta) = fs::metadata(&candidate) else {
+                continue;
+            };
+            let bits = if user.uid == 0 {
+                0o111
+            } else {
+                execute_bit(&meta, user)
+            };
             if meta.is_file() && meta.permissions().mode() & bits != 0 {
                 return Ok(candidate);
             }
@@ -346,7 +513,11 @@ fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<Pa
         }
     }
     let command = command.to_owned();
-    Err(if found_non_executable { Reason::NotExecutable { command } } else { Reason::CommandNotFound { command } })
+    Err(if found_non_executable {
+        Reason::NotExecutable { command }
+    } else {
+        Reason::CommandNotFound { command }
+    })
 }
 
 /// Creates the private tmp directory, which is removed with the attempt.
@@ -363,7 +534,11 @@ fn make_tmp(run_dir: &Path, user: &User, switch_user: bool) -> Result<PathBuf, S
         for ancestor in run_dir.ancestors() {
             let meta = fs::metadata(ancestor).map_err(failed)?;
             if !may_enter(&meta, user) {
-                let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, ancestor.display());
+                let why = format!(
+                    "user {} has no permission to traverse {}; set its mode to 711",
+                    user.name,
+                    ancestor.display()
+                );
                 return Err(StartError::step("create the private tmp directory", why));
             }
         }
@@ -379,7 +554,11 @@ fn write_payload(path: &Path, payload: &[u8], user: Option<&User>) -> io::Result
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         _ => {}
     }
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o400).open(path)?;
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o400)
+        .open(path)?;
     file.write_all(payload)?;
     match user {
         // Use the file handle: the workload owns the directory and could have replaced the file with a symlink.
@@ -399,7 +578,13 @@ mod tests {
         let path = dir.path().join("payload");
         write_payload(&path, b"old", None).unwrap();
         write_payload(&path, b"new", None).unwrap();
-        assert_eq!((fs::read(&path).unwrap(), fs::metadata(&path).unwrap().mode() & 0o777), (b"new".to_vec(), 0o400));
+        assert_eq!(
+            (
+                fs::read(&path).unwrap(),
+                fs::metadata(&path).unwrap().mode() & 0o777
+            ),
+            (b"new".to_vec(), 0o400)
+        );
     }
 
     fn file(path: &Path, mode: u32) {
@@ -417,13 +602,39 @@ mod tests {
         file(&at("here"), 0o755);
         let path = format!("{}:{}", at("a").display(), at("b").display());
         let find = |command: &str| find_program(command, dir.path(), &path, &users::current());
-        assert_eq!(find("tool"), Ok(at("b/tool")), "a non-executable match must be skipped");
-        assert_eq!(find("./here"), Ok(dir.path().join("./here")), "relative to the workload's directory");
+        assert_eq!(
+            find("tool"),
+            Ok(at("b/tool")),
+            "a non-executable match must be skipped"
+        );
+        assert_eq!(
+            find("./here"),
+            Ok(dir.path().join("./here")),
+            "relative to the workload's directory"
+        );
         assert_eq!(find(at("here").to_str().unwrap()), Ok(at("here")));
-        assert_eq!(find("here"), Err(Reason::CommandNotFound { command: "here".into() }));
-        assert_eq!(find(""), Err(Reason::CommandNotFound { command: "".into() }));
-        assert_eq!(find("./a/tool"), Err(Reason::NotExecutable { command: "./a/tool".into() }));
-        assert_eq!(find("./a"), Err(Reason::NotExecutable { command: "./a".into() }));
+        assert_eq!(
+            find("here"),
+            Err(Reason::CommandNotFound {
+                command: "here".into()
+            })
+        );
+        assert_eq!(
+            find(""),
+            Err(Reason::CommandNotFound { command: "".into() })
+        );
+        assert_eq!(
+            find("./a/tool"),
+            Err(Reason::NotExecutable {
+                command: "./a/tool".into()
+            })
+        );
+        assert_eq!(
+            find("./a"),
+            Err(Reason::NotExecutable {
+                command: "./a".into()
+            })
+        );
     }
 
     #[test]
@@ -431,7 +642,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o710)).unwrap();
         let meta = fs::metadata(dir.path()).unwrap();
-        let user = |uid, gid| User { name: "x".into(), uid, gid, home: "/".into(), groups: vec![gid] };
+        let user = |uid, gid| User {
+            name: "x".into(),
+            uid,
+            gid,
+            home: "/".into(),
+            groups: vec![gid],
+        };
         assert!(may_enter(&meta, &user(0, 0)));
         assert!(may_enter(&meta, &user(meta.uid() + 1, meta.gid())));
         assert!(!may_enter(&meta, &user(meta.uid() + 1, meta.gid() + 1)));

@@ -46,11 +46,27 @@ impl ProcessRun {
         runner_handle: RunnerHandle,
         unenforced: Vec<String>,
     ) -> io::Result<Self> {
-        let RunnerHandle { pidfd, pid, started_at, up } = runner_handle;
+        let RunnerHandle {
+            pidfd,
+            pid,
+            started_at,
+            up,
+        } = runner_handle;
         let started = env.clock.monotonic().saturating_sub(up);
         // SAFETY: the `OwnedFd` is moved in, so the descriptor stays open and nothing else closes it.
-        let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.map_err(io::Error::from)?;
-        Ok(ProcessRun { env, group, run_dir, attempt, pid, started_at, started, unenforced, pidfd })
+        let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }
+            .map_err(io::Error::from)?;
+        Ok(ProcessRun {
+            env,
+            group,
+            run_dir,
+            attempt,
+            pid,
+            started_at,
+            started,
+            unenforced,
+            pidfd,
+        })
     }
 
     /// Reads the exit record after the runner has exited. If the runner was killed, kills the remaining processes.
@@ -70,8 +86,12 @@ impl ProcessRun {
         });
         let reason = match read.await {
             Ok(Some(exit)) => supervisor::exit_reason(exit),
-            Ok(None) => Reason::ExitUnknown { what: "its supervisor was killed".to_owned() },
-            Err(error) => Reason::ExitUnknown { what: format!("its exit record cannot be read: {error}") },
+            Ok(None) => Reason::ExitUnknown {
+                what: "its supervisor was killed".to_owned(),
+            },
+            Err(error) => Reason::ExitUnknown {
+                what: format!("its exit record cannot be read: {error}"),
+            },
         };
         RunEnd { reason }
     }
@@ -89,7 +109,9 @@ impl Drop for ProcessRun {
     }
 }
 
-pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
@@ -124,8 +146,16 @@ impl Run for ProcessRun {
     }
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
-            let result = self.send_request(Request::Stop { signal, grace_ms: grace.0 }).await;
-            result.map_err(|source| RunError { step: "send a stop request to the runner", source })
+            let result = self
+                .send_request(Request::Stop {
+                    signal,
+                    grace_ms: grace.0,
+                })
+                .await;
+            result.map_err(|source| RunError {
+                step: "send a stop request to the runner",
+                source,
+            })
         })
     }
     fn kill(&self) -> BoxFuture<'_, Result<(), RunError>> {
@@ -135,20 +165,40 @@ impl Run for ProcessRun {
                 tracing::warn!(%error, run_dir = %self.run_dir.display(), "the runner is not responding; killing it too");
                 supervisor::kill_runner(self.pidfd.as_fd());
             }
-            let Some(group) = self.group.clone() else { return Ok(()) };
-            let failed = |source| RunError { step: "kill the run's processes", source };
-            match run_blocking(move || Ok(group.kill_all())).await.map_err(failed)? {
+            let Some(group) = self.group.clone() else {
+                return Ok(());
+            };
+            let failed = |source| RunError {
+                step: "kill the run's processes",
+                source,
+            };
+            match run_blocking(move || Ok(group.kill_all()))
+                .await
+                .map_err(failed)?
+            {
                 true => Ok(()),
-                false => Err(failed(io::Error::other("some processes are still running after SIGKILL"))),
+                false => Err(failed(io::Error::other(
+                    "some processes are still running after SIGKILL",
+                ))),
             }
         })
     }
     fn pids(&self) -> Vec<u32> {
-        self.group.as_ref().map_or_else(|| vec![self.pid], |g| g.pids())
+        self.group
+            .as_ref()
+            .map_or_else(|| vec![self.pid], |g| g.pids())
     }
     fn stats(&self) -> Result<Stats, RunError> {
-        let failed = |source| RunError { step: "read resource usage", source };
-        let usage = self.group.as_ref().ok_or_else(|| failed(io::ErrorKind::Unsupported.into()))?.usage().map_err(failed)?;
+        let failed = |source| RunError {
+            step: "read resource usage",
+            source,
+        };
+        let usage = self
+            .group
+            .as_ref()
+            .ok_or_else(|| failed(io::ErrorKind::Unsupported.into()))?
+            .usage()
+            .map_err(failed)?;
         Ok(Stats {
             cpu: Duration::from_micros(usage.cpu_usec),
             memory: Bytes(usage.memory_current),
@@ -166,20 +216,29 @@ impl Run for ProcessRun {
         Box::pin(async move {
             let until_ms = supervisor::since_boot(until, &*self.env.clock);
             let result = self.send_request(Request::Lease { until_ms }).await;
-            result.map_err(|source| RunError { step: "send the lease renewal to the runner", source })
+            result.map_err(|source| RunError {
+                step: "send the lease renewal to the runner",
+                source,
+            })
         })
     }
     fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let result = self.send_request(Request::Signal { signal }).await;
-            result.map_err(|source| RunError { step: "send a signal through the runner", source })
+            result.map_err(|source| RunError {
+                step: "send a signal through the runner",
+                source,
+            })
         })
     }
     fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {
         Box::pin(exec::run(&self.run_dir, command))
     }
     fn disk_used(&self) -> Option<Bytes> {
-        ConfinedDir::open(&self.run_dir).and_then(|dir| dir.disk_usage(Path::new("tmp"))).ok().map(Bytes)
+        ConfinedDir::open(&self.run_dir)
+            .and_then(|dir| dir.disk_usage(Path::new("tmp")))
+            .ok()
+            .map(Bytes)
     }
     fn dropped_lines(&self) -> u64 {
         supervisor::dropped_lines(&self.run_dir).unwrap_or(0)

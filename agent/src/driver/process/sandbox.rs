@@ -8,7 +8,10 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use optimus_common::spec::SandboxProfile;
-use seccompiler::{BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
+    SeccompRule,
+};
 
 /// Capabilities, by number, that a root workload keeps. This is Docker's default set.
 const DEFAULT_CAPABILITIES: [u32; 14] = [0, 1, 3, 4, 5, 6, 7, 8, 10, 13, 18, 27, 29, 31];
@@ -57,11 +60,24 @@ const REFUSED_HERE: &[i64] = &[libc::SYS_ioperm, libc::SYS_iopl, libc::SYS_kexec
 #[cfg(not(target_arch = "x86_64"))]
 const REFUSED_HERE: &[i64] = &[];
 /// Also denied in the strict sandbox: inspecting other processes of the same user.
-const DENIED_STRICT_SYSCALLS: &[i64] = &[libc::SYS_process_vm_readv, libc::SYS_process_vm_writev, libc::SYS_ptrace];
+const DENIED_STRICT_SYSCALLS: &[i64] = &[
+    libc::SYS_process_vm_readv,
+    libc::SYS_process_vm_writev,
+    libc::SYS_ptrace,
+];
 
 /// Device paths that are always writable.
-const WRITABLE_DEVICES: [&str; 9] =
-    ["/dev/full", "/dev/null", "/dev/ptmx", "/dev/pts", "/dev/random", "/dev/shm", "/dev/tty", "/dev/urandom", "/dev/zero"];
+const WRITABLE_DEVICES: [&str; 9] = [
+    "/dev/full",
+    "/dev/null",
+    "/dev/ptmx",
+    "/dev/pts",
+    "/dev/random",
+    "/dev/shm",
+    "/dev/tty",
+    "/dev/urandom",
+    "/dev/zero",
+];
 
 /// Sandbox settings passed to the runner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -74,10 +90,16 @@ pub struct SandboxPolicy {
 
 /// Builds the policy for a sandbox level. `writable_dirs` lists the directories that are always writable. The error
 /// names the missing kernel feature.
-pub fn build_policy(sandbox: SandboxProfile, writable_dirs: impl IntoIterator<Item = PathBuf>) -> Result<SandboxPolicy, String> {
+pub fn build_policy(
+    sandbox: SandboxProfile,
+    writable_dirs: impl IntoIterator<Item = PathBuf>,
+) -> Result<SandboxPolicy, String> {
     let capabilities = match sandbox {
         SandboxProfile::None => return Ok(SandboxPolicy::default()),
-        SandboxProfile::Default => DEFAULT_CAPABILITIES.iter().map(|capability| 1 << capability).sum(),
+        SandboxProfile::Default => DEFAULT_CAPABILITIES
+            .iter()
+            .map(|capability| 1 << capability)
+            .sum(),
         SandboxProfile::Strict => 0,
     };
     let strict = sandbox == SandboxProfile::Strict;
@@ -85,8 +107,21 @@ pub fn build_policy(sandbox: SandboxProfile, writable_dirs: impl IntoIterator<It
     // `action`.
     let (no_seccomp, landlock) = unsafe {
         let action: u32 = libc::SECCOMP_RET_ERRNO;
-        let no_seccomp = libc::syscall(libc::SYS_seccomp, libc::SECCOMP_GET_ACTION_AVAIL, 0u32, &raw const action) != 0;
-        (no_seccomp, libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, 1u32))
+        let no_seccomp = libc::syscall(
+            libc::SYS_seccomp,
+            libc::SECCOMP_GET_ACTION_AVAIL,
+            0u32,
+            &raw const action,
+        ) != 0;
+        (
+            no_seccomp,
+            libc::syscall(
+                libc::SYS_landlock_create_ruleset,
+                std::ptr::null::<u8>(),
+                0usize,
+                1u32,
+            ),
+        )
     };
     if no_seccomp {
         return Err("this kernel does not support seccomp filters".to_owned());
@@ -98,8 +133,13 @@ pub fn build_policy(sandbox: SandboxProfile, writable_dirs: impl IntoIterator<It
     }
     static PLAIN: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();
     static STRICT: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();
-    let seccomp = if strict { &STRICT } else { &PLAIN }.get_or_init(|| filters(strict).map_err(|error| error.to_string())).clone()?;
-    let devices = WRITABLE_DEVICES.iter().map(PathBuf::from).filter(|path| path.exists());
+    let seccomp = if strict { &STRICT } else { &PLAIN }
+        .get_or_init(|| filters(strict).map_err(|error| error.to_string()))
+        .clone()?;
+    let devices = WRITABLE_DEVICES
+        .iter()
+        .map(PathBuf::from)
+        .filter(|path| path.exists());
     Ok(SandboxPolicy {
         seccomp,
         writable: strict.then(|| writable_dirs.into_iter().chain(devices).collect()),
@@ -108,23 +148,40 @@ pub fn build_policy(sandbox: SandboxProfile, writable_dirs: impl IntoIterator<It
 }
 
 fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
-    let denied = DENIED_SYSCALLS.iter().chain(REFUSED_HERE).chain(if strict { DENIED_STRICT_SYSCALLS } else { &[] });
+    let denied = DENIED_SYSCALLS.iter().chain(REFUSED_HERE).chain(if strict {
+        DENIED_STRICT_SYSCALLS
+    } else {
+        &[]
+    });
     let mut rules: BTreeMap<i64, Vec<SeccompRule>> = denied.map(|call| (*call, vec![])).collect();
     // Deny new user namespaces, in which the workload would be root and could reach root-only kernel code.
     let user_namespace_rule = |argument| {
         let flag = libc::CLONE_NEWUSER as u64;
-        let condition = SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(flag), flag)?;
+        let condition = SeccompCondition::new(
+            argument,
+            SeccompCmpArgLen::Dword,
+            SeccompCmpOp::MaskedEq(flag),
+            flag,
+        )?;
         SeccompRule::new(vec![condition])
     };
     rules.insert(libc::SYS_unshare, vec![user_namespace_rule(0)?]);
     rules.insert(libc::SYS_clone, vec![user_namespace_rule(0)?]);
     let program = |rules, errno: i32| -> Result<Vec<u64>, seccompiler::BackendError> {
         let arch = std::env::consts::ARCH.try_into()?;
-        let filter = SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Errno(errno as u32), arch)?;
+        let filter = SeccompFilter::new(
+            rules,
+            SeccompAction::Allow,
+            SeccompAction::Errno(errno as u32),
+            arch,
+        )?;
         Ok(encode_program(&filter.try_into()?))
     };
     // The flags of `clone3` are in memory that a filter cannot read. ENOSYS makes programs fall back to `clone`.
-    Ok(vec![program(rules, libc::EPERM)?, program([(libc::SYS_clone3, vec![])].into(), libc::ENOSYS)?])
+    Ok(vec![
+        program(rules, libc::EPERM)?,
+        program([(libc::SYS_clone3, vec![])].into(), libc::ENOSYS)?,
+    ])
 }
 
 /// Encodes a BPF program in the kernel's format. A prologue rejects x32 system calls, whose different numbers would
@@ -142,6 +199,12 @@ fn encode_program(program: &BpfProgram) -> Vec<u64> {
         u64::from_ne_bytes(bytes)
     };
     let unknown = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
-    let x32 = [word(LOAD, 0, 0, 0), word(JUMP_IF_AT_LEAST, 0, 1, 0x4000_0000), word(RETURN, 0, 0, unknown)];
-    x32.into_iter().chain(program.iter().map(|i| word(i.code, i.jt, i.jf, i.k))).collect()
+    let x32 = [
+        word(LOAD, 0, 0, 0),
+        word(JUMP_IF_AT_LEAST, 0, 1, 0x4000_0000),
+        word(RETURN, 0, 0, unknown),
+    ];
+    x32.into_iter()
+        .chain(program.iter().map(|i| word(i.code, i.jt, i.jf, i.k)))
+        .collect()
 }

@@ -16,7 +16,8 @@ use optimus_common::reason::Reason;
 use optimus_common::time::{Span, Timestamp};
 use optimus_host::failpoint;
 use optimus_runner::{
-    ExitRecord, LOCK_FILE, Request, RunOutcome, RunRecord, SOCKET, START_FILE, StartFile, Status, Step, boot_id, start_time,
+    ExitRecord, LOCK_FILE, Request, RunOutcome, RunRecord, SOCKET, START_FILE, StartFile, Status,
+    Step, boot_id, start_time,
 };
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags};
@@ -61,14 +62,28 @@ pub enum RunDirState {
 static UNREAPED: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
 /// Starts a runner and waits until the program has been executed or has failed to start. On error, no runner remains.
-pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<RunnerHandle, StartError> {
+pub fn launch(
+    runner: &Path,
+    run_dir: &Path,
+    start: &StartFile,
+) -> Result<RunnerHandle, StartError> {
     reap_pending();
-    start.write(run_dir).map_err(|e| StartError::step("write the start file", e))?;
+    start
+        .write(run_dir)
+        .map_err(|e| StartError::step("write the start file", e))?;
     failpoint::hit("agent.filed");
     let mut command = Command::new(runner);
-    command.arg(run_dir).env_clear().envs(crate::systemd::supervisor_env());
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|e| StartError::step(&format!("start {}", runner.display()), e))?;
+    command
+        .arg(run_dir)
+        .env_clear()
+        .envs(crate::systemd::supervisor_env());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .map_err(|e| StartError::step(&format!("start {}", runner.display()), e))?;
     failpoint::hit("agent.spawned");
     let status_line = read_status_line(&mut child);
     match status_line.as_deref() {
@@ -92,10 +107,18 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Runner
         Ok("failed") => {
             let _ = child.wait();
             Err(match ExitRecord::read(run_dir) {
-                Ok(Some(ExitRecord { end: RunOutcome::NotStarted { step, errno, detail }, .. })) => {
-                    StartError::retryable(start_failure_reason(start, step, errno, detail))
+                Ok(Some(ExitRecord {
+                    end:
+                        RunOutcome::NotStarted {
+                            step,
+                            errno,
+                            detail,
+                        },
+                    ..
+                })) => StartError::retryable(start_failure_reason(start, step, errno, detail)),
+                Ok(_) => {
+                    StartError::step("start the process", "the runner failed and left no record")
                 }
-                Ok(_) => StartError::step("start the process", "the runner failed and left no record"),
                 Err(error) => StartError::step("read the runner's record", error),
             })
         }
@@ -118,17 +141,27 @@ fn find_started(run_dir: &Path, child: &Child) -> io::Result<RunnerHandle> {
     }
     // The program and its runner exited immediately. The runner is still an unreaped child, so its pid is valid.
     let pidfd = rustix::process::pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
-    Ok(RunnerHandle { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: Duration::ZERO })
+    Ok(RunnerHandle {
+        pidfd,
+        pid: run.pid,
+        started_at: Timestamp(run.started_at_ms),
+        up: Duration::ZERO,
+    })
 }
 
 /// Reads the status line from the runner's stdout. If it exits without one, its stderr becomes the error.
 fn read_status_line(child: &mut Child) -> io::Result<String> {
-    let (Some(mut out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(io::ErrorKind::BrokenPipe.into()) };
+    let (Some(mut out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
+        return Err(io::ErrorKind::BrokenPipe.into());
+    };
     let deadline = Instant::now() + LAUNCH_TIMEOUT;
     let mut status_line = Vec::new();
     while !status_line.ends_with(b"\n") {
         if !readable(out.as_fd(), deadline)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {LAUNCH_TIMEOUT:?}")));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("no response within {LAUNCH_TIMEOUT:?}"),
+            ));
         }
         let mut buffer = [0; 32];
         match out.read(&mut buffer)? {
@@ -138,7 +171,14 @@ fn read_status_line(child: &mut Child) -> io::Result<String> {
                     err.take(STDERR_MAX).read_to_string(&mut message)?;
                 }
                 let message = message.trim().trim_start_matches("optimus-runner: ");
-                return Err(io::Error::other(if message.is_empty() { "the runner exited without output" } else { message }.to_owned()));
+                return Err(io::Error::other(
+                    if message.is_empty() {
+                        "the runner exited without output"
+                    } else {
+                        message
+                    }
+                    .to_owned(),
+                ));
             }
             n => status_line.extend_from_slice(&buffer[..n]),
         }
@@ -151,7 +191,10 @@ pub(crate) fn readable(fd: BorrowedFd<'_>, deadline: Instant) -> io::Result<bool
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let timeout = rustix::event::Timespec::try_from(remaining).map_err(io::Error::other)?;
-        match rustix::event::poll(&mut [PollFd::from_borrowed_fd(fd, PollFlags::IN)], Some(&timeout)) {
+        match rustix::event::poll(
+            &mut [PollFd::from_borrowed_fd(fd, PollFlags::IN)],
+            Some(&timeout),
+        ) {
             Ok(n) => return Ok(n > 0),
             Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -163,9 +206,13 @@ pub(crate) fn readable(fd: BorrowedFd<'_>, deadline: Instant) -> io::Result<bool
 fn start_failure_reason(start: &StartFile, step: Step, errno: i32, detail: String) -> Reason {
     let command = || start.argv.first().cloned().unwrap_or_default();
     match (step, errno) {
-        (Step::Exec, libc::ENOENT | libc::ENOTDIR) => Reason::CommandNotFound { command: command() },
+        (Step::Exec, libc::ENOENT | libc::ENOTDIR) => {
+            Reason::CommandNotFound { command: command() }
+        }
         (Step::Exec, libc::EACCES | libc::ENOEXEC) => Reason::NotExecutable { command: command() },
-        (Step::Directory, _) => Reason::DirMissing { dir: start.cwd.clone() },
+        (Step::Directory, _) => Reason::DirMissing {
+            dir: start.cwd.clone(),
+        },
         (step, errno) => {
             let step = match step {
                 Step::Prepare => "prepare the process",
@@ -176,9 +223,20 @@ fn start_failure_reason(start: &StartFile, step: Step, errno: i32, detail: Strin
                 Step::Sandbox => "apply the sandbox",
                 Step::Directory | Step::Exec => "execute the command",
             };
-            let cause = if errno == 0 { String::new() } else { io::Error::from_raw_os_error(errno).to_string() };
-            let error = [detail, cause].into_iter().filter(|t| !t.is_empty()).collect::<Vec<_>>().join(": ");
-            Reason::StartFailed { step: step.to_owned(), error }
+            let cause = if errno == 0 {
+                String::new()
+            } else {
+                io::Error::from_raw_os_error(errno).to_string()
+            };
+            let error = [detail, cause]
+                .into_iter()
+                .filter(|t| !t.is_empty())
+                .collect::<Vec<_>>()
+                .join(": ");
+            Reason::StartFailed {
+                step: step.to_owned(),
+                error,
+            }
         }
     }
 }
@@ -195,7 +253,12 @@ fn open_runner(run: &RunRecord) -> Option<RunnerHandle> {
     if ticks != run.runner_start_time {
         return None;
     }
-    Some(RunnerHandle { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: uptime_since(run.runner_start_time) })
+    Some(RunnerHandle {
+        pidfd,
+        pid: run.pid,
+        started_at: Timestamp(run.started_at_ms),
+        up: uptime_since(run.runner_start_time),
+    })
 }
 
 /// Converts a time on the agent's monotonic clock to the runners' clock: milliseconds since boot, including suspend.
@@ -221,8 +284,14 @@ pub fn find(run_dir: &Path) -> RunDirState {
         match inspect_run_dir(run_dir) {
             Ok(Some(found)) => return found,
             Ok(None) if Instant::now() < deadline => std::thread::sleep(SETTLE_POLL_INTERVAL),
-            Ok(None) => return RunDirState::Lost(format!("the runner did not start within {SETTLE_TIMEOUT:?}")),
-            Err(error) => return RunDirState::Lost(format!("its run directory cannot be read: {error}")),
+            Ok(None) => {
+                return RunDirState::Lost(format!(
+                    "the runner did not start within {SETTLE_TIMEOUT:?}"
+                ));
+            }
+            Err(error) => {
+                return RunDirState::Lost(format!("its run directory cannot be read: {error}"));
+            }
         }
     }
 }
@@ -235,9 +304,15 @@ fn inspect_run_dir(run_dir: &Path) -> io::Result<Option<RunDirState>> {
     if !run_dir.join(START_FILE).exists() && !run_dir.join(LOCK_FILE).exists() {
         return Ok(Some(RunDirState::Nothing));
     }
-    let lock = OpenOptions::new().write(true).create(true).truncate(false).open(run_dir.join(LOCK_FILE))?;
+    let lock = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(run_dir.join(LOCK_FILE))?;
     match lock.try_lock() {
-        Err(TryLockError::WouldBlock) => Ok(RunRecord::read(run_dir)?.and_then(|run| open_runner(&run)).map(RunDirState::Alive)),
+        Err(TryLockError::WouldBlock) => Ok(RunRecord::read(run_dir)?
+            .and_then(|run| open_runner(&run))
+            .map(RunDirState::Alive)),
         Err(TryLockError::Error(error)) => Err(error),
         // No runner is alive. None can start while this lock is held, and none will start once the start file is gone.
         Ok(()) => {
@@ -249,7 +324,9 @@ fn inspect_run_dir(run_dir: &Path) -> io::Result<Option<RunDirState>> {
                 return Ok(Some(RunDirState::Ended(exit))); // the runner exited between the two reads
             }
             Ok(Some(match RunRecord::read(run_dir)? {
-                Some(run) if run.boot_id != boot_id() => RunDirState::Lost("the node was rebooted".to_owned()),
+                Some(run) if run.boot_id != boot_id() => {
+                    RunDirState::Lost("the node was rebooted".to_owned())
+                }
                 Some(_) => RunDirState::Lost("its supervisor was killed".to_owned()),
                 None => RunDirState::Nothing,
             }))
@@ -268,12 +345,18 @@ pub fn send_request(run_dir: &Path, request: Request) -> io::Result<()> {
 
 /// Returns the number of log lines that a live runner has dropped, or `None` if it does not answer.
 pub fn dropped_lines(run_dir: &Path) -> Option<u64> {
-    round_trip(run_dir, Request::Status).ok().and_then(|line| Status::decode(&line)).map(|status| status.dropped_lines)
+    round_trip(run_dir, Request::Status)
+        .ok()
+        .and_then(|line| Status::decode(&line))
+        .map(|status| status.dropped_lines)
 }
 
 fn is_runner_gone(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
-    matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof)
+    matches!(
+        error.kind(),
+        NotFound | ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof
+    )
 }
 
 /// Connects to the runner, with [`REQUEST_TIMEOUT`] on reads and writes.
@@ -329,19 +412,48 @@ fn reap_pending() {
 
 /// Tries to reap a runner. Returns false if it is a child that is still alive.
 fn try_reap(pidfd: BorrowedFd<'_>) -> bool {
-    !matches!(rustix::process::waitid(WaitId::PidFd(pidfd), WaitIdOptions::EXITED | WaitIdOptions::NOHANG), Ok(None))
+    !matches!(
+        rustix::process::waitid(
+            WaitId::PidFd(pidfd),
+            WaitIdOptions::EXITED | WaitIdOptions::NOHANG
+        ),
+        Ok(None)
+    )
 }
 
 /// Converts an exit record to the user-facing reason, which includes the run's duration.
 pub fn exit_reason(record: ExitRecord) -> Reason {
     use optimus_common::reason::{Exit, Oom};
     use optimus_common::units::Bytes;
-    let ExitRecord { attempt: _, ended_at_ms, end, dropped_lines: _, lease_over } = record;
+    let ExitRecord {
+        attempt: _,
+        ended_at_ms,
+        end,
+        dropped_lines: _,
+        lease_over,
+    } = record;
     match end {
-        RunOutcome::Exited { code, signal, oom_kills, peak, limit, ran_for_ms } => {
+        RunOutcome::Exited {
+            code,
+            signal,
+            oom_kills,
+            peak,
+            limit,
+            ran_for_ms,
+        } => {
             let limit = Bytes(limit.unwrap_or(0));
-            let oom = (oom_kills > 0).then_some(Oom { limit, peak: peak.map_or(limit, Bytes), kills: oom_kills });
-            let exit = Exit { code, signal, oom, at: Timestamp(ended_at_ms), ran_for: Span(ran_for_ms) };
+            let oom = (oom_kills > 0).then_some(Oom {
+                limit,
+                peak: peak.map_or(limit, Bytes),
+                kills: oom_kills,
+            });
+            let exit = Exit {
+                code,
+                signal,
+                oom,
+                at: Timestamp(ended_at_ms),
+                ran_for: Span(ran_for_ms),
+            };
             match oom {
                 // Lease expiry takes precedence. If only a child was OOM-killed and the main process exited with 0, the
                 // exit code wins.
@@ -350,7 +462,11 @@ pub fn exit_reason(record: ExitRecord) -> Reason {
                 _ => Reason::Exited { exit },
             }
         }
-        RunOutcome::NotStarted { step, errno, detail } => start_failure_reason(&StartFile::default(), step, errno, detail),
+        RunOutcome::NotStarted {
+            step,
+            errno,
+            detail,
+        } => start_failure_reason(&StartFile::default(), step, errno, detail),
     }
 }
 
@@ -363,7 +479,12 @@ mod tests {
     fn reused_pid_is_not_mistaken_for_runner() {
         let (ticks, _) = start_time(std::process::id()).unwrap();
         let own = std::process::id();
-        let mut run = RunRecord { runner_pid: own, runner_start_time: ticks, boot_id: boot_id(), ..RunRecord::default() };
+        let mut run = RunRecord {
+            runner_pid: own,
+            runner_start_time: ticks,
+            boot_id: boot_id(),
+            ..RunRecord::default()
+        };
         let found = open_runner(&run).unwrap();
         assert!(found.up < Duration::from_secs(3600));
         run.runner_start_time -= 1;
@@ -377,7 +498,8 @@ mod tests {
     fn abandoned_runner_is_reaped() {
         let spawn_sleeper = || {
             let child = Command::new("sleep").arg("100").spawn().unwrap();
-            let pidfd = rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
+            let pidfd =
+                rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
             (child, pidfd)
         };
         let (abandoned, abandoned_fd) = spawn_sleeper();
@@ -387,14 +509,23 @@ mod tests {
         kill_runner(abandoned_fd.as_fd());
         assert!(readable(abandoned_fd.as_fd(), Instant::now() + LAUNCH_TIMEOUT).unwrap());
         kill_and_reap_runner(killed_fd.as_fd());
-        assert_eq!((start_time(abandoned.id()), start_time(killed.id())), (None, None), "no zombie may remain");
+        assert_eq!(
+            (start_time(abandoned.id()), start_time(killed.id())),
+            (None, None),
+            "no zombie may remain"
+        );
     }
 
     #[test]
     fn interrupted_start_is_blocked_permanently() {
         let dir = tempfile::tempdir().unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Nothing));
-        StartFile { argv: vec!["true".into()], ..StartFile::default() }.write(dir.path()).unwrap();
+        StartFile {
+            argv: vec!["true".into()],
+            ..StartFile::default()
+        }
+        .write(dir.path())
+        .unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Nothing));
         assert!(!dir.path().join(START_FILE).exists());
     }
@@ -402,15 +533,31 @@ mod tests {
     #[test]
     fn a_run_without_its_runner_is_lost() {
         let dir = tempfile::tempdir().unwrap();
-        StartFile { argv: vec!["true".into()], ..StartFile::default() }.write(dir.path()).unwrap();
-        let run = RunRecord { runner_pid: 1, runner_start_time: 5, boot_id: boot_id(), ..RunRecord::default() };
+        StartFile {
+            argv: vec!["true".into()],
+            ..StartFile::default()
+        }
+        .write(dir.path())
+        .unwrap();
+        let run = RunRecord {
+            runner_pid: 1,
+            runner_start_time: 5,
+            boot_id: boot_id(),
+            ..RunRecord::default()
+        };
         fs::write(dir.path().join(optimus_runner::RUN_FILE), run.encode()).unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("killed")));
-        let run = RunRecord { boot_id: "before".into(), ..run };
+        let run = RunRecord {
+            boot_id: "before".into(),
+            ..run
+        };
         fs::write(dir.path().join(optimus_runner::RUN_FILE), run.encode()).unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("rebooted")));
         fs::write(dir.path().join(optimus_runner::RUN_FILE), "garbage").unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Lost(_)));
-        assert!(send_request(dir.path(), Request::Kill).is_ok(), "a request to an exited runner must succeed");
+        assert!(
+            send_request(dir.path(), Request::Kill).is_ok(),
+            "a request to an exited runner must succeed"
+        );
     }
 }

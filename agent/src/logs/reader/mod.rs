@@ -54,14 +54,28 @@ pub struct LogReader {
 impl LogReader {
     /// Creates a reader at the first line, or at the last `tail` lines.
     pub fn new(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>) -> io::Result<Self> {
-        let mut reader = LogReader { alloc_dir: alloc_dir.to_owned(), since, grep: None, skip: 0, open: None, done: None, last: None };
+        let mut reader = LogReader {
+            alloc_dir: alloc_dir.to_owned(),
+            since,
+            grep: None,
+            skip: 0,
+            open: None,
+            done: None,
+            last: None,
+        };
         let Some(tail) = tail else { return Ok(reader) };
         let mut wanted = u64::from(tail);
         for segment in segments::list(alloc_dir)?.into_iter().rev() {
-            let Some((file, found)) = open_tail(&segment, wanted)? else { continue };
+            let Some((file, found)) = open_tail(&segment, wanted)? else {
+                continue;
+            };
             wanted -= found;
             if wanted == 0 {
-                reader.open = Some(OpenSegment { segment, file, partial: Vec::new() });
+                reader.open = Some(OpenSegment {
+                    segment,
+                    file,
+                    partial: Vec::new(),
+                });
                 return Ok(reader);
             }
         }
@@ -69,8 +83,19 @@ impl LogReader {
     }
 
     /// Creates a reader for the lines that match `grep`, or for the last `tail` of them.
-    pub fn search(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>, grep: Regex) -> io::Result<Self> {
-        let begin = |skip| Ok::<_, io::Error>(LogReader { grep: Some(grep.clone()), skip, ..LogReader::new(alloc_dir, since, None)? });
+    pub fn search(
+        alloc_dir: &Path,
+        since: Option<Timestamp>,
+        tail: Option<u32>,
+        grep: Regex,
+    ) -> io::Result<Self> {
+        let begin = |skip| {
+            Ok::<_, io::Error>(LogReader {
+                grep: Some(grep.clone()),
+                skip,
+                ..LogReader::new(alloc_dir, since, None)?
+            })
+        };
         let Some(tail) = tail else { return begin(0) };
         let mut counting = begin(0)?.stop_at_current_segment()?;
         let mut total = 0u64;
@@ -90,7 +115,11 @@ impl LogReader {
     }
 
     fn should_emit(&mut self, line: &LogLine) -> bool {
-        let wanted = self.since.is_none_or(|since| line.at >= since) && self.grep.as_ref().is_none_or(|grep| grep.is_match(&line.text));
+        let wanted = self.since.is_none_or(|since| line.at >= since)
+            && self
+                .grep
+                .as_ref()
+                .is_none_or(|grep| grep.is_match(&line.text));
         if wanted && self.skip > 0 {
             self.skip -= 1;
             return false;
@@ -144,10 +173,16 @@ impl LogReader {
 
     fn open_next(&mut self) -> io::Result<bool> {
         loop {
-            let Some(next) = self.next_segment(self.done.clone().as_ref())? else { return Ok(false) };
+            let Some(next) = self.next_segment(self.done.clone().as_ref())? else {
+                return Ok(false);
+            };
             match segments::open(&next)? {
                 Some(file) => {
-                    self.open = Some(OpenSegment { segment: next, file: BufReader::with_capacity(BLOCK, file), partial: Vec::new() });
+                    self.open = Some(OpenSegment {
+                        segment: next,
+                        file: BufReader::with_capacity(BLOCK, file),
+                        partial: Vec::new(),
+                    });
                     return Ok(true);
                 }
                 None => self.done = Some(next), // just rotated away
@@ -157,13 +192,18 @@ impl LogReader {
 
     fn next_segment(&self, segment: Option<&Segment>) -> io::Result<Option<Segment>> {
         let all = segments::list(&self.alloc_dir)?;
-        let next = all.into_iter().find(|s| segment.is_none_or(|done| s > done));
+        let next = all
+            .into_iter()
+            .find(|s| segment.is_none_or(|done| s > done));
         Ok(next.filter(|s| self.last.as_ref().is_none_or(|last| s <= last)))
     }
 }
 
 /// Opens a segment at its last `wanted` lines and returns how many there are. Returns `None` if it was deleted.
-fn open_tail(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<SegmentSource>, u64)>> {
+fn open_tail(
+    segment: &Segment,
+    wanted: u64,
+) -> io::Result<Option<(BufReader<SegmentSource>, u64)>> {
     let reader = |source| BufReader::with_capacity(BLOCK, source);
     match segments::open(segment)? {
         None => Ok(None),
@@ -175,7 +215,9 @@ fn open_tail(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Seg
         Some(compressed) => {
             // A compressed segment never changes, so it can be read twice.
             let total = skip_lines(&mut reader(compressed), u64::MAX)?;
-            let Some(reopened) = segments::open(segment)? else { return Ok(None) };
+            let Some(reopened) = segments::open(segment)? else {
+                return Ok(None);
+            };
             let mut reopened = reader(reopened);
             skip_lines(&mut reopened, total.saturating_sub(wanted))?;
             Ok(Some((reopened, total.min(wanted))))
@@ -231,7 +273,10 @@ fn seek_back(file: &File, wanted: u64) -> io::Result<(u64, u64)> {
 
 /// Reads one complete line without its newline. An incomplete line stays in `partial`. Lines are truncated at
 /// [`LINE_MAX`].
-fn read_line(file: &mut BufReader<SegmentSource>, partial: &mut Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+fn read_line(
+    file: &mut BufReader<SegmentSource>,
+    partial: &mut Vec<u8>,
+) -> io::Result<Option<Vec<u8>>> {
     loop {
         let buffer = file.fill_buf()?;
         if buffer.is_empty() {
@@ -260,10 +305,16 @@ pub(crate) fn parse(line: &[u8]) -> Option<LogLine> {
     let mut parts = text.splitn(3, ' ');
     let head = (parts.next().and_then(|ms| ms.parse().ok()), parts.next());
     Some(match head {
-        (Some(ms), Some(stream @ ("O" | "E"))) => {
-            LogLine { at: Timestamp(ms), stderr: stream == "E", text: parts.next().unwrap_or_default().to_owned() }
-        }
-        _ => LogLine { at: Timestamp(0), stderr: true, text: text.into_owned() },
+        (Some(ms), Some(stream @ ("O" | "E"))) => LogLine {
+            at: Timestamp(ms),
+            stderr: stream == "E",
+            text: parts.next().unwrap_or_default().to_owned(),
+        },
+        _ => LogLine {
+            at: Timestamp(0),
+            stderr: true,
+            text: text.into_owned(),
+        },
     })
 }
 
@@ -282,7 +333,11 @@ pub async fn stream(
             Some(grep) => LogReader::search(&alloc_dir, since, tail, grep),
             None => LogReader::new(&alloc_dir, since, tail),
         }?;
-        if follow { Ok(reader) } else { reader.stop_at_current_segment() }
+        if follow {
+            Ok(reader)
+        } else {
+            reader.stop_at_current_segment()
+        }
     })
     .await?;
     loop {
@@ -310,18 +365,31 @@ pub async fn stream(
     }
 }
 
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)?
 }
 
 /// Returns the last lines of one attempt, for its status: at most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
 pub fn last_lines(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
-    for segment in segments::list_attempt(alloc_dir, attempt)?.into_iter().rev() {
-        let Some((file, _)) = open_tail(&segment, (LAST_LINES_MAX - lines.len()) as u64)? else { continue };
+    for segment in segments::list_attempt(alloc_dir, attempt)?
+        .into_iter()
+        .rev()
+    {
+        let Some((file, _)) = open_tail(&segment, (LAST_LINES_MAX - lines.len()) as u64)? else {
+            continue;
+        };
         let mut text = Vec::new();
-        file.take((LAST_LINES_MAX * LINE_MAX) as u64).read_to_end(&mut text)?;
-        let segment_lines = text.split(|b| *b == b'\n').filter_map(parse).map(|line| truncate_text(line.text));
+        file.take((LAST_LINES_MAX * LINE_MAX) as u64)
+            .read_to_end(&mut text)?;
+        let segment_lines = text
+            .split(|b| *b == b'\n')
+            .filter_map(parse)
+            .map(|line| truncate_text(line.text));
         lines.splice(..0, segment_lines);
         if lines.len() >= LAST_LINES_MAX {
             break;

@@ -13,7 +13,11 @@ pub type Owner = (u32, u32);
 /// `from` is a tree that this agent unpacked. The kernel clones its files where it can (btrfs, XFS), so the copy takes
 /// no space.
 pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()> {
-    let set_owner = |path: &Path| owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)));
+    let set_owner = |path: &Path| {
+        owner.map_or(Ok(()), |(user, group)| {
+            lchown(path, Some(user), Some(group))
+        })
+    };
     fs::DirBuilder::new().mode(0o755).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -35,7 +39,10 @@ pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()>
 
 /// Returns the total size of the files below `dir`. Unreadable ones count as 0. Blocking.
 pub fn dir_size(dir: &Path) -> u64 {
-    let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
+    let entries = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .filter_map(Result::ok);
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(meta) if meta.is_dir() => dir_size(&entry.path()),
         Ok(meta) => meta.len(),
@@ -60,15 +67,31 @@ mod tests {
         fs::set_permissions(from.join("bin/run"), fs::Permissions::from_mode(0o755)).unwrap();
         symlink("/etc/passwd", from.join("link")).unwrap();
         let me = fs::metadata(&from).unwrap();
-        let owner = if me.uid() == 0 { (65_534, 65_534) } else { (me.uid(), me.gid()) };
+        let owner = if me.uid() == 0 {
+            (65_534, 65_534)
+        } else {
+            (me.uid(), me.gid())
+        };
         copy_tree(&from, &to, Some(owner)).unwrap();
         assert_eq!(fs::read_to_string(to.join("bin/run")).unwrap(), "#!/bin/sh");
-        for path in [to.clone(), to.join("bin"), to.join("bin/run"), to.join("link")] {
+        for path in [
+            to.clone(),
+            to.join("bin"),
+            to.join("bin/run"),
+            to.join("link"),
+        ] {
             let meta = fs::symlink_metadata(&path).unwrap();
             assert_eq!((meta.uid(), meta.gid()), owner, "{}", path.display());
         }
-        assert_eq!(fs::metadata(to.join("bin/run")).unwrap().mode() & 0o777, 0o755);
-        assert_eq!(fs::metadata("/etc/passwd").unwrap().uid(), 0, "the symlink target must not be modified");
+        assert_eq!(
+            fs::metadata(to.join("bin/run")).unwrap().mode() & 0o777,
+            0o755
+        );
+        assert_eq!(
+            fs::metadata("/etc/passwd").unwrap().uid(),
+            0,
+            "the symlink target must not be modified"
+        );
         assert_eq!(dir_size(&from), 9 + "/etc/passwd".len() as u64);
     }
 }

@@ -35,7 +35,13 @@ impl Artifacts {
         let mut last_error = "not connected to a server".to_owned();
         let fetched = async {
             loop {
-                let Ok(server) = link.wait_for(Option::is_some).await.map(|link| link.clone()) else { std::future::pending().await };
+                let Ok(server) = link
+                    .wait_for(Option::is_some)
+                    .await
+                    .map(|link| link.clone())
+                else {
+                    std::future::pending().await
+                };
                 let Some(server) = server else { continue };
                 match self.fetch_from(&server, digest).await {
                     Ok(built) => {
@@ -55,7 +61,10 @@ impl Artifacts {
             built = fetched => return Ok(built),
             () = clock.sleep(FETCH_TIMEOUT) => {}
         }
-        Err(format!("artifact {digest} was not downloaded within {} minutes: {last_error}", FETCH_TIMEOUT.as_secs() / 60))
+        Err(format!(
+            "artifact {digest} was not downloaded within {} minutes: {last_error}",
+            FETCH_TIMEOUT.as_secs() / 60
+        ))
     }
 
     async fn fetch_from(&self, server: &ServerLink, digest: Digest) -> Result<bool, String> {
@@ -63,10 +72,15 @@ impl Artifacts {
             return Err("the server is too old to serve artifacts".into());
         }
         let describe = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
-        let write_error = |error: io::Error| format!("failed to write the artifact on this node: {error}");
+        let write_error =
+            |error: io::Error| format!("failed to write the artifact on this node: {error}");
         let path = self.partial_path(digest);
         let offset = fs::metadata(&path).map_or(0, |meta| meta.len());
-        let (send, receive) = server.connection.open_bi().await.map_err(|e| describe(&e))?;
+        let (send, receive) = server
+            .connection
+            .open_bi()
+            .await
+            .map_err(|e| describe(&e))?;
         let mut writer = FrameWriter::new(send);
         let mut reader = FrameReader::new(receive, HEAD_MAX);
         let response = async {
@@ -75,7 +89,10 @@ impl Artifacts {
             reader.next().await
         };
         // The server may have to fetch the artifact first.
-        let head = match tokio::time::timeout(FETCH_TIMEOUT, response).await.map_err(|_| "timed out waiting for the server")? {
+        let head = match tokio::time::timeout(FETCH_TIMEOUT, response)
+            .await
+            .map_err(|_| "timed out waiting for the server")?
+        {
             Ok(Some(Message::ArtifactHead(head))) => head,
             Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => return Err(message),
             Ok(_) => return Err("unexpected response from the server".into()),
@@ -83,14 +100,21 @@ impl Artifacts {
         };
         let ArtifactHead { size, built } = head;
         let mut stream = reader.into_stream();
-        let mut file = tokio::fs::OpenOptions::new().append(true).create(true).open(&path).await.map_err(write_error)?;
+        let mut file = tokio::fs::OpenOptions::new()
+            .append(true)
+            .create(true)
+            .open(&path)
+            .await
+            .map_err(write_error)?;
         let mut received = offset;
         self.set_progress(digest, Some((Bytes(received), size)));
         loop {
             let chunk = tokio::time::timeout(IDLE_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true))
                 .await
                 .map_err(|_| "the server stopped responding")?;
-            let Some(chunk) = chunk.map_err(|e| describe(&e))? else { break };
+            let Some(chunk) = chunk.map_err(|e| describe(&e))? else {
+                break;
+            };
             file.write_all(&chunk.bytes).await.map_err(write_error)?;
             received += chunk.bytes.len() as u64;
             if received > size.0 {
@@ -106,7 +130,9 @@ impl Artifacts {
         });
         match checked.await.map_err(|e| describe(&e))? {
             Ok(found) if found == (digest, size) => Ok(built),
-            Ok((_, found)) if found < size => Err(format!("incomplete download: received {found} of {size}")),
+            Ok((_, found)) if found < size => {
+                Err(format!("incomplete download: received {found} of {size}"))
+            }
             Ok(_) => {
                 fs::remove_file(&path).map_err(|e| describe(&e))?;
                 Err("the downloaded artifact does not match its digest".into())

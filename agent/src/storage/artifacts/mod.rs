@@ -81,7 +81,12 @@ impl Artifacts {
                 fs::remove_dir_all(&path)?;
             }
         }
-        let artifacts = Artifacts { dir: dir.to_owned(), env, link: watch::Sender::new(None), entries: Mutex::default() };
+        let artifacts = Artifacts {
+            dir: dir.to_owned(),
+            env,
+            link: watch::Sender::new(None),
+            entries: Mutex::default(),
+        };
         artifacts.sweep_partial()?;
         Ok(Arc::new(artifacts))
     }
@@ -97,7 +102,11 @@ impl Artifacts {
 
     /// Returns the fetched and total bytes of an artifact that is being fetched, in steps of 10%.
     pub fn progress(&self, digest: Digest) -> Option<(Bytes, Bytes)> {
-        let (done, total) = self.lock().get(&digest)?.progress.filter(|(_, total)| total.0 > 0)?;
+        let (done, total) = self
+            .lock()
+            .get(&digest)?
+            .progress
+            .filter(|(_, total)| total.0 > 0)?;
         let step = (total.0 / 10).max(1);
         Some((Bytes(done.0 / step * step), total))
     }
@@ -113,7 +122,9 @@ impl Artifacts {
 
     /// Whether the artifact is being fetched or is waiting for a server. The start can still be abandoned safely then.
     pub fn is_fetching(&self, digest: Digest) -> bool {
-        self.lock().get(&digest).is_some_and(|entry| entry.progress.is_some())
+        self.lock()
+            .get(&digest)
+            .is_some_and(|entry| entry.progress.is_some())
     }
 
     fn set_progress(&self, digest: Digest, progress: Option<(Bytes, Bytes)>) {
@@ -125,7 +136,10 @@ impl Artifacts {
     fn set_fetch_error(&self, digest: Digest, reason: Option<String>) {
         if let Some(entry) = self.lock().get_mut(&digest) {
             let (bytes_fetched, _) = entry.progress.unwrap_or_default();
-            let bytes_at_error = entry.last_error.take().map_or(Bytes(0), |(_, bytes_at_error)| bytes_at_error);
+            let bytes_at_error = entry
+                .last_error
+                .take()
+                .map_or(Bytes(0), |(_, bytes_at_error)| bytes_at_error);
             entry.last_error = reason.map(|reason| (reason, bytes_fetched.max(bytes_at_error)));
         }
     }
@@ -134,7 +148,13 @@ impl Artifacts {
         let mut entries = self.lock();
         let entry = entries.entry(digest).or_default();
         entry.users += 1;
-        (ArtifactTree { artifacts: self.clone(), digest }, entry.fetch_lock.clone())
+        (
+            ArtifactTree {
+                artifacts: self.clone(),
+                digest,
+            },
+            entry.fetch_lock.clone(),
+        )
     }
 
     /// Returns the unpacked artifact, fetching it if necessary.
@@ -163,7 +183,11 @@ impl Artifacts {
         let (held, lock_handle) = self.hold(digest);
         let one_at_a_time = lock_handle.lock_owned().await;
         self.fetch(digest).await.map_err(ArtifactError)?;
-        Ok(ArtifactFile { path: self.partial_path(digest), _one_at_a_time: one_at_a_time, _held: held })
+        Ok(ArtifactFile {
+            path: self.partial_path(digest),
+            _one_at_a_time: one_at_a_time,
+            _held: held,
+        })
     }
 
     fn tree_path(&self, digest: Digest) -> PathBuf {
@@ -178,9 +202,17 @@ impl Artifacts {
         let partial = self.partial_path(digest);
         let path = self.tree_path(digest);
         let staging_dir = path.with_extension("new");
-        let failed =
-            |error: &(dyn std::error::Error + 'static)| ArtifactError(format!("failed to unpack artifact {digest}: {}", ErrorChain(error)));
-        let limits = if built { UnpackLimits::BUILT } else { UnpackLimits::SOURCE };
+        let failed = |error: &(dyn std::error::Error + 'static)| {
+            ArtifactError(format!(
+                "failed to unpack artifact {digest}: {}",
+                ErrorChain(error)
+            ))
+        };
+        let limits = if built {
+            UnpackLimits::BUILT
+        } else {
+            UnpackLimits::SOURCE
+        };
         if let Err(error) = self.sweep() {
             tracing::warn!(%error, "failed to delete unused artifacts");
         }
@@ -198,9 +230,12 @@ impl Artifacts {
     fn sweep_partial(&self) -> io::Result<()> {
         for entry in fs::read_dir(self.dir.join(PARTIAL))? {
             let path = entry?.path();
-            let digest = path.file_stem().and_then(|name| name.to_str()?.parse::<Digest>().ok());
+            let digest = path
+                .file_stem()
+                .and_then(|name| name.to_str()?.parse::<Digest>().ok());
             let entries = self.lock(); // prevents a new fetch from starting
-            if digest.is_none_or(|digest| entries.get(&digest).is_none_or(|entry| entry.users == 0)) {
+            if digest.is_none_or(|digest| entries.get(&digest).is_none_or(|entry| entry.users == 0))
+            {
                 fs::remove_file(&path)?;
             }
         }
@@ -213,7 +248,13 @@ impl Artifacts {
         let mut trees = Vec::new();
         for entry in fs::read_dir(self.dir.join(TREES))? {
             let entry = entry?;
-            let Some(digest) = entry.file_name().to_str().and_then(|name| name.parse::<Digest>().ok()) else { continue };
+            let Some(digest) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse::<Digest>().ok())
+            else {
+                continue;
+            };
             trees.push((entry.metadata()?.modified()?, digest));
         }
         trees.sort_unstable();
@@ -221,7 +262,9 @@ impl Artifacts {
         for (used_at, digest) in trees.into_iter().rev() {
             let path = self.tree_path(digest);
             total_bytes += copy::dir_size(&path);
-            let unused = SystemTime::now().duration_since(used_at).unwrap_or_default();
+            let unused = SystemTime::now()
+                .duration_since(used_at)
+                .unwrap_or_default();
             if total_bytes <= TREES_BYTES_MAX.0 && unused < TREE_TTL {
                 continue;
             }
@@ -324,9 +367,17 @@ mod tests {
         set_fetched(30); // restarted
         assert_eq!(artifacts.fetch_error(digest).as_deref(), Some("no space"));
         set_fetched(50);
-        assert_eq!(artifacts.fetch_error(digest), None, "progress past the failure must clear the error");
+        assert_eq!(
+            artifacts.fetch_error(digest),
+            None,
+            "progress past the failure must clear the error"
+        );
         artifacts.set_fetch_error(digest, Some("no space".to_owned()));
         artifacts.set_fetch_error(digest, None);
-        assert_eq!(artifacts.fetch_error(digest), None, "a completed fetch must clear the error");
+        assert_eq!(
+            artifacts.fetch_error(digest),
+            None,
+            "a completed fetch must clear the error"
+        );
     }
 }

@@ -27,7 +27,13 @@ impl Artifacts {
         let mut last_error = "not connected to a server".to_owned();
         let uploaded = async {
             loop {
-                let Ok(server) = link.wait_for(Option::is_some).await.map(|link| link.clone()) else { std::future::pending().await };
+                let Ok(server) = link
+                    .wait_for(Option::is_some)
+                    .await
+                    .map(|link| link.clone())
+                else {
+                    std::future::pending().await
+                };
                 let Some(server) = server else { continue };
                 match upload_to(&server, offer, file).await {
                     Ok(()) => return,
@@ -43,13 +49,20 @@ impl Artifacts {
             () = uploaded => return Ok(()),
             () = clock.sleep(UPLOAD_TIMEOUT) => {}
         }
-        Err(format!("the build artifact was not uploaded to the servers within {} minutes: {last_error}", UPLOAD_TIMEOUT.as_secs() / 60))
+        Err(format!(
+            "the build artifact was not uploaded to the servers within {} minutes: {last_error}",
+            UPLOAD_TIMEOUT.as_secs() / 60
+        ))
     }
 }
 
 async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> Result<(), String> {
     let describe = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
-    let (send, receive) = server.connection.open_bi().await.map_err(|e| describe(&e))?;
+    let (send, receive) = server
+        .connection
+        .open_bi()
+        .await
+        .map_err(|e| describe(&e))?;
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, RESPONSE_MAX);
     writer.send(offer.clone()).await.map_err(|e| describe(&e))?;
@@ -57,8 +70,12 @@ async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> R
         Message::ArtifactAccept(ArtifactAccept { offset }) => offset,
         _ => return Err("unexpected response from the server".into()),
     };
-    let mut file = tokio::fs::File::open(file).await.map_err(|e| describe(&e))?;
-    file.seek(std::io::SeekFrom::Start(offset)).await.map_err(|e| describe(&e))?;
+    let mut file = tokio::fs::File::open(file)
+        .await
+        .map_err(|e| describe(&e))?;
+    file.seek(std::io::SeekFrom::Start(offset))
+        .await
+        .map_err(|e| describe(&e))?;
     let mut stream = writer.into_stream();
     let mut buffer = vec![0; CHUNK_SIZE];
     loop {
@@ -67,7 +84,9 @@ async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> R
             break;
         }
         let written = tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&buffer[..n])).await;
-        written.map_err(|_| "timed out sending data to the server")?.map_err(|e| describe(&e))?;
+        written
+            .map_err(|_| "timed out sending data to the server")?
+            .map_err(|e| describe(&e))?;
     }
     stream.finish().map_err(|e| describe(&e))?;
     match read_response(&mut reader).await? {
@@ -77,7 +96,10 @@ async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> R
 }
 
 async fn read_response(reader: &mut FrameReader) -> Result<Message, String> {
-    match tokio::time::timeout(IDLE_TIMEOUT, reader.next()).await.map_err(|_| "the server stopped responding")? {
+    match tokio::time::timeout(IDLE_TIMEOUT, reader.next())
+        .await
+        .map_err(|_| "the server stopped responding")?
+    {
         Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => Err(message),
         Ok(Some(message)) => Ok(message),
         Ok(None) => Err("the server closed the stream".into()),

@@ -43,7 +43,10 @@ pub struct RenderedFile {
 
 impl fmt::Debug for RenderedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("File").field("name", &self.name).field("at", &self.at).finish_non_exhaustive()
+        f.debug_struct("File")
+            .field("name", &self.name)
+            .field("at", &self.at)
+            .finish_non_exhaustive()
     }
 }
 
@@ -74,13 +77,23 @@ impl TmpfsRoot {
             let writable = rustix::fs::access(**path, rustix::fs::Access::WRITE_OK).is_ok();
             matches!(kind, Ok(TMPFS | RAMFS)) && writable
         };
-        let found = CANDIDATES.iter().find(is_memory).map(|path| Path::new(path).join(format!("{owner}.files")));
-        TmpfsRoot(found.ok_or_else(|| format!("neither {} is a tmpfs that the agent can write to", CANDIDATES.join(" nor "))))
+        let found = CANDIDATES
+            .iter()
+            .find(is_memory)
+            .map(|path| Path::new(path).join(format!("{owner}.files")));
+        TmpfsRoot(found.ok_or_else(|| {
+            format!(
+                "neither {} is a tmpfs that the agent can write to",
+                CANDIDATES.join(" nor ")
+            )
+        }))
     }
 
     /// Removes all files of an agent, on whichever tmpfs its user could write to. Blocking.
     pub fn remove_everywhere(owner: &str) {
-        CANDIDATES.iter().for_each(|path| remove(&Path::new(path).join(format!("{owner}.files"))));
+        CANDIDATES
+            .iter()
+            .for_each(|path| remove(&Path::new(path).join(format!("{owner}.files"))));
     }
 
     /// Returns the directory for the files of a run.
@@ -88,7 +101,10 @@ impl TmpfsRoot {
     /// # Errors
     /// Fails if no writable tmpfs is available.
     pub fn dir(&self, alloc: AllocId, attempt: u32) -> Result<PathBuf, String> {
-        self.0.as_ref().map(|root| root.join(alloc.to_string()).join(attempt.to_string())).map_err(Clone::clone)
+        self.0
+            .as_ref()
+            .map(|root| root.join(alloc.to_string()).join(attempt.to_string()))
+            .map_err(Clone::clone)
     }
 
     /// Creates a directory for small agent files that must be writable even when the disk is full. The next agent
@@ -97,7 +113,10 @@ impl TmpfsRoot {
     /// # Errors
     /// Fails if no writable tmpfs is available, or another user owns the directory.
     pub fn scratch_dir(&self, name: &str) -> io::Result<PathBuf> {
-        let root = self.0.as_ref().map_err(|why| io::Error::other(why.as_str()))?;
+        let root = self
+            .0
+            .as_ref()
+            .map_err(|why| io::Error::other(why.as_str()))?;
         make_dir(root, 0o711)?;
         let dir = root.join(name);
         make_dir(&dir, 0o700)?;
@@ -106,7 +125,9 @@ impl TmpfsRoot {
 
     /// Removes the files of a run. Blocking.
     pub fn remove(&self, alloc: AllocId, attempt: u32) {
-        let Ok(dir) = self.dir(alloc, attempt) else { return };
+        let Ok(dir) = self.dir(alloc, attempt) else {
+            return;
+        };
         remove(&dir);
         for parent_dir in dir.ancestors().skip(1).take(2) {
             let _ = fs::remove_dir(parent_dir); // usually not empty
@@ -116,8 +137,18 @@ impl TmpfsRoot {
     /// Removes crash leftovers of allocations that are not in `keep`. Blocking.
     pub fn sweep(&self, keep: &BTreeSet<AllocId>) {
         let Ok(root) = &self.0 else { return };
-        for entry in fs::read_dir(root).into_iter().flatten().take(DIRS_MAX).flatten() {
-            if entry.file_name().to_str().and_then(|name| name.parse().ok()).is_none_or(|id| !keep.contains(&id)) {
+        for entry in fs::read_dir(root)
+            .into_iter()
+            .flatten()
+            .take(DIRS_MAX)
+            .flatten()
+        {
+            if entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse().ok())
+                .is_none_or(|id| !keep.contains(&id))
+            {
                 remove(&entry.path());
             }
         }
@@ -143,7 +174,10 @@ fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
     // `/dev/shm` is world-writable, so another user may have created the path first.
     let meta = fs::symlink_metadata(dir)?;
     if !meta.is_dir() || meta.uid() != rustix::process::geteuid().as_raw() {
-        return Err(io::Error::other(format!("{} is not a directory owned by the agent", dir.display())));
+        return Err(io::Error::other(format!(
+            "{} is not a directory owned by the agent",
+            dir.display()
+        )));
     }
     fs::set_permissions(dir, Permissions::from_mode(mode)) // the umask may have cleared bits
 }
@@ -152,9 +186,23 @@ impl RenderedFiles {
     /// Returns the environment for a process that sees the files in `dir`: the variables they define, and their paths.
     pub fn variables(&self, dir: &Path) -> BTreeMap<String, String> {
         let mut env = BTreeMap::from([("OPTIMUS_FILES".to_owned(), dir.display().to_string())]);
-        for RenderedFile { name, variables, path_variables: path_vars, .. } in &self.files {
-            env.extend(variables.iter().map(|(name, value)| (name.clone(), String::clone(value))));
-            env.extend(path_vars.iter().map(|variable| (variable.clone(), dir.join(name).display().to_string())));
+        for RenderedFile {
+            name,
+            variables,
+            path_variables: path_vars,
+            ..
+        } in &self.files
+        {
+            env.extend(
+                variables
+                    .iter()
+                    .map(|(name, value)| (name.clone(), String::clone(value))),
+            );
+            env.extend(
+                path_vars
+                    .iter()
+                    .map(|variable| (variable.clone(), dir.join(name).display().to_string())),
+            );
         }
         env
     }
@@ -164,7 +212,9 @@ impl RenderedFiles {
     /// # Errors
     /// Fails if, for example, the tmpfs is full.
     pub fn write(&self, reader: FileReader) -> io::Result<()> {
-        let (Some(alloc_dir), Some(root)) = (self.dir.parent(), self.dir.parent().and_then(Path::parent)) else {
+        let (Some(alloc_dir), Some(root)) =
+            (self.dir.parent(), self.dir.parent().and_then(Path::parent))
+        else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         make_dir(root, 0o711)?;
@@ -172,7 +222,14 @@ impl RenderedFiles {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        make_dir(alloc_dir, if reader == FileReader::Container { 0o700 } else { 0o711 })?;
+        make_dir(
+            alloc_dir,
+            if reader == FileReader::Container {
+                0o700
+            } else {
+                0o711
+            },
+        )?;
         make_dir(&self.dir, 0o755)?;
         let (owner, mode) = match reader {
             FileReader::Agent => (None, 0o400),
@@ -208,7 +265,8 @@ impl RenderedFiles {
                 continue;
             }
             let meta = fs::metadata(&path)?;
-            let owner = Some((meta.uid(), meta.gid())).filter(|_| rustix::process::geteuid().is_root());
+            let owner =
+                Some((meta.uid(), meta.gid())).filter(|_| rustix::process::geteuid().is_root());
             match file.at {
                 None => write_atomic(&path, &file.bytes, owner, meta.mode() & 0o777)?,
                 // Overwrite in place: a replacement file would not be visible through the bind mount.
@@ -226,9 +284,16 @@ impl RenderedFiles {
 
 /// Writes a file atomically, since the workload may read it at any time.
 fn write_atomic(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>, mode: u32) -> io::Result<()> {
-    let temp_path = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
+    let temp_path = path.with_file_name(format!(
+        ".{}.new",
+        path.file_name().unwrap_or_default().to_string_lossy()
+    ));
     let _ = fs::remove_file(&temp_path); // left by an interrupted write
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temp_path)?;
     file.write_all(bytes)?;
     if let Some((uid, gid)) = owner {
         fchown(&file, Some(uid), Some(gid))?;
@@ -246,7 +311,14 @@ mod tests {
 
     fn file(name: &str, text: &str, on_change: OnChange, at: Option<&str>) -> RenderedFile {
         let bytes = Zeroizing::new(text.as_bytes().to_vec());
-        RenderedFile { name: name.into(), at: at.map(PathBuf::from), on_change, bytes, variables: vec![], path_variables: vec![] }
+        RenderedFile {
+            name: name.into(),
+            at: at.map(PathBuf::from),
+            on_change,
+            bytes,
+            variables: vec![],
+            path_variables: vec![],
+        }
     }
 
     #[test]
@@ -261,7 +333,10 @@ mod tests {
                 file("anew", text, OnChange::Restart, None),
                 file("key", text, OnChange::Hup, None),
                 file("seen", text, OnChange::Nothing, Some("/etc/seen")),
-                RenderedFile { path_variables: vec!["TOKEN".into()], ..file("identity/vault", text, OnChange::Nothing, None) },
+                RenderedFile {
+                    path_variables: vec!["TOKEN".into()],
+                    ..file("identity/vault", text, OnChange::Nothing, None)
+                },
             ],
         };
         rendered("one").write(FileReader::Agent).unwrap();
@@ -270,17 +345,53 @@ mod tests {
         assert_eq!(fs::metadata(dir.join("key")).unwrap().mode() & 0o777, 0o400);
         assert!(rendered("one").refresh().unwrap().is_empty());
         let inode = fs::metadata(dir.join("seen")).unwrap().ino();
-        let changed: Vec<OnChange> = rendered("two").refresh().unwrap().into_iter().map(|(_, on_change)| on_change).collect();
-        assert_eq!(changed, [OnChange::Restart, OnChange::Hup, OnChange::Nothing, OnChange::Nothing]);
-        assert_eq!([read("anew"), read("key"), read("seen"), read("identity/vault")], ["one", "two", "two", "two"]);
-        assert_eq!(rendered("two").variables(Path::new("/run/optimus"))["TOKEN"], "/run/optimus/identity/vault");
+        let changed: Vec<OnChange> = rendered("two")
+            .refresh()
+            .unwrap()
+            .into_iter()
+            .map(|(_, on_change)| on_change)
+            .collect();
+        assert_eq!(
+            changed,
+            [
+                OnChange::Restart,
+                OnChange::Hup,
+                OnChange::Nothing,
+                OnChange::Nothing
+            ]
+        );
+        assert_eq!(
+            [
+                read("anew"),
+                read("key"),
+                read("seen"),
+                read("identity/vault")
+            ],
+            ["one", "two", "two", "two"]
+        );
+        assert_eq!(
+            rendered("two").variables(Path::new("/run/optimus"))["TOKEN"],
+            "/run/optimus/identity/vault"
+        );
         let mounted = fs::metadata(dir.join("seen")).unwrap();
-        assert_eq!((mounted.ino(), mounted.mode() & 0o777), (inode, 0o400), "a bind-mounted file must be updated in place");
+        assert_eq!(
+            (mounted.ino(), mounted.mode() & 0o777),
+            (inode, 0o400),
+            "a bind-mounted file must be updated in place"
+        );
         // A new run removes the files of the previous run, and the end of the allocation removes everything.
-        let next = RenderedFiles { dir: tmpfs.dir(id, 2).unwrap(), ..rendered("two") };
+        let next = RenderedFiles {
+            dir: tmpfs.dir(id, 2).unwrap(),
+            ..rendered("two")
+        };
         next.write(FileReader::Agent).unwrap();
         assert!(!dir.exists());
-        RenderedFiles { dir: tmpfs.dir(other, 1).unwrap(), ..rendered("two") }.write(FileReader::Container).unwrap();
+        RenderedFiles {
+            dir: tmpfs.dir(other, 1).unwrap(),
+            ..rendered("two")
+        }
+        .write(FileReader::Container)
+        .unwrap();
         tmpfs.sweep(&BTreeSet::from([id]));
         assert!(tmpfs.dir(id, 2).unwrap().exists() && !tmpfs.dir(other, 1).unwrap().exists());
         tmpfs.remove(id, 2);
@@ -292,7 +403,16 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/etc", root.path().join("optimus.files")).unwrap();
         let tmpfs = TmpfsRoot(Ok(root.path().join("optimus.files")));
-        let rendered = RenderedFiles { dir: tmpfs.dir(AllocId(Uuid::nil()), 1).unwrap(), files: vec![] };
-        assert!(rendered.write(FileReader::Agent).unwrap_err().to_string().contains("is not a directory owned by the agent"));
+        let rendered = RenderedFiles {
+            dir: tmpfs.dir(AllocId(Uuid::nil()), 1).unwrap(),
+            files: vec![],
+        };
+        assert!(
+            rendered
+                .write(FileReader::Agent)
+                .unwrap_err()
+                .to_string()
+                .contains("is not a directory owned by the agent")
+        );
     }
 }

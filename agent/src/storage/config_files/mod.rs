@@ -14,7 +14,9 @@ use std::time::Duration;
 use optimus_common::env::Clock;
 use optimus_common::protocol::{Blob, DesiredAlloc, NodeFingerprint};
 use optimus_common::reason::Reason;
-use optimus_common::spec::config_template::{self, Service, ServiceReplica, TemplateContext, TemplateNode, TemplateReplica, to_identifier};
+use optimus_common::spec::config_template::{
+    self, Service, ServiceReplica, TemplateContext, TemplateNode, TemplateReplica, to_identifier,
+};
 use optimus_common::spec::{ConfigFile, OnChange, WorkloadSpec};
 use optimus_common::{AllocId, WorkloadKey};
 use optimus_host::files;
@@ -45,18 +47,29 @@ const AWS_IDENTITY: (&str, &str) = ("sts.amazonaws.com", "AWS_WEB_IDENTITY_TOKEN
 
 /// Returns one file per workload identity token. The path stays the same when the token is renewed.
 fn token_files(spec: &WorkloadSpec) -> impl Iterator<Item = RenderedFile> + '_ {
-    spec.runtime.identity_tokens.iter().map(|(name, token)| RenderedFile {
-        name: format!("identity/{name}"),
-        at: None,
-        on_change: OnChange::Nothing,
-        bytes: Zeroizing::new(token.reveal().as_bytes().to_vec()),
-        variables: vec![],
-        path_variables: {
-            let ours = format!("OPTIMUS_IDENTITY_{}", to_identifier(name.as_str()).to_ascii_uppercase());
-            let amazon = spec.runtime.identity.get(name).filter(|audience| *audience == AWS_IDENTITY.0).map(|_| AWS_IDENTITY.1.to_owned());
-            [ours].into_iter().chain(amazon).collect()
-        },
-    })
+    spec.runtime
+        .identity_tokens
+        .iter()
+        .map(|(name, token)| RenderedFile {
+            name: format!("identity/{name}"),
+            at: None,
+            on_change: OnChange::Nothing,
+            bytes: Zeroizing::new(token.reveal().as_bytes().to_vec()),
+            variables: vec![],
+            path_variables: {
+                let ours = format!(
+                    "OPTIMUS_IDENTITY_{}",
+                    to_identifier(name.as_str()).to_ascii_uppercase()
+                );
+                let amazon = spec
+                    .runtime
+                    .identity
+                    .get(name)
+                    .filter(|audience| *audience == AWS_IDENTITY.0)
+                    .map(|_| AWS_IDENTITY.1.to_owned());
+                [ours].into_iter().chain(amazon).collect()
+            },
+        })
 }
 
 /// Renders config files for this node's allocations.
@@ -73,11 +86,21 @@ impl ConfigFileRenderer {
     /// Creates the renderer. `owner` names the directory on the tmpfs, and must differ between agents on one host.
     /// `cache_location` is the agent's data directory and the key for the endpoint cache.
     pub fn new(owner: &str, cache_location: Option<(PathBuf, Sealer)>) -> Self {
-        let cache_location = cache_location.map(|(dir, sealer)| (dir.join(SERVICES_CACHE_FILE), sealer));
-        let cached = cache_location.as_ref().and_then(|(path, sealer)| read_cache(path, sealer)).unwrap_or_default();
+        let cache_location =
+            cache_location.map(|(dir, sealer)| (dir.join(SERVICES_CACHE_FILE), sealer));
+        let cached = cache_location
+            .as_ref()
+            .and_then(|(path, sealer)| read_cache(path, sealer))
+            .unwrap_or_default();
         let services = watch::Sender::new(Arc::new(cached));
         let node = Mutex::default();
-        ConfigFileRenderer { root: TmpfsRoot::find(owner), cache: cache_location, writing: Mutex::default(), services, node }
+        ConfigFileRenderer {
+            root: TmpfsRoot::find(owner),
+            cache: cache_location,
+            writing: Mutex::default(),
+            services,
+            node,
+        }
     }
 
     pub fn root(&self) -> &TmpfsRoot {
@@ -85,9 +108,24 @@ impl ConfigFileRenderer {
     }
 
     pub fn set_node(&self, facts: &NodeFingerprint) {
-        let pool = facts.pool.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
-        let NodeFingerprint { name, address, arch, labels, .. } = facts.clone();
-        *self.node.lock() = TemplateNode { name, address, arch, pool, labels };
+        let pool = facts
+            .pool
+            .as_ref()
+            .map_or_else(|| "default".to_owned(), ToString::to_string);
+        let NodeFingerprint {
+            name,
+            address,
+            arch,
+            labels,
+            ..
+        } = facts.clone();
+        *self.node.lock() = TemplateNode {
+            name,
+            address,
+            arch,
+            pool,
+            labels,
+        };
     }
 
     /// Subscribes to changes of service endpoints.
@@ -111,10 +149,19 @@ impl ConfigFileRenderer {
 
     /// Writes the latest service endpoints to the cache. Blocking.
     pub fn persist_services(&self) {
-        let Some((path, sealer)) = &self.cache else { return };
+        let Some((path, sealer)) = &self.cache else {
+            return;
+        };
         let _one_at_a_time = self.writing.lock();
-        let services: Vec<Service> =
-            self.services.borrow().iter().map(|(key, replicas)| Service { key: key.clone(), replicas: replicas.clone() }).collect();
+        let services: Vec<Service> = self
+            .services
+            .borrow()
+            .iter()
+            .map(|(key, replicas)| Service {
+                key: key.clone(),
+                replicas: replicas.clone(),
+            })
+            .collect();
         let sealed = sealer.seal(KIND_SERVICES, AllocId(Uuid::nil()), &services);
         if let Err(error) = files::write_private(path, &sealed) {
             tracing::warn!(path = %path.display(), %error, "failed to cache service endpoints");
@@ -124,13 +171,20 @@ impl ConfigFileRenderer {
     /// Builds the template context of an allocation.
     fn template_context(&self, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> TemplateContext {
         // Use the same ports as the `PORT` variables. Inside a container they can differ from the host's.
-        let ports: Vec<(String, u16)> = run_ports(alloc, spec).iter().map(|port| (to_identifier(port.name.as_str()), port.inner)).collect();
+        let ports: Vec<(String, u16)> = run_ports(alloc, spec)
+            .iter()
+            .map(|port| (to_identifier(port.name.as_str()), port.inner))
+            .collect();
         let name = format!("{}-{}", alloc.key.workload, alloc.index);
         let mut context = TemplateContext {
             project: alloc.key.project.to_string(),
             environment: alloc.key.environment.to_string(),
             workload: alloc.key.workload.to_string(),
-            replica: TemplateReplica { id: alloc.id.to_string(), name, index: alloc.index },
+            replica: TemplateReplica {
+                id: alloc.id.to_string(),
+                name,
+                index: alloc.index,
+            },
             node: self.node.lock().clone(),
             port: ports.first().map(|(_, port)| *port),
             ports: ports.into_iter().collect(),
@@ -140,7 +194,10 @@ impl ConfigFileRenderer {
         };
         let endpoints = self.services.borrow().clone();
         for name in spec.referenced_services() {
-            let key = WorkloadKey { workload: name.clone(), ..alloc.key.clone() };
+            let key = WorkloadKey {
+                workload: name.clone(),
+                ..alloc.key.clone()
+            };
             context.add_service(name, endpoints.get(&key).cloned().unwrap_or_default());
         }
         context
@@ -164,7 +221,9 @@ impl ConfigFileRenderer {
         loop {
             changes.borrow_and_update();
             let (rendered, failed) = self.render(alloc, spec, attempt);
-            let Some(reason) = failed else { return Ok(rendered) };
+            let Some(reason) = failed else {
+                return Ok(rendered);
+            };
             if spec.referenced_services().is_empty() {
                 return Err(reason);
             }
@@ -177,35 +236,76 @@ impl ConfigFileRenderer {
 
     /// Renders the files of an allocation from current data. Returns the files that rendered, and the reason for the
     /// first failure.
-    pub fn render(&self, alloc: &DesiredAlloc, spec: &WorkloadSpec, attempt: u32) -> (Option<RenderedFiles>, Option<Reason>) {
+    pub fn render(
+        &self,
+        alloc: &DesiredAlloc,
+        spec: &WorkloadSpec,
+        attempt: u32,
+    ) -> (Option<RenderedFiles>, Option<Reason>) {
         if !has_any(spec) {
             return (None, None);
         }
         let dir = match self.root.dir(alloc.id, attempt) {
             Ok(dir) => dir,
-            Err(error) => return (None, Some(Reason::StartFailed { step: "create the config files".to_owned(), error })),
+            Err(error) => {
+                return (
+                    None,
+                    Some(Reason::StartFailed {
+                        step: "create the config files".to_owned(),
+                        error,
+                    }),
+                );
+            }
         };
         let context = self.template_context(alloc, spec);
         // A missing token may arrive with the next desired set.
-        let missing_token = spec.runtime.identity.keys().find(|name| !spec.runtime.identity_tokens.contains_key(*name));
-        let mut failed =
-            missing_token.map(|name| Reason::Missing { what: format!("the control plane has not issued a token for identity {name} yet") });
-        let mut rendered = RenderedFiles { dir, files: token_files(spec).collect() };
+        let missing_token = spec
+            .runtime
+            .identity
+            .keys()
+            .find(|name| !spec.runtime.identity_tokens.contains_key(*name));
+        let mut failed = missing_token.map(|name| Reason::Missing {
+            what: format!("the control plane has not issued a token for identity {name} yet"),
+        });
+        let mut rendered = RenderedFiles {
+            dir,
+            files: token_files(spec).collect(),
+        };
         for (name, file) in &spec.runtime.files {
             match render_file(name, file, &context) {
                 Ok(file) => rendered.files.push(file),
-                Err(error) => failed = failed.or(Some(Reason::StartFailed { step: format!("render config file {name}"), error })),
+                Err(error) => {
+                    failed = failed.or(Some(Reason::StartFailed {
+                        step: format!("render config file {name}"),
+                        error,
+                    }))
+                }
             }
         }
         (Some(rendered), failed)
     }
 }
 
-fn render_file(name: &str, file: &ConfigFile, context: &TemplateContext) -> Result<RenderedFile, String> {
+fn render_file(
+    name: &str,
+    file: &ConfigFile,
+    context: &TemplateContext,
+) -> Result<RenderedFile, String> {
     let bytes = config_template::render(&file.template, context)?;
-    let variables = if file.variables { config_template::parse_env_file(&bytes)? } else { vec![] };
+    let variables = if file.variables {
+        config_template::parse_env_file(&bytes)?
+    } else {
+        vec![]
+    };
     let at = file.at.as_ref().map(PathBuf::from);
-    Ok(RenderedFile { name: name.to_owned(), at, on_change: file.on_change, bytes, variables, path_variables: vec![] })
+    Ok(RenderedFile {
+        name: name.to_owned(),
+        at,
+        on_change: file.on_change,
+        bytes,
+        variables,
+        path_variables: vec![],
+    })
 }
 
 /// Applies a service update. A service with no serving replica keeps its last endpoints: an empty list would break
@@ -214,7 +314,13 @@ fn merge_services(current: &Services, update: Vec<Service>) -> Services {
     let last = |key: &WorkloadKey| current.get(key).cloned().unwrap_or_default();
     update
         .into_iter()
-        .map(|Service { key, replicas }| if replicas.is_empty() { (key.clone(), last(&key)) } else { (key, replicas) })
+        .map(|Service { key, replicas }| {
+            if replicas.is_empty() {
+                (key.clone(), last(&key))
+            } else {
+                (key, replicas)
+            }
+        })
         .collect()
 }
 
@@ -223,8 +329,11 @@ fn read_cache(path: &std::path::Path, sealer: &Sealer) -> Option<Services> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
         read => read.map_err(|error| error.to_string()),
     };
-    let opened =
-        bytes.and_then(|bytes| sealer.open::<Vec<Service>>(KIND_SERVICES, AllocId(Uuid::nil()), &bytes).map_err(|e| error_chain(&e)));
+    let opened = bytes.and_then(|bytes| {
+        sealer
+            .open::<Vec<Service>>(KIND_SERVICES, AllocId(Uuid::nil()), &bytes)
+            .map_err(|e| error_chain(&e))
+    });
     match opened {
         Ok(services) => Some(merge_services(&Services::new(), services)),
         Err(error) => {
@@ -242,20 +351,37 @@ mod tests {
     use optimus_common::secret::SecretValue;
 
     fn endpoints(ports: &[u16]) -> Vec<ServiceReplica> {
-        let replica = |port: &u16| ServiceReplica { name: "db-0".into(), address: "10.0.0.7".into(), port: *port, ports: BTreeMap::new() };
+        let replica = |port: &u16| ServiceReplica {
+            name: "db-0".into(),
+            address: "10.0.0.7".into(),
+            port: *port,
+            ports: BTreeMap::new(),
+        };
         ports.iter().map(replica).collect()
     }
 
     fn services_update(ports: &[u16]) -> Blob {
         let key = desired(1, &spec(&["true"])).key;
-        let key = WorkloadKey { workload: "db".parse().unwrap(), ..key };
-        Blob::encode(&vec![Service { key, replicas: endpoints(ports) }])
+        let key = WorkloadKey {
+            workload: "db".parse().unwrap(),
+            ..key
+        };
+        Blob::encode(&vec![Service {
+            key,
+            replicas: endpoints(ports),
+        }])
     }
 
     fn render_template(files: &ConfigFileRenderer, template: &str) -> Result<String, Reason> {
         let mut spec = spec(&["true"]);
-        spec.runtime.files = BTreeMap::from([("a".to_owned(), ConfigFile::from_template(template.to_owned()).unwrap())]);
-        spec.secret_values = BTreeMap::from([("KEY".to_owned(), SecretValue::new("hunter2".to_owned()).unwrap())]);
+        spec.runtime.files = BTreeMap::from([(
+            "a".to_owned(),
+            ConfigFile::from_template(template.to_owned()).unwrap(),
+        )]);
+        spec.secret_values = BTreeMap::from([(
+            "KEY".to_owned(),
+            SecretValue::new("hunter2".to_owned()).unwrap(),
+        )]);
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
         if let Some(reason) = failed {
             return Err(reason);
@@ -275,9 +401,17 @@ mod tests {
         let files = open();
         let template = "{{ secret.KEY }}@{{ services.db[0].address }}:{{ services.db[0].port }}";
         let missing = render_template(&files, template).unwrap_err().to_string();
-        assert!(missing.contains("failed to render config file a: line 1: `services.db[0].address` is undefined"), "{missing}");
+        assert!(
+            missing.contains(
+                "failed to render config file a: line 1: `services.db[0].address` is undefined"
+            ),
+            "{missing}"
+        );
         files.update_services(&services_update(&[5432]));
-        assert_eq!(render_template(&files, template).unwrap(), "hunter2@10.0.0.7:5432");
+        assert_eq!(
+            render_template(&files, template).unwrap(),
+            "hunter2@10.0.0.7:5432"
+        );
         files.update_services(&services_update(&[5433]));
         files.persist_services();
         files.update_services(&services_update(&[]));
@@ -291,7 +425,12 @@ mod tests {
             "hunter2@10.0.0.7:5433",
             "the cached endpoints must survive an agent restart"
         );
-        assert!(!std::fs::read(dir.path().join(SERVICES_CACHE_FILE)).unwrap().windows(8).any(|w| w == b"10.0.0.7"));
+        assert!(
+            !std::fs::read(dir.path().join(SERVICES_CACHE_FILE))
+                .unwrap()
+                .windows(8)
+                .any(|w| w == b"10.0.0.7")
+        );
     }
 
     #[test]
@@ -299,17 +438,33 @@ mod tests {
         let files = ConfigFileRenderer::new("optimus-test", None);
         let mut spec = spec(&["true"]);
         let vault: optimus_common::Name = "my-vault".parse().unwrap();
-        spec.runtime.identity.insert(vault.clone(), "https://vault".into());
+        spec.runtime
+            .identity
+            .insert(vault.clone(), "https://vault".into());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
         assert!(failed.unwrap().to_string().contains("identity my-vault"));
-        assert!(rendered.unwrap().files.is_empty(), "no file must be rendered for a missing token");
-        spec.runtime.identity_tokens.insert(vault, SecretValue::new("t0ken".to_owned()).unwrap());
+        assert!(
+            rendered.unwrap().files.is_empty(),
+            "no file must be rendered for a missing token"
+        );
+        spec.runtime
+            .identity_tokens
+            .insert(vault, SecretValue::new("t0ken".to_owned()).unwrap());
         let aws: optimus_common::Name = "aws".parse().unwrap();
-        spec.runtime.identity.insert(aws.clone(), AWS_IDENTITY.0.into());
-        spec.runtime.identity_tokens.insert(aws, SecretValue::new("t0ken".to_owned()).unwrap());
+        spec.runtime
+            .identity
+            .insert(aws.clone(), AWS_IDENTITY.0.into());
+        spec.runtime
+            .identity_tokens
+            .insert(aws, SecretValue::new("t0ken".to_owned()).unwrap());
         let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
-        let env = rendered.unwrap().variables(std::path::Path::new("/run/optimus"));
+        let env = rendered
+            .unwrap()
+            .variables(std::path::Path::new("/run/optimus"));
         assert_eq!(env[AWS_IDENTITY.1], "/run/optimus/identity/aws");
-        assert_eq!((failed, env["OPTIMUS_IDENTITY_MY_VAULT"].as_str()), (None, "/run/optimus/identity/my-vault"));
+        assert_eq!(
+            (failed, env["OPTIMUS_IDENTITY_MY_VAULT"].as_str()),
+            (None, "/run/optimus/identity/my-vault")
+        );
     }
 }

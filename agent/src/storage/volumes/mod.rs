@@ -39,17 +39,39 @@ impl AllocVolume {
     /// Returns the environment variable that gives the workload the volume's path.
     pub fn variable(&self) -> (String, String) {
         let name = self.name.to_ascii_uppercase().replace('-', "_");
-        (format!("OPTIMUS_VOLUME_{name}"), self.target.as_ref().unwrap_or(&self.dir).display().to_string())
+        (
+            format!("OPTIMUS_VOLUME_{name}"),
+            self.target
+                .as_ref()
+                .unwrap_or(&self.dir)
+                .display()
+                .to_string(),
+        )
     }
 }
 
 /// Returns the volumes of an allocation under `volumes_dir`. Creates nothing.
-pub fn for_alloc(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<AllocVolume> {
+pub fn for_alloc(
+    volumes_dir: &Path,
+    alloc: &DesiredAlloc,
+    spec: &WorkloadSpec,
+) -> Vec<AllocVolume> {
     let placement = &spec.placement;
-    let target = |name: &str| placement.mounts.iter().find(|mount| mount.volume.as_str() == name).map(|mount| PathBuf::from(&mount.path));
+    let target = |name: &str| {
+        placement
+            .mounts
+            .iter()
+            .find(|mount| mount.volume.as_str() == name)
+            .map(|mount| PathBuf::from(&mount.path))
+    };
     let to_volume = |name: &Name| AllocVolume {
         name: name.to_string(),
-        dir: volume_dir(volumes_dir, &alloc.key.project, &alloc.key.environment, name),
+        dir: volume_dir(
+            volumes_dir,
+            &alloc.key.project,
+            &alloc.key.environment,
+            name,
+        ),
         target: target(name.as_str()),
     };
     placement.volumes.iter().map(to_volume).collect()
@@ -57,17 +79,33 @@ pub fn for_alloc(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) 
 
 /// Returns a volume's directory. Names contain no slash or dot, so it cannot escape its environment's directory.
 fn volume_dir(volumes_dir: &Path, project: &Name, environment: &Name, name: &Name) -> PathBuf {
-    volumes_dir.join(project.as_str()).join(environment.as_str()).join(name.as_str())
+    volumes_dir
+        .join(project.as_str())
+        .join(environment.as_str())
+        .join(name.as_str())
 }
 
 /// Deletes a volume and its pre-restore contents. Fails if a run holds it exclusively. Blocking.
 pub fn erase(volumes_dir: &Path, volume: &VolumeDeleteRequest) -> io::Result<()> {
-    let VolumeDeleteRequest { project, environment, name } = volume;
+    let VolumeDeleteRequest {
+        project,
+        environment,
+        name,
+    } = volume;
     let dir = volume_dir(volumes_dir, project, environment, name);
-    let Some(env_dir) = dir.parent().filter(|env_dir| env_dir.exists()) else { return Ok(()) }; // no volume was ever used in this environment
-    let is_pre_restore = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(PRE_RESTORE_PREFIX.as_bytes());
+    let Some(env_dir) = dir.parent().filter(|env_dir| env_dir.exists()) else {
+        return Ok(());
+    }; // no volume was ever used in this environment
+    let is_pre_restore = |entry: &fs::DirEntry| {
+        entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(PRE_RESTORE_PREFIX.as_bytes())
+    };
     let pre_restore_dirs = fs::read_dir(env_dir)?.flatten().filter(is_pre_restore);
-    let mut paths: Vec<PathBuf> = pre_restore_dirs.map(|entry| entry.path().join(name.as_str())).collect();
+    let mut paths: Vec<PathBuf> = pre_restore_dirs
+        .map(|entry| entry.path().join(name.as_str()))
+        .collect();
     paths.push(dir.clone());
     paths.retain(|candidate| candidate.exists());
     if paths.is_empty() {
@@ -84,7 +122,13 @@ pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> V
     if spec.kind == Kind::Job {
         return vec![]; // jobs run beside the volume's holder
     }
-    let is_exclusive = |alloc_volume: &AllocVolume| !spec.placement.shared.iter().any(|name| name.as_str() == alloc_volume.name);
+    let is_exclusive = |alloc_volume: &AllocVolume| {
+        !spec
+            .placement
+            .shared
+            .iter()
+            .any(|name| name.as_str() == alloc_volume.name)
+    };
     for_alloc(volumes_dir, alloc, spec)
         .into_iter()
         .filter(is_exclusive)
@@ -110,7 +154,10 @@ pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
 pub fn create_parent(dir: &Path) -> io::Result<()> {
     for (depth, mode) in [(2, 0o711), (1, 0o700)] {
         if let Some(ancestor) = dir.ancestors().nth(depth) {
-            fs::DirBuilder::new().recursive(true).mode(mode).create(ancestor)?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(mode)
+                .create(ancestor)?;
         }
     }
     Ok(())
@@ -123,12 +170,16 @@ pub fn create_owned(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
         made => made?,
     }
     let meta = fs::metadata(dir)?;
-    let Some((uid, gid)) = owner.filter(|owner| *owner != (meta.uid(), meta.gid())) else { return Ok(()) };
+    let Some((uid, gid)) = owner.filter(|owner| *owner != (meta.uid(), meta.gid())) else {
+        return Ok(());
+    };
     // The volume was restored for another workload, or its workload's user changed, so transfer the old owner's files.
     if meta.uid() != 0 {
-        ConfinedDir::open(dir)?.walk(|file, _| match rustix::fs::fstat(file)?.st_uid == meta.uid() {
-            true => fchown(file, Some(uid), Some(gid)),
-            false => Ok(()),
+        ConfinedDir::open(dir)?.walk(|file, _| {
+            match rustix::fs::fstat(file)?.st_uid == meta.uid() {
+                true => fchown(file, Some(uid), Some(gid)),
+                false => Ok(()),
+            }
         })?;
     }
     chown(dir, Some(uid), Some(gid))
@@ -136,21 +187,37 @@ pub fn create_owned(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
 
 /// Measures an allocation's volumes and reapplies their quotas. Returns the usage of each, and the first that is nearly
 /// full. Blocking: walks the files unless the kernel tracks usage.
-pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> (Vec<VolumeUsage>, Option<VolumeUsage>) {
+pub fn measure(
+    allocs_dir: &Path,
+    alloc: &DesiredAlloc,
+    spec: &WorkloadSpec,
+) -> (Vec<VolumeUsage>, Option<VolumeUsage>) {
     let mut usages = Vec::new();
     let mut nearly_full = None;
-    for (name, used) in spec.placement.volumes.iter().zip(for_alloc(&allocs_dir.with_file_name(VOLUMES), alloc, spec)) {
+    for (name, used) in spec.placement.volumes.iter().zip(for_alloc(
+        &allocs_dir.with_file_name(VOLUMES),
+        alloc,
+        spec,
+    )) {
         let size = spec.placement.sizes.get(name).copied();
         let quota_usage = quota::apply(&used.dir, size).unwrap_or_else(|error| {
             tracing::warn!(volume = %name, %error, "failed to apply a volume's size limit");
             None
         });
-        let Some(bytes) =
-            quota_usage.or_else(|| ConfinedDir::open(&used.dir).and_then(|dir| dir.disk_usage(Path::new("."))).ok().map(Bytes))
-        else {
+        let Some(bytes) = quota_usage.or_else(|| {
+            ConfinedDir::open(&used.dir)
+                .and_then(|dir| dir.disk_usage(Path::new(".")))
+                .ok()
+                .map(Bytes)
+        }) else {
             continue; // not created yet
         };
-        let usage = VolumeUsage { name: name.clone(), used: round_usage(bytes), size, enforced: size.is_some() && quota_usage.is_some() };
+        let usage = VolumeUsage {
+            name: name.clone(),
+            used: round_usage(bytes),
+            size,
+            enforced: size.is_some() && quota_usage.is_some(),
+        };
         if size.is_some_and(|size| bytes.0 / 9 >= size.0 / 10) {
             nearly_full.get_or_insert_with(|| usage.clone());
         }
@@ -169,8 +236,14 @@ fn round_usage(Bytes(bytes): Bytes) -> Bytes {
 pub fn create_mount_dir(target: &Path) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(meta) if meta.is_dir() => Ok(()),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::NotADirectory, "not a directory")),
-        Err(_) => fs::DirBuilder::new().recursive(true).mode(0o755).create(target),
+        Ok(_) => Err(io::Error::new(
+            io::ErrorKind::NotADirectory,
+            "not a directory",
+        )),
+        Err(_) => fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(target),
     }
 }
 
@@ -178,7 +251,10 @@ pub fn create_mount_dir(target: &Path) -> io::Result<()> {
 pub fn create_mount_file(target: &Path) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(meta) if meta.is_file() => Ok(()),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::IsADirectory, "not a regular file")),
+        Ok(_) => Err(io::Error::new(
+            io::ErrorKind::IsADirectory,
+            "not a regular file",
+        )),
         Err(_) => {
             if let Some(parent_dir) = target.parent() {
                 create_mount_dir(parent_dir)?;
@@ -200,17 +276,29 @@ mod tests {
         let mut spec = spec(&["true"]);
         spec.placement.volumes = vec!["data".parse().unwrap()];
         let dir = root.path().join("volumes/p/dev/data");
-        let usage = |spec: &WorkloadSpec| measure(&root.path().join("allocs"), &desired(1, spec), spec);
+        let usage =
+            |spec: &WorkloadSpec| measure(&root.path().join("allocs"), &desired(1, spec), spec);
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("file"), vec![1; 950 << 10]).unwrap();
         let (all, full) = usage(&spec);
-        assert!(full.is_none() && all.len() == 1 && (950 << 10..=1 << 20).contains(&all[0].used.0), "{all:?}");
-        spec.placement.sizes.insert("data".parse().unwrap(), Bytes::mib(1));
+        assert!(
+            full.is_none() && all.len() == 1 && (950 << 10..=1 << 20).contains(&all[0].used.0),
+            "{all:?}"
+        );
+        spec.placement
+            .sizes
+            .insert("data".parse().unwrap(), Bytes::mib(1));
         assert_eq!(usage(&spec).1.unwrap().size, Some(Bytes::mib(1)));
-        spec.placement.sizes.insert("data".parse().unwrap(), Bytes::mib(2));
+        spec.placement
+            .sizes
+            .insert("data".parse().unwrap(), Bytes::mib(2));
         assert_eq!(usage(&spec).1, None);
         assert_eq!(
-            (round_usage(Bytes(0)), round_usage(Bytes(1)), round_usage(Bytes::mib(33))),
+            (
+                round_usage(Bytes(0)),
+                round_usage(Bytes(1)),
+                round_usage(Bytes::mib(33))
+            ),
             (Bytes(0), Bytes(64 << 10), Bytes::mib(36))
         );
     }
@@ -219,9 +307,25 @@ mod tests {
     fn erase_removes_pre_restore_copies_but_no_other_volume() {
         let root = tempfile::tempdir().unwrap();
         let name = |text: &str| text.parse::<Name>().unwrap();
-        let erase = || erase(root.path(), &VolumeDeleteRequest { project: name("p"), environment: name("dev"), name: name("data") });
+        let erase = || {
+            erase(
+                root.path(),
+                &VolumeDeleteRequest {
+                    project: name("p"),
+                    environment: name("dev"),
+                    name: name("data"),
+                },
+            )
+        };
         erase().unwrap();
-        let all = ["data", ".before-db.1/data", ".before-db.1.undone/data", "data-2", ".before-db.1/cache", "cache/data"];
+        let all = [
+            "data",
+            ".before-db.1/data",
+            ".before-db.1.undone/data",
+            "data-2",
+            ".before-db.1/cache",
+            "cache/data",
+        ];
         let existing = || all.map(|dir| root.path().join("p/dev").join(dir).exists());
         for dir in all {
             fs::create_dir_all(root.path().join("p/dev").join(dir)).unwrap();
@@ -236,14 +340,32 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let mut spec = spec(&["true"]);
         spec.placement.volumes = vec!["shop-data".parse().unwrap(), "cache".parse().unwrap()];
-        spec.placement.mounts = vec![optimus_common::spec::VolumeMount { volume: "shop-data".parse().unwrap(), path: "/data".into() }];
+        spec.placement.mounts = vec![optimus_common::spec::VolumeMount {
+            volume: "shop-data".parse().unwrap(),
+            path: "/data".into(),
+        }];
         let mounted = for_alloc(root.path(), &desired(1, &spec), &spec);
         assert_eq!(mounted[0].dir, root.path().join("p/dev/shop-data"));
-        assert_eq!(mounted[0].variable(), ("OPTIMUS_VOLUME_SHOP_DATA".to_owned(), "/data".to_owned()));
-        assert_eq!(mounted[1].variable().1, root.path().join("p/dev/cache").display().to_string());
+        assert_eq!(
+            mounted[0].variable(),
+            ("OPTIMUS_VOLUME_SHOP_DATA".to_owned(), "/data".to_owned())
+        );
+        assert_eq!(
+            mounted[1].variable().1,
+            root.path().join("p/dev/cache").display().to_string()
+        );
         let locks = |spec: &WorkloadSpec| locks(root.path(), &desired(1, spec), spec);
-        assert_eq!(locks(&spec), ["shop-data", "cache"].map(|name| root.path().join(format!("p/dev/{name}.lock"))));
-        assert_eq!(locks(&WorkloadSpec { kind: Kind::Job, ..spec.clone() }), Vec::<PathBuf>::new());
+        assert_eq!(
+            locks(&spec),
+            ["shop-data", "cache"].map(|name| root.path().join(format!("p/dev/{name}.lock")))
+        );
+        assert_eq!(
+            locks(&WorkloadSpec {
+                kind: Kind::Job,
+                ..spec.clone()
+            }),
+            Vec::<PathBuf>::new()
+        );
         let mut sharing = spec.clone();
         sharing.placement.shared = vec!["cache".parse().unwrap()];
         assert_eq!(locks(&sharing), [root.path().join("p/dev/shop-data.lock")]);
@@ -253,7 +375,10 @@ mod tests {
         assert_eq!(fs::read(mounted[0].dir.join("kept")).unwrap(), b"x");
         assert_eq!(fs::metadata(&mounted[0].dir).unwrap().mode() & 0o777, 0o700);
         let (all, full) = measure(&root.path().join("allocs"), &desired(1, &spec), &spec);
-        assert!(all.is_empty() && full.is_none(), "volumes outside the data directory must not be measured");
+        assert!(
+            all.is_empty() && full.is_none(),
+            "volumes outside the data directory must not be measured"
+        );
         let file = root.path().join("file");
         fs::write(&file, "").unwrap();
         assert!(create_mount_dir(&file).is_err() && prepare(&file, None).is_err());

@@ -56,10 +56,23 @@ impl Attributes {
     }
 }
 
-fn quotactl(dir: &File, command: libc::c_int, project: u32, block: &mut libc::dqblk) -> io::Result<()> {
+fn quotactl(
+    dir: &File,
+    command: libc::c_int,
+    project: u32,
+    block: &mut libc::dqblk,
+) -> io::Result<()> {
     let command = (command << 8) | PROJECT_QUOTA;
     // SAFETY: both commands take one such struct.
-    match unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), command, project, std::ptr::from_mut(block)) } {
+    match unsafe {
+        libc::syscall(
+            libc::SYS_quotactl_fd,
+            dir.as_raw_fd(),
+            command,
+            project,
+            std::ptr::from_mut(block),
+        )
+    } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -71,14 +84,20 @@ fn quotactl(dir: &File, command: libc::c_int, project: u32, block: &mut libc::dq
 /// Fails if the file system has project quotas and they cannot be set.
 pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     let file = File::open(dir)?;
-    let Ok(mut attributes) = Attributes::read(file.as_fd()) else { return Ok(None) };
+    let Ok(mut attributes) = Attributes::read(file.as_fd()) else {
+        return Ok(None);
+    };
     let is_new = attributes.project < FIRST_PROJECT_ID;
     if is_new && size.is_none() {
         return Ok(None);
     }
     // The project id comes from the inode number. A deleted directory takes its usage with it, so a reused id starts
     // empty.
-    let project = if is_new { FIRST_PROJECT_ID | (file.metadata()?.ino() as u32 & (FIRST_PROJECT_ID - 1)) } else { attributes.project };
+    let project = if is_new {
+        FIRST_PROJECT_ID | (file.metadata()?.ino() as u32 & (FIRST_PROJECT_ID - 1))
+    } else {
+        attributes.project
+    };
     // SAFETY: all zero is a valid value of these numbers.
     let mut current: libc::dqblk = unsafe { std::mem::zeroed() };
     if quotactl(&file, Q_GETQUOTA, project, &mut current).is_err() {
@@ -91,7 +110,11 @@ pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
         ConfinedDir::open(dir)?.walk(|file, is_dir| {
             let mut attributes = Attributes::read(file)?;
             attributes.project = project;
-            attributes.flags = if is_dir { attributes.flags | INHERIT } else { attributes.flags };
+            attributes.flags = if is_dir {
+                attributes.flags | INHERIT
+            } else {
+                attributes.flags
+            };
             attributes.set(file)
         })?;
     }

@@ -29,7 +29,10 @@ impl Seed {
             fs::remove_dir_all(&staging)?; // left by an interrupted start
         }
         fs::DirBuilder::new().mode(0o700).create(&staging)?;
-        let seed = Seed { volume: volume.to_owned(), staging };
+        let seed = Seed {
+            volume: volume.to_owned(),
+            staging,
+        };
         fs::create_dir(seed.content())?;
         Ok(seed)
     }
@@ -47,18 +50,28 @@ impl Seed {
     pub fn finish(self) -> io::Result<()> {
         let open = || File::open(self.archive()).map(tar::Archive::new);
         let mut listing = open()?;
-        let first = listing.entries()?.next().ok_or_else(|| io::Error::other("the engine returned an empty archive"))??;
-        let top = first.path()?.components().find_map(|part| matches!(part, Component::Normal(_)).then(|| part.as_os_str().to_owned()));
+        let first = listing
+            .entries()?
+            .next()
+            .ok_or_else(|| io::Error::other("the engine returned an empty archive"))??;
+        let top = first.path()?.components().find_map(|part| {
+            matches!(part, Component::Normal(_)).then(|| part.as_os_str().to_owned())
+        });
         let mut archive = open()?;
         archive.set_preserve_permissions(true);
         archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
         archive.set_mask(SETUID);
         archive.unpack(self.content())?;
         // The first entry is the directory itself. Podman calls it `/` if the image declares it as a volume.
-        let Some(top) = top.map(|name| self.content().join(name)) else { return self.publish(&self.content(), 0o755) };
+        let Some(top) = top.map(|name| self.content().join(name)) else {
+            return self.publish(&self.content(), 0o755);
+        };
         let meta = fs::symlink_metadata(&top)?;
         if !meta.is_dir() {
-            return Err(io::Error::new(io::ErrorKind::NotADirectory, "the mount path is not a directory in the image"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotADirectory,
+                "the mount path is not a directory in the image",
+            ));
         }
         // Images make a user's directory world-writable so that any `user` can run them, but that user gets the volume anyway.
         let removed = if meta.uid() == 0 { 0 } else { WORLD_WRITABLE };
@@ -116,13 +129,25 @@ mod tests {
         fs::set_permissions(image.path(), fs::Permissions::from_mode(0o750)).unwrap();
         for content in ["first", "second"] {
             fs::write(image.path().join("index"), content).unwrap();
-            fs::set_permissions(image.path().join("index"), fs::Permissions::from_mode(0o4755)).unwrap();
+            fs::set_permissions(
+                image.path().join("index"),
+                fs::Permissions::from_mode(0o4755),
+            )
+            .unwrap();
             seed_from(&volume, image.path()).unwrap();
             assert_eq!(fs::read_to_string(volume.join("index")).unwrap(), "first");
         }
-        assert_eq!([volume.clone(), volume.join("index")].map(|path| fs::metadata(path).unwrap().mode() & 0o7777), [0o750, 0o755]);
+        assert_eq!(
+            [volume.clone(), volume.join("index")]
+                .map(|path| fs::metadata(path).unwrap().mode() & 0o7777),
+            [0o750, 0o755]
+        );
         std::os::unix::fs::symlink(image.path(), image.path().join("link")).unwrap();
         assert!(seed_from(&volumes.path().join("other"), &image.path().join("link")).is_err());
-        assert_eq!(fs::read_dir(volumes.path()).unwrap().count(), 1, "no staging directory must remain");
+        assert_eq!(
+            fs::read_dir(volumes.path()).unwrap().count(),
+            1,
+            "no staging directory must remain"
+        );
     }
 }

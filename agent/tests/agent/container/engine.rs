@@ -17,8 +17,8 @@ use crate::support::until;
 /// Imported from the host's static busybox, so that nothing is downloaded.
 pub const IMAGE: &str = "optimus-test/busybox:1";
 const APPLETS: [&str; 20] = [
-    "sh", "sleep", "echo", "cat", "httpd", "yes", "dd", "true", "false", "id", "ls", "test", "wget", "usleep", "env", "touch", "nc",
-    "printf", "cmp", "stty",
+    "sh", "sleep", "echo", "cat", "httpd", "yes", "dd", "true", "false", "id", "ls", "test",
+    "wget", "usleep", "env", "touch", "nc", "printf", "cmp", "stty",
 ];
 /// Podman configuration. It uses Docker's runtime, because Podman's own rejects hybrid cgroup hosts, and lower ulimits,
 /// because the defaults need more privileges than a confined root has.
@@ -64,10 +64,22 @@ impl Engine {
         let bridge = format!("optbr{:x}-{}", std::process::id(), net.number);
         let bridge_ip = format!("10.219.{}.1", net.number + 20);
         run("ip", &["link", "add", &bridge, "type", "bridge"]);
-        run("ip", &["addr", "add", &format!("{bridge_ip}/24"), "dev", &bridge]);
+        run(
+            "ip",
+            &["addr", "add", &format!("{bridge_ip}/24"), "dev", &bridge],
+        );
         run("ip", &["link", "set", &bridge, "up"]);
         let dir = tempfile::tempdir().unwrap();
-        let mut engine = Engine { kind: Kind::Docker, dir, bridge_ip, bridge, _net: Some(net), child: None, trust: None, _lock: None };
+        let mut engine = Engine {
+            kind: Kind::Docker,
+            dir,
+            bridge_ip,
+            bridge,
+            _net: Some(net),
+            child: None,
+            trust: None,
+            _lock: None,
+        };
         engine.start();
         engine.import(IMAGE);
         engine
@@ -79,7 +91,16 @@ impl Engine {
         let dir = tempfile::tempdir().unwrap();
         let bridge = String::new();
         let bridge_ip = "127.0.0.1".to_owned();
-        let mut engine = Engine { kind: Kind::Podman, dir, bridge_ip, bridge, _net: None, child: None, trust: None, _lock: Some(lock) };
+        let mut engine = Engine {
+            kind: Kind::Podman,
+            dir,
+            bridge_ip,
+            bridge,
+            _net: None,
+            child: None,
+            trust: None,
+            _lock: Some(lock),
+        };
         engine.start();
         engine.import(IMAGE);
         engine
@@ -91,36 +112,66 @@ impl Engine {
 
     /// Starts or restarts the engine and waits until it responds.
     pub fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(self.dir.path().join("dockerd.log")).unwrap();
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.dir.path().join("dockerd.log"))
+            .unwrap();
         let dir = self.dir.path();
         let socket = format!("unix://{}", self.socket().display());
         let mut command = match self.kind {
             Kind::Docker => {
                 let mut command = Command::new("dockerd");
                 command.arg("--host").arg(socket);
-                command.arg("--data-root").arg(dir.join("data")).arg("--exec-root").arg(dir.join("exec"));
-                command.arg("--pidfile").arg(dir.join("pid")).args(["--bridge", &self.bridge]);
-                command.args(["--iptables=false", "--ip6tables=false", "--ip-forward=false", "--shutdown-timeout", "3"]);
+                command
+                    .arg("--data-root")
+                    .arg(dir.join("data"))
+                    .arg("--exec-root")
+                    .arg(dir.join("exec"));
+                command
+                    .arg("--pidfile")
+                    .arg(dir.join("pid"))
+                    .args(["--bridge", &self.bridge]);
+                command.args([
+                    "--iptables=false",
+                    "--ip6tables=false",
+                    "--ip-forward=false",
+                    "--shutdown-timeout",
+                    "3",
+                ]);
                 command
             }
             Kind::Podman => {
                 let config = dir.join("containers.conf");
                 fs::write(&config, PODMAN).unwrap();
                 let mut command = Command::new("podman");
-                command.env("CONTAINERS_CONF", config).arg("--root").arg(dir.join("data")).arg("--runroot").arg(dir.join("exec"));
+                command
+                    .env("CONTAINERS_CONF", config)
+                    .arg("--root")
+                    .arg(dir.join("data"))
+                    .arg("--runroot")
+                    .arg(dir.join("exec"));
                 // Podman's container monitor leaves files in its working directory.
-                command.args(["system", "service", "--time", "0", &socket]).current_dir(dir);
+                command
+                    .args(["system", "service", "--time", "0", &socket])
+                    .current_dir(dir);
                 command
             }
         };
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log)
+            .process_group(0);
         if let Some(trust) = &self.trust {
             command.env("SSL_CERT_FILE", trust);
         }
         let pid_file = dir.join("pid");
         let mut spawn = || {
             let _ = fs::remove_file(&pid_file);
-            command.spawn().expect("failed to start the container engine; run scripts/setup test to install it")
+            command.spawn().expect(
+                "failed to start the container engine; run scripts/setup test to install it",
+            )
         };
         self.child = Some(spawn());
         let deadline = Instant::now() + START_TIMEOUT;
@@ -162,20 +213,36 @@ impl Engine {
 
     pub fn docker_try(&self, args: &[&str]) -> Output {
         let mut command = Command::new("docker");
-        command.arg("--host").arg(format!("unix://{}", self.socket().display())).args(args);
-        command.env("DOCKER_CONFIG", self.dir.path().join("client")).stdin(Stdio::null()).output().unwrap()
+        command
+            .arg("--host")
+            .arg(format!("unix://{}", self.socket().display()))
+            .args(args);
+        command
+            .env("DOCKER_CONFIG", self.dir.path().join("client"))
+            .stdin(Stdio::null())
+            .output()
+            .unwrap()
     }
     pub fn docker(&self, args: &[&str]) -> String {
         let output = self.docker_try(args);
-        assert!(output.status.success(), "docker {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "docker {args:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
     /// Names of all containers.
     pub fn containers(&self) -> Vec<String> {
-        self.docker(&["ps", "--all", "--format", "{{.Names}}"]).lines().map(str::to_owned).collect()
+        self.docker(&["ps", "--all", "--format", "{{.Names}}"])
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
     pub fn has_image(&self, reference: &str) -> bool {
-        self.docker_try(&["image", "inspect", reference]).status.success()
+        self.docker_try(&["image", "inspect", reference])
+            .status
+            .success()
     }
 
     /// Imports a busybox image as `reference`.
@@ -192,11 +259,23 @@ impl Engine {
             symlink("busybox", bin.join(applet)).unwrap();
         }
         fs::write(root.path().join("mark"), mark).unwrap();
-        let tar = Command::new("tar").arg("-C").arg(root.path()).args(["-c", "."]).output().unwrap();
+        let tar = Command::new("tar")
+            .arg("-C")
+            .arg(root.path())
+            .args(["-c", "."])
+            .output()
+            .unwrap();
         assert!(tar.status.success());
         let mut import = Command::new("docker");
-        import.arg("--host").arg(format!("unix://{}", self.socket().display()));
-        let mut import = import.args(["import", "-", reference]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        import
+            .arg("--host")
+            .arg(format!("unix://{}", self.socket().display()));
+        let mut import = import
+            .args(["import", "-", reference])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
         import.stdin.take().unwrap().write_all(&tar.stdout).unwrap();
         assert!(import.wait().unwrap().success());
     }
@@ -214,8 +293,17 @@ impl Drop for Engine {
         }
         self.stop();
         // Unmount what the storage driver leaves mounted.
-        for mount in ["data/overlay2", "data/plugins", "exec/netns/default", "data"] {
-            let _ = Command::new("umount").arg("--lazy").arg(self.dir.path().join(mount)).stderr(Stdio::null()).status();
+        for mount in [
+            "data/overlay2",
+            "data/plugins",
+            "exec/netns/default",
+            "data",
+        ] {
+            let _ = Command::new("umount")
+                .arg("--lazy")
+                .arg(self.dir.path().join(mount))
+                .stderr(Stdio::null())
+                .status();
         }
         match self.kind {
             Kind::Docker => run("ip", &["link", "del", &self.bridge]),
@@ -230,7 +318,11 @@ impl Drop for Engine {
 /// Waits until no other test on this machine runs Podman. All its instances share one default network and its firewall
 /// chains. Docker engines need no lock, because each has its own bridge and adds no firewall rules.
 fn lock_podman() -> File {
-    let file = File::options().create(true).append(true).open(std::env::temp_dir().join("optimus-test-podman.lock")).unwrap();
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .open(std::env::temp_dir().join("optimus-test-podman.lock"))
+        .unwrap();
     file.lock().unwrap();
     file
 }
@@ -238,7 +330,10 @@ fn lock_podman() -> File {
 /// Unmounts everything under `dir`. Podman leaves mounts of containers whose creation was interrupted.
 fn unmount_below(dir: &Path) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-    let below = mounts.lines().filter_map(|line| line.split(' ').nth(1)).filter(|point| Path::new(point).starts_with(dir));
+    let below = mounts
+        .lines()
+        .filter_map(|line| line.split(' ').nth(1))
+        .filter(|point| Path::new(point).starts_with(dir));
     for point in below.collect::<Vec<_>>().into_iter().rev() {
         let _ = Command::new("umount").arg("--lazy").arg(point).status(); // it may have gone with its parent mount
     }
@@ -247,17 +342,26 @@ fn unmount_below(dir: &Path) {
 /// Removes the firewall chains that Podman leaves behind, and the rules that jump to them.
 fn remove_firewall_rules() {
     for table in ["nat", "filter"] {
-        let rules = Command::new("iptables").args(["-t", table, "-S"]).output().unwrap();
+        let rules = Command::new("iptables")
+            .args(["-t", table, "-S"])
+            .output()
+            .unwrap();
         let rules = String::from_utf8(rules.stdout).unwrap();
         let podman_rules = |start: &str| {
-            rules.lines().filter_map(|rule| rule.strip_prefix(start)).filter(|rule| rule.contains("NETAVARK")).collect::<Vec<_>>()
+            rules
+                .lines()
+                .filter_map(|rule| rule.strip_prefix(start))
+                .filter(|rule| rule.contains("NETAVARK"))
+                .collect::<Vec<_>>()
         };
         let chains = podman_rules("-N ");
         let jumps = podman_rules("-A ");
         for jump in jumps {
             run("sh", &["-c", &format!("iptables -t {table} -D {jump}")]);
         }
-        chains.iter().for_each(|chain| run("iptables", &["-t", table, "-X", chain]));
+        chains
+            .iter()
+            .for_each(|chain| run("iptables", &["-t", table, "-X", chain]));
     }
 }
 
@@ -279,14 +383,24 @@ impl Registry {
         let path = |name: &str| dir.path().join(name);
         let (ca, ca_key) = create_ca();
         let key = rcgen::KeyPair::generate().unwrap();
-        let certificate = rcgen::CertificateParams::new([ip.to_owned()]).unwrap().signed_by(&key, &ca_key).unwrap();
+        let certificate = rcgen::CertificateParams::new([ip.to_owned()])
+            .unwrap()
+            .signed_by(&key, &ca_key)
+            .unwrap();
         fs::write(path("ca.pem"), ca).unwrap();
         fs::write(path("cert.pem"), certificate.pem()).unwrap();
         fs::write(path("key.pem"), key.serialize_pem()).unwrap();
-        let passwords = Command::new("htpasswd").args(["-Bbn", Self::USER, Self::PASSWORD]).output().unwrap();
+        let passwords = Command::new("htpasswd")
+            .args(["-Bbn", Self::USER, Self::PASSWORD])
+            .output()
+            .unwrap();
         assert!(passwords.status.success());
         fs::write(path("htpasswd"), passwords.stdout).unwrap();
-        let port = std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap().port();
+        let port = std::net::TcpListener::bind((ip, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let address = format!("{ip}:{port}");
         let config = format!(
             "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {0}/data}}}}\n\
@@ -297,10 +411,26 @@ impl Registry {
         fs::write(path("config.yml"), config).unwrap();
         let log = File::create(path("log")).unwrap();
         let mut command = Command::new("docker-registry");
-        command.arg("serve").arg(path("config.yml")).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let child = command.spawn().expect("docker-registry: scripts/setup test installs it");
-        let registry = Registry { child, ca: path("ca.pem"), dir, address };
-        until("the registry answers", || std::net::TcpStream::connect(&registry.address).ok().map(drop));
+        command
+            .arg("serve")
+            .arg(path("config.yml"))
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        let child = command
+            .spawn()
+            .expect("docker-registry: scripts/setup test installs it");
+        let registry = Registry {
+            child,
+            ca: path("ca.pem"),
+            dir,
+            address,
+        };
+        until("the registry answers", || {
+            std::net::TcpStream::connect(&registry.address)
+                .ok()
+                .map(drop)
+        });
         registry
     }
 
@@ -308,7 +438,14 @@ impl Registry {
     pub fn push(&self, engine: &Engine, name: &str, mark: &str) -> String {
         let reference = format!("{}/{name}", self.address);
         engine.import_with(&reference, mark);
-        engine.docker(&["login", "--username", Self::USER, "--password", Self::PASSWORD, &self.address]);
+        engine.docker(&[
+            "login",
+            "--username",
+            Self::USER,
+            "--password",
+            Self::PASSWORD,
+            &self.address,
+        ]);
         engine.docker(&["push", &reference]);
         engine.docker(&["rmi", &reference]);
         assert!(!engine.has_image(&reference));
@@ -327,18 +464,27 @@ fn create_ca() -> (String, rcgen::Issuer<'static, rcgen::KeyPair>) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    params.distinguished_name.push(rcgen::DnType::CommonName, "optimus test authority");
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "optimus test authority");
     let certificate = params.self_signed(&key).unwrap();
     (certificate.pem(), rcgen::Issuer::new(params, key))
 }
 
 fn run(command: &str, args: &[&str]) {
     let output = Command::new(command).args(args).output().unwrap();
-    assert!(output.status.success(), "{command} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command} {args:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 fn find(program: &str) -> PathBuf {
     let path = std::env::var("PATH").unwrap();
-    let found = path.split(':').map(|dir| Path::new(dir).join(program)).find(|p| p.exists());
+    let found = path
+        .split(':')
+        .map(|dir| Path::new(dir).join(program))
+        .find(|p| p.exists());
     found.unwrap_or_else(|| panic!("{program} not found; run scripts/setup test to install it"))
 }

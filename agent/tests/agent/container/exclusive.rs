@@ -58,8 +58,18 @@ impl Drop for Agent {
 /// Waits until an attempt is running and returns its pid.
 fn wait_for_pid(engine: &Engine, attempt: u32) -> u32 {
     until("the container is running", || {
-        let found = engine.docker_try(&["inspect", "--format", "{{.State.Pid}}", &container_name(exclusive().id, attempt)]);
-        String::from_utf8(found.stdout).unwrap().trim().parse::<u32>().ok().filter(|&pid| pid != 0)
+        let found = engine.docker_try(&[
+            "inspect",
+            "--format",
+            "{{.State.Pid}}",
+            &container_name(exclusive().id, attempt),
+        ]);
+        String::from_utf8(found.stdout)
+            .unwrap()
+            .trim()
+            .parse::<u32>()
+            .ok()
+            .filter(|&pid| pid != 0)
     })
 }
 
@@ -70,11 +80,20 @@ fn is_alive(pid: u32) -> bool {
 /// Asserts that the container ends before a replacement could start, and that it cannot be restarted.
 fn assert_ends_with_lease(engine: &Engine, attempt: u32, pid: u32) {
     let started = Instant::now();
-    until("the watchdog has killed the container", || (!is_alive(pid)).then_some(()));
-    assert!(started.elapsed() < LEASE + REPLACEMENT_MARGIN, "{:?}", started.elapsed());
+    until("the watchdog has killed the container", || {
+        (!is_alive(pid)).then_some(())
+    });
+    assert!(
+        started.elapsed() < LEASE + REPLACEMENT_MARGIN,
+        "{:?}",
+        started.elapsed()
+    );
     let container = container_name(exclusive().id, attempt);
-    let is_running = || engine.docker(&["inspect", "--format", "{{.State.Running}}", &container]) == "true";
-    until("the engine reports the container as stopped", || (!is_running()).then_some(()));
+    let is_running =
+        || engine.docker(&["inspect", "--format", "{{.State.Running}}", &container]) == "true";
+    until("the engine reports the container as stopped", || {
+        (!is_running()).then_some(())
+    });
     let restart = engine.docker_try(&["start", &container]);
     assert!(!restart.status.success(), "{restart:?}");
 }
@@ -84,27 +103,52 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     let engine = Engine::new();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-lease", std::process::id());
-    let start = || Agent(survival::spawn_agent("container::exclusive", &engine, dir.path(), &owner));
+    let start = || {
+        Agent(survival::spawn_agent(
+            "container::exclusive",
+            &engine,
+            dir.path(),
+            &owner,
+        ))
+    };
     let first = start();
     let pid = wait_for_pid(&engine, 1);
     drop(first);
     let killed = Instant::now();
     let mut second = start();
-    until("the first agent's lease has expired", || (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(()));
-    assert!(is_alive(pid), "the next agent must find the watchdog and renew the lease");
+    until("the first agent's lease has expired", || {
+        (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(())
+    });
+    assert!(
+        is_alive(pid),
+        "the next agent must find the watchdog and renew the lease"
+    );
 
     // Pause the agent. When it resumes, it learns why the container ended.
     let mut statuses = BufReader::new(second.0.stdout.take().unwrap()).lines();
     second.signal(Signal::STOP);
-    until("the watchdog has killed the container", || (!is_alive(pid)).then_some(()));
+    until("the watchdog has killed the container", || {
+        (!is_alive(pid)).then_some(())
+    });
     second.signal(Signal::CONT);
     let exit = statuses.find_map(|line| {
-        let status: AllocStatus = serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
+        let status: AllocStatus =
+            serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
         status.last_exit
     });
-    assert_eq!(exit.expect("the agent exited before it reported the exit").code, Some(128 + libc::SIGKILL));
+    assert_eq!(
+        exit.expect("the agent exited before it reported the exit")
+            .code,
+        Some(128 + libc::SIGKILL)
+    );
     // The container restarts immediately, so the reason is only in its exit record.
-    let record = fs::read_to_string(dir.path().join("agent/allocs").join(exclusive().id.to_string()).join("1/container-end")).unwrap();
+    let record = fs::read_to_string(
+        dir.path()
+            .join("agent/allocs")
+            .join(exclusive().id.to_string())
+            .join("1/container-end"),
+    )
+    .unwrap();
     assert!(record.contains("lease_ended"), "{record}");
     let pid = wait_for_pid(&engine, 2);
     drop(second);
@@ -114,7 +158,11 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     let third = start();
     wait_for_pid(&engine, 3);
     third.shut_down();
-    assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
+    assert!(
+        engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(),
+        "{:?}",
+        leftover_cgroups(&owner)
+    );
 }
 
 #[test]
@@ -122,14 +170,23 @@ fn exclusive_podman_container_ends_with_its_lease() {
     let engine = Engine::podman();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-podlease", std::process::id());
-    let agent = Agent(survival::spawn_agent("container::exclusive", &engine, dir.path(), &owner));
+    let agent = Agent(survival::spawn_agent(
+        "container::exclusive",
+        &engine,
+        dir.path(),
+        &owner,
+    ));
     let pid = wait_for_pid(&engine, 1);
     agent.signal(Signal::STOP);
     assert_ends_with_lease(&engine, 1, pid);
     agent.signal(Signal::CONT);
     wait_for_pid(&engine, 2);
     agent.shut_down();
-    assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
+    assert!(
+        engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(),
+        "{:?}",
+        leftover_cgroups(&owner)
+    );
 }
 
 /// The process is gone before it can be looked up, and the engine notices a moment later.
@@ -137,12 +194,26 @@ fn exclusive_podman_container_ends_with_its_lease() {
 fn exclusive_container_that_exits_immediately_reports_its_exit_code() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    until("the container driver is available", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
-    node.handlers().lease.on_lease_granted(Duration::from_secs(600)); // the monotonic clock started with this agent
+    until("the container driver is available", || {
+        node.handlers()
+            .facts
+            .facts()
+            .drivers
+            .contains(&"container".to_owned())
+            .then_some(())
+    });
+    node.handlers()
+        .lease
+        .on_lease_granted(Duration::from_secs(600)); // the monotonic clock started with this agent
     let mut spec = container_spec("exit 3");
     spec.placement.exclusive = true;
     let alloc = replica(79, &spec, None);
     node.add_desired([alloc.clone()]);
-    let ended = node.until(alloc.id, "waiting for its next start", |s| s.phase == Phase::Backoff);
-    assert!(matches!(ended.reason.as_ref().map(Reason::root_cause), Some(Reason::Exited { exit }) if exit.code == Some(3)), "{ended:?}");
+    let ended = node.until(alloc.id, "waiting for its next start", |s| {
+        s.phase == Phase::Backoff
+    });
+    assert!(
+        matches!(ended.reason.as_ref().map(Reason::root_cause), Some(Reason::Exited { exit }) if exit.code == Some(3)),
+        "{ended:?}"
+    );
 }

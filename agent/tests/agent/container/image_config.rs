@@ -51,14 +51,26 @@ impl Image<'_> {
             self.entrypoint,
         ]);
         let reference = format!("optimus-test/{name}:1");
-        let mut commit = vec!["commit", "--change", r#"ENTRYPOINT ["/entry"]"#, "--change", "CMD []"];
+        let mut commit = vec![
+            "commit",
+            "--change",
+            r#"ENTRYPOINT ["/entry"]"#,
+            "--change",
+            "CMD []",
+        ];
         commit.extend(self.changes.iter().flat_map(|change| ["--change", *change]));
         commit.extend([name, reference.as_str()]);
         engine.docker(&commit);
         engine.docker(&["rm", name]);
-        let mut spec = WorkloadSpec { run: CommandLine::Argv(vec![]), ..container_spec_with("", |c| c.image = reference) };
+        let mut spec = WorkloadSpec {
+            run: CommandLine::Argv(vec![]),
+            ..container_spec_with("", |c| c.image = reference)
+        };
         spec.placement.volumes = vec![name.parse().unwrap()];
-        spec.placement.mounts = vec![VolumeMount { volume: name.parse().unwrap(), path: self.path.into() }];
+        spec.placement.mounts = vec![VolumeMount {
+            volume: name.parse().unwrap(),
+            path: self.path.into(),
+        }];
         spec
     }
 }
@@ -66,7 +78,10 @@ impl Image<'_> {
 /// Stops a replica and returns its exit code. The entrypoints exit with the number of the signal that they got.
 fn stop(node: &mut Node, id: AllocId) -> Option<i32> {
     node.stop(id);
-    node.until(id, "stopped", |s| s.phase == Phase::Stopped).last_exit.unwrap().code
+    node.until(id, "stopped", |s| s.phase == Phase::Stopped)
+        .last_exit
+        .unwrap()
+        .code
 }
 
 /// Returns the user, group and mode of a path below the environment's volumes.
@@ -81,7 +96,13 @@ fn official_database_images_keep_their_data_and_get_their_stop_signal() {
     let mut node = node(&engine);
     let layouts = [
         ("postgres17", "/var/lib/postgresql/data", "", "SIGINT", 2),
-        ("postgres18", "/var/lib/postgresql", "/18/docker", "SIGINT", 2),
+        (
+            "postgres18",
+            "/var/lib/postgresql",
+            "/18/docker",
+            "SIGINT",
+            2,
+        ),
         ("mysql", "/var/lib/mysql", "", "SIGTERM", 15),
         ("redis", "/data", "", "SIGTERM", 15),
     ];
@@ -89,7 +110,15 @@ fn official_database_images_keep_their_data_and_get_their_stop_signal() {
         let setup = format!("mkdir -p {path}; chown db:db {path}; chmod 1777 {path}");
         let volume = format!("VOLUME {path}");
         let data = format!("ENV DATA={path}{below}");
-        let mut spec = Image { name, entrypoint: DATABASE, stop_signal, setup: &setup, changes: &[&volume, &data], path }.build(&engine);
+        let mut spec = Image {
+            name,
+            entrypoint: DATABASE,
+            stop_signal,
+            setup: &setup,
+            changes: &[&volume, &data],
+            path,
+        }
+        .build(&engine);
         let first = replica(n, &spec, None);
         node.add_desired([first.clone()]);
         node.logged(first.id, "up as 999, start 1");
@@ -104,13 +133,27 @@ fn official_database_images_keep_their_data_and_get_their_stop_signal() {
         let second = replica(n + 10, &spec, None);
         node.add_desired([second.clone()]);
         node.logged(second.id, "up as 999, start 2");
-        assert_eq!(stop(&mut node, second.id), Some(15), "{name}: `stop.signal` must override the image");
+        assert_eq!(
+            stop(&mut node, second.id),
+            Some(15),
+            "{name}: `stop.signal` must override the image"
+        );
     }
     assert_eq!(ownership(&node, "postgres18"), (999, 998, 0o1775));
-    assert_eq!(ownership(&node, "."), (0, 0, 0o700), "the host's users must not reach the volumes");
+    assert_eq!(
+        ownership(&node, "."),
+        (0, 0, 0o700),
+        "the host's users must not reach the volumes"
+    );
     node.drop_all();
-    until("all containers are removed", || engine.containers().is_empty().then_some(()));
-    assert_eq!(engine.docker(&["volume", "ls", "--quiet"]), "", "no anonymous volume must remain");
+    until("all containers are removed", || {
+        engine.containers().is_empty().then_some(())
+    });
+    assert_eq!(
+        engine.docker(&["volume", "ls", "--quiet"]),
+        "",
+        "no anonymous volume must remain"
+    );
 }
 
 #[test]
@@ -118,8 +161,19 @@ fn official_web_server_image_serves_the_initial_content_of_its_volume() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let setup = "mkdir -p /srv/html; echo welcome > /srv/html/mark; ln /srv/html/mark /srv/html/hard; ln -s mark /srv/html/soft";
-    let image = Image { name: "nginx", entrypoint: WEB, stop_signal: "SIGQUIT", setup, changes: &[], path: "/srv/html" };
-    let mut spec = WorkloadSpec { ports: web().ports, health: web().health, ..image.build(&engine) };
+    let image = Image {
+        name: "nginx",
+        entrypoint: WEB,
+        stop_signal: "SIGQUIT",
+        setup,
+        changes: &[],
+        path: "/srv/html",
+    };
+    let mut spec = WorkloadSpec {
+        ports: web().ports,
+        health: web().health,
+        ..image.build(&engine)
+    };
     if let Driver::Container(container) = &mut spec.driver {
         container.ports.insert("http".into(), 80);
     }
@@ -138,11 +192,28 @@ fn named_user_can_write_to_its_volume() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let changes = &["USER db", "ENV DATA=/not/in/image"];
-    let spec =
-        Image { name: "app", entrypoint: DATABASE, stop_signal: "SIGTERM", setup: "", changes, path: "/not/in/image" }.build(&engine);
-    let users = [(None, "up as 999, start 1", (999, 998)), (Some("web:db"), "up as 101, start 2", (101, 998))];
+    let spec = Image {
+        name: "app",
+        entrypoint: DATABASE,
+        stop_signal: "SIGTERM",
+        setup: "",
+        changes,
+        path: "/not/in/image",
+    }
+    .build(&engine);
+    let users = [
+        (None, "up as 999, start 1", (999, 998)),
+        (Some("web:db"), "up as 101, start 2", (101, 998)),
+    ];
     for ((user, line, (uid, gid)), n) in users.into_iter().zip(1..) {
-        let alloc = replica(n, &WorkloadSpec { user: user.map(str::to_owned), ..spec.clone() }, None);
+        let alloc = replica(
+            n,
+            &WorkloadSpec {
+                user: user.map(str::to_owned),
+                ..spec.clone()
+            },
+            None,
+        );
         node.add_desired([alloc.clone()]);
         node.logged(alloc.id, line);
         assert_eq!(ownership(&node, "app"), (uid, gid, 0o700));

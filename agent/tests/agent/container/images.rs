@@ -29,7 +29,14 @@ fn login(node: &Node, name: &str, password: &str) {
     let dir = node.config.data_dir.join("registry-auth");
     fs::create_dir_all(&dir).unwrap();
     let path = dir.join(format!("{name}.json"));
-    fs::write(&path, format!(r#"{{"username":"{}","password":"{password}"}}"#, Registry::USER)).unwrap();
+    fs::write(
+        &path,
+        format!(
+            r#"{{"username":"{}","password":"{password}"}}"#,
+            Registry::USER
+        ),
+    )
+    .unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
@@ -38,7 +45,9 @@ fn login(node: &Node, name: &str, password: &str) {
 fn start_failure(node: &mut Node, alloc: &DesiredAlloc) -> String {
     node.add_desired([alloc.clone()]);
     let down = |reason: &Reason| matches!(reason.root_cause(), Reason::EngineDown { .. });
-    let status = node.until(alloc.id, "refused", |s| s.phase == Phase::Backoff && !s.reason.as_ref().is_some_and(down));
+    let status = node.until(alloc.id, "refused", |s| {
+        s.phase == Phase::Backoff && !s.reason.as_ref().is_some_and(down)
+    });
     status.reason.unwrap().root_cause().to_string()
 }
 
@@ -62,17 +71,30 @@ fn images_are_pulled_with_a_secret_or_a_credential_helper() {
         c.image = one;
         c.auth_secret = Some("LOGIN".into());
     });
-    spec.secret_values.insert("LOGIN".into(), SecretValue::new(format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap());
+    spec.secret_values.insert(
+        "LOGIN".into(),
+        SecretValue::new(format!("{}:{}", Registry::USER, Registry::PASSWORD)).unwrap(),
+    );
     let with_secret = replica(1, &spec, None);
     node.add_desired([with_secret.clone()]);
     node.logged(with_secret.id, "first unset");
 
     let helper = node.dir.path().join("helper");
-    fs::write(&helper, format!("#!/bin/sh\necho '{{\"Username\":\"{}\",\"Secret\":\"{}\"}}'\n", Registry::USER, Registry::PASSWORD))
-        .unwrap();
+    fs::write(
+        &helper,
+        format!(
+            "#!/bin/sh\necho '{{\"Username\":\"{}\",\"Secret\":\"{}\"}}'\n",
+            Registry::USER,
+            Registry::PASSWORD
+        ),
+    )
+    .unwrap();
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).unwrap();
     optimus_agent::testing::wait_until_executable(&helper);
-    node.configure(&format!("[container.registries]\n{:?} = {{ helper = {helper:?} }}", registry.address));
+    node.configure(&format!(
+        "[container.registries]\n{:?} = {{ helper = {helper:?} }}",
+        registry.address
+    ));
     let with_helper = replica_with_image(2, &two, None);
     node.add_desired([with_helper.clone()]);
     node.logged(with_helper.id, "second");
@@ -93,15 +115,24 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
     let text = start_failure(&mut node, &replica_with_image(1, &one, None));
     assert!(text.contains("auth") && text.contains(&one), "{text}");
     let text = start_failure(&mut node, &replica_with_image(2, &one, Some("wrong")));
-    assert!(text.contains("unauthorized") && !text.contains("guess"), "{text}");
+    assert!(
+        text.contains("unauthorized") && !text.contains("guess"),
+        "{text}"
+    );
     let text = start_failure(&mut node, &replica_with_image(3, &one, Some("none-such")));
     assert!(text.contains("none-such.json"), "{text}");
     assert!(!engine.has_image(&one));
     // Several replicas share one pull.
-    let allocs: Vec<_> = (4..8).map(|n| replica_with_image(n, &one, Some("good"))).collect();
+    let allocs: Vec<_> = (4..8)
+        .map(|n| replica_with_image(n, &one, Some("good")))
+        .collect();
     node.add_desired(allocs.clone());
     for alloc in &allocs {
-        until("the replica runs the pulled image", || node.logs(alloc.id, None).contains(&"first".to_owned()).then_some(()));
+        until("the replica runs the pulled image", || {
+            node.logs(alloc.id, None)
+                .contains(&"first".to_owned())
+                .then_some(())
+        });
     }
     let mut always = replica_with_image(8, &two, Some("good"));
     let mut spec: optimus_common::spec::WorkloadSpec = always.spec().unwrap();
@@ -110,17 +141,43 @@ fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
     }
     always.spec = optimus_common::protocol::Blob::encode(&spec);
     node.add_desired([always.clone()]);
-    until("the replica runs the pulled image", || node.logs(always.id, None).contains(&"second".to_owned()).then_some(()));
+    until("the replica runs the pulled image", || {
+        node.logs(always.id, None)
+            .contains(&"second".to_owned())
+            .then_some(())
+    });
 
     // Disk usage is always above a watermark of zero. Images in use, and those the agent did not pull, are kept.
-    let everything = ImageGcWatermarks { high: 0, low: 0, unused_for: Duration::ZERO };
+    let everything = ImageGcWatermarks {
+        high: 0,
+        low: 0,
+        unused_for: Duration::ZERO,
+    };
     node.stop(always.id);
     node.until(always.id, "stopped", |s| s.phase == Phase::Stopped);
-    until("its container is gone", || (!engine.containers().iter().any(|c| c.contains(&always.id.to_string()))).then_some(()));
-    let watermarks = ImageGcWatermarks { high: 101, ..everything };
-    assert_eq!(node.block_on(node.agent().collect_images(watermarks)), 0, "no image must be deleted below the high watermark");
+    until("its container is gone", || {
+        (!engine
+            .containers()
+            .iter()
+            .any(|c| c.contains(&always.id.to_string())))
+        .then_some(())
+    });
+    let watermarks = ImageGcWatermarks {
+        high: 101,
+        ..everything
+    };
+    assert_eq!(
+        node.block_on(node.agent().collect_images(watermarks)),
+        0,
+        "no image must be deleted below the high watermark"
+    );
     assert_eq!(node.block_on(node.agent().collect_images(everything)), 1);
-    assert!(engine.has_image(&one) && !engine.has_image(&two) && engine.has_image("foreign:1") && engine.has_image(super::engine::IMAGE));
+    assert!(
+        engine.has_image(&one)
+            && !engine.has_image(&two)
+            && engine.has_image("foreign:1")
+            && engine.has_image(super::engine::IMAGE)
+    );
 
     // An untrusted CA.
     engine.stop();
@@ -150,5 +207,9 @@ fn stalled_pull_times_out_without_blocking_other_starts() {
     let status = node.until(slow.id, "given up", |s| s.phase == Phase::Backoff);
     let text = status.reason.unwrap().root_cause().to_string();
     assert!(text.contains("timed out after 2s"), "{text}");
-    assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(25),
+        "{:?}",
+        started.elapsed()
+    );
 }

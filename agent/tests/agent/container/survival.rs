@@ -51,23 +51,40 @@ pub fn run_agent_process(alloc: DesiredAlloc) {
         let agent = agent_in(config, env.clone()).await;
         let handlers = agent.handlers();
         // Wait for the engine, as a server would: a start without it would count as a restart.
-        while !handlers.facts.facts().drivers.contains(&"container".to_owned()) {
+        while !handlers
+            .facts
+            .facts()
+            .drivers
+            .contains(&"container".to_owned())
+        {
             handlers.facts.facts_changed().await;
         }
-        handlers.allocs.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
+        handlers
+            .allocs
+            .accept(DesiredSetFrame {
+                generation: 1,
+                allocs: vec![alloc],
+            })
+            .await
+            .unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {
             let mut report = handlers.allocs.full_report();
             loop {
                 for status in &report.statuses {
-                    println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
+                    println!(
+                        "status {}",
+                        serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap()
+                    );
                 }
                 report = handlers.allocs.next_report().await;
             }
         };
         let renew = async {
             loop {
-                handlers.lease.on_lease_granted(env.clock.monotonic() + LEASE);
+                handlers
+                    .lease
+                    .on_lease_granted(env.clock.monotonic() + LEASE);
                 env.clock.sleep(LEASE_RENEW_INTERVAL).await;
             }
         };
@@ -95,16 +112,30 @@ fn line_printer() -> optimus_common::spec::WorkloadSpec {
 pub fn spawn_agent(agent: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.env(AGENT_ENV, agent).env("OPTIMUS_TEST_DIR", dir);
-    command.env("OPTIMUS_TEST_OWNER", owner).env("OPTIMUS_TEST_ENGINE", engine.socket());
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+    command
+        .env("OPTIMUS_TEST_OWNER", owner)
+        .env("OPTIMUS_TEST_ENGINE", engine.socket());
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap()
 }
 
 fn lines_of(dir: &Path) -> Vec<String> {
     let id = replica(77, &line_printer(), None).id;
-    let segments = optimus_agent::logs::segments::list(&dir.join("agent/allocs").join(id.to_string())).unwrap();
-    let text: String = segments.iter().map(|s| std::fs::read_to_string(&s.path).unwrap()).collect();
+    let segments =
+        optimus_agent::logs::segments::list(&dir.join("agent/allocs").join(id.to_string()))
+            .unwrap();
+    let text: String = segments
+        .iter()
+        .map(|s| std::fs::read_to_string(&s.path).unwrap())
+        .collect();
     let (complete, _) = text.rsplit_once('\n').unwrap_or_default(); // the last one may be half written
-    complete.lines().map(|l| l.split_once(' ').unwrap().1.to_owned()).collect()
+    complete
+        .lines()
+        .map(|l| l.split_once(' ').unwrap().1.to_owned())
+        .collect()
 }
 
 #[test]
@@ -121,29 +152,58 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
     }
     // The engine may still create a container for a killed agent's request. Nothing starts it, and the next agent
     // removes it.
-    assert!(engine.docker(&["ps", "--quiet"]).lines().count() <= 1, "{:?}", engine.containers());
+    assert!(
+        engine.docker(&["ps", "--quiet"]).lines().count() <= 1,
+        "{:?}",
+        engine.containers()
+    );
     let mut last = spawn_agent("container::survival", &engine, dir.path(), &owner);
     let mut statuses = BufReader::new(last.stdout.take().unwrap()).lines();
     let status = statuses.find_map(|line| {
-        let status: AllocStatus = serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
+        let status: AllocStatus =
+            serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
         (status.phase == Phase::Running).then_some(status)
     });
     let status = status.unwrap();
-    let all = until("the last line has been logged", || Some(lines_of(dir.path())).filter(|l| l.iter().any(|l| l == "O end")));
-    let stream_lines = |stream: &str| all.iter().filter_map(|l| l.strip_prefix(stream)).map(str::to_owned).collect::<Vec<_>>();
-    let wanted: Vec<String> = (0..LINES).map(|n| format!("line {n}")).chain(["end".to_owned()]).collect();
+    let all = until("the last line has been logged", || {
+        Some(lines_of(dir.path())).filter(|l| l.iter().any(|l| l == "O end"))
+    });
+    let stream_lines = |stream: &str| {
+        all.iter()
+            .filter_map(|l| l.strip_prefix(stream))
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
+    };
+    let wanted: Vec<String> = (0..LINES)
+        .map(|n| format!("line {n}"))
+        .chain(["end".to_owned()])
+        .collect();
     let got = stream_lines("O ");
     let errors = stream_lines("E ");
     let first_wrong = got.iter().zip(&wanted).find(|(a, b)| a != b);
-    assert!(got == wanted, "{} lines, first wrong {first_wrong:?}; {status:?}", got.len());
-    assert_eq!(errors, (0..LINES).step_by(100).map(|n| format!("err {n}")).collect::<Vec<_>>());
+    assert!(
+        got == wanted,
+        "{} lines, first wrong {first_wrong:?}; {status:?}",
+        got.len()
+    );
+    assert_eq!(
+        errors,
+        (0..LINES)
+            .step_by(100)
+            .map(|n| format!("err {n}"))
+            .collect::<Vec<_>>()
+    );
     assert_eq!((engine.containers().len(), status.restarts), (1, 0));
     drop(last.stdin.take());
     for line in statuses {
         drop(line);
     }
     assert!(last.wait().unwrap().success());
-    assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
+    assert!(
+        engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(),
+        "{:?}",
+        leftover_cgroups(&owner)
+    );
 }
 
 #[test]
@@ -151,7 +211,8 @@ fn next_agent_learns_what_happened_while_none_was_running() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let survivor = replica(1, &web(), Some(node.ports.0));
-    let mut exiting = container_spec("while [ ! -e /tmp/end ]; do sleep 0.05; done; echo last words; exit 42");
+    let mut exiting =
+        container_spec("while [ ! -e /tmp/end ]; do sleep 0.05; done; echo last words; exit 42");
     exiting.restart.delay = optimus_common::time::Span::secs(20);
     let exiting = replica(2, &exiting, None);
     node.add_desired([survivor.clone(), exiting.clone()]);
@@ -160,19 +221,64 @@ fn next_agent_learns_what_happened_while_none_was_running() {
     node.crash();
     engine.docker(&["exec", &container_name(exiting.id, 1), "touch", "/tmp/end"]);
     until("the container has exited", || {
-        (engine.docker(&["inspect", "--format", "{{.State.Running}}", &container_name(exiting.id, 1)]) == "false").then_some(())
+        (engine.docker(&[
+            "inspect",
+            "--format",
+            "{{.State.Running}}",
+            &container_name(exiting.id, 1),
+        ]) == "false")
+            .then_some(())
     });
     // Add a container with this agent's label but an unknown allocation, and one of another owner.
-    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.owner\"}}", &container_name(survivor.id, 1)]);
-    engine.docker(&["run", "--detach", "--name", "leaked", "--label", &format!("optimus.owner={label}"), IMAGE, "sleep", "1000"]);
-    engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.owner=another", IMAGE, "sleep", "1000"]);
+    let label = engine.docker(&[
+        "inspect",
+        "--format",
+        "{{index .Config.Labels \"optimus.owner\"}}",
+        &container_name(survivor.id, 1),
+    ]);
+    engine.docker(&[
+        "run",
+        "--detach",
+        "--name",
+        "leaked",
+        "--label",
+        &format!("optimus.owner={label}"),
+        IMAGE,
+        "sleep",
+        "1000",
+    ]);
+    engine.docker(&[
+        "run",
+        "--detach",
+        "--name",
+        "stranger",
+        "--label",
+        "optimus.owner=another",
+        IMAGE,
+        "sleep",
+        "1000",
+    ]);
     node.start();
     let after = node.ready(survivor.id);
-    assert_eq!((after.pid, after.restarts, after.started_at), (before.pid, 0, before.started_at));
-    let status = node.until(exiting.id, "restarted with its end known", |s| s.last_exit.is_some());
+    assert_eq!(
+        (after.pid, after.restarts, after.started_at),
+        (before.pid, 0, before.started_at)
+    );
+    let status = node.until(exiting.id, "restarted with its end known", |s| {
+        s.last_exit.is_some()
+    });
     assert_eq!(status.last_exit.unwrap().code, Some(42));
-    assert_eq!(node.logs(exiting.id, None).iter().filter(|l| *l == "last words").count(), 1);
-    assert!(!engine.containers().contains(&"leaked".to_owned()) && engine.containers().contains(&"stranger".to_owned()));
+    assert_eq!(
+        node.logs(exiting.id, None)
+            .iter()
+            .filter(|l| *l == "last words")
+            .count(),
+        1
+    );
+    assert!(
+        !engine.containers().contains(&"leaked".to_owned())
+            && engine.containers().contains(&"stranger".to_owned())
+    );
 }
 
 #[test]
@@ -184,19 +290,47 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
     node.add_desired([web.clone(), plain.clone()]);
     node.ready(web.id);
     let process = node.until(plain.id, "running", |s| s.phase == Phase::Running);
-    let has_driver = |node: &crate::support::Node| node.handlers().facts.facts().drivers.contains(&"container".to_owned());
+    let has_driver = |node: &crate::support::Node| {
+        node.handlers()
+            .facts
+            .facts()
+            .drivers
+            .contains(&"container".to_owned())
+    };
     assert!(has_driver(&node));
     engine.stop();
     while has_driver(&node) {
         let handlers = node.handlers();
         node.block_on(async { handlers.facts.facts_changed().await }); // also wakes for unrelated changes
     }
-    assert!(node.handlers().facts.facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.handlers().facts.facts());
-    let reports_engine_down =
-        |node: &crate::support::Node| node.handlers().facts.facts().conditions.iter().any(|c| c.kind == "engine_down");
-    until("the node reports the engine_down condition", || reports_engine_down(&node).then_some(()));
+    assert!(
+        node.handlers()
+            .facts
+            .facts()
+            .unenforced
+            .iter()
+            .any(|u| u.starts_with("container: ")),
+        "{:?}",
+        node.handlers().facts.facts()
+    );
+    let reports_engine_down = |node: &crate::support::Node| {
+        node.handlers()
+            .facts
+            .facts()
+            .conditions
+            .iter()
+            .any(|c| c.kind == "engine_down")
+    };
+    until("the node reports the engine_down condition", || {
+        reports_engine_down(&node).then_some(())
+    });
     // Whether the container ended with the engine or is merely unknown, the reason names the engine and nothing hangs.
-    let down = |s: &AllocStatus| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::EngineDown { .. }));
+    let down = |s: &AllocStatus| {
+        matches!(
+            s.reason.as_ref().map(Reason::root_cause),
+            Some(Reason::EngineDown { .. })
+        )
+    };
     node.until(web.id, "of a stopped engine", down);
     let late = replica(3, &container_spec("sleep 1000"), None);
     node.add_desired([late.clone()]);
@@ -205,17 +339,26 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
     node.crash();
     let started = Instant::now();
     node.start();
-    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(20),
+        "{:?}",
+        started.elapsed()
+    );
     engine.start();
     node.ready(web.id);
     node.until(late.id, "running", |s| s.phase == Phase::Running);
-    until("the engine_down condition is cleared", || (has_driver(&node) && !reports_engine_down(&node)).then_some(()));
+    until("the engine_down condition is cleared", || {
+        (has_driver(&node) && !reports_engine_down(&node)).then_some(())
+    });
     assert_eq!(
-        node.until(plain.id, "running", |s| s.phase == Phase::Running).pid,
+        node.until(plain.id, "running", |s| s.phase == Phase::Running)
+            .pid,
         process.pid,
         "process workloads must not be affected by the outage"
     );
-    until("each replica has exactly one container", || (engine.containers().len() == 2).then_some(()));
+    until("each replica has exactly one container", || {
+        (engine.containers().len() == 2).then_some(())
+    });
 }
 
 #[test]

@@ -33,23 +33,46 @@ struct TestCgroupRoot {
 impl TestCgroupRoot {
     fn new() -> TestCgroupRoot {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("optimus-test-{}-isolation{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "optimus-test-{}-isolation{}",
+            std::process::id(),
+            NEXT.fetch_add(1, Ordering::Relaxed)
+        );
         let root = CgroupRoot::open(&name).unwrap();
         TestCgroupRoot { name, root }
     }
     fn version(&self) -> Version {
-        if self.root.name() == "v2" { Version::V2 } else { Version::V1 }
+        if self.root.name() == "v2" {
+            Version::V2
+        } else {
+            Version::V1
+        }
     }
     /// Returns the parent cgroup's existing directories in all hierarchies.
     fn dirs(&self) -> Vec<PathBuf> {
         let mut roots = vec![PathBuf::from("/sys/fs/cgroup")];
-        roots.extend(fs::read_dir("/sys/fs/cgroup").unwrap().map(|e| e.unwrap().path()));
-        roots.into_iter().map(|r| r.join(&self.name)).filter(|d| d.is_dir()).collect()
+        roots.extend(
+            fs::read_dir("/sys/fs/cgroup")
+                .unwrap()
+                .map(|e| e.unwrap().path()),
+        );
+        roots
+            .into_iter()
+            .map(|r| r.join(&self.name))
+            .filter(|d| d.is_dir())
+            .collect()
     }
     /// Returns the names of the child cgroups in any hierarchy.
     fn groups(&self) -> BTreeSet<String> {
-        let entries = self.dirs().into_iter().flat_map(|d| fs::read_dir(d).unwrap()).map(Result::unwrap);
-        entries.filter(|e| e.path().is_dir()).map(|e| e.file_name().into_string().unwrap()).collect()
+        let entries = self
+            .dirs()
+            .into_iter()
+            .flat_map(|d| fs::read_dir(d).unwrap())
+            .map(Result::unwrap);
+        entries
+            .filter(|e| e.path().is_dir())
+            .map(|e| e.file_name().into_string().unwrap())
+            .collect()
     }
 }
 
@@ -74,11 +97,22 @@ impl TestRun {
     fn start(group: &ControlGroup, program_spec: &str, memory_limit: Option<u64>) -> TestRun {
         TestRun::start_in_shared(group, program_spec, memory_limit, vec![])
     }
-    fn start_in_shared(group: &ControlGroup, program_spec: &str, memory_limit: Option<u64>, cgroup_enter: Vec<PathBuf>) -> TestRun {
+    fn start_in_shared(
+        group: &ControlGroup,
+        program_spec: &str,
+        memory_limit: Option<u64>,
+        cgroup_enter: Vec<PathBuf>,
+    ) -> TestRun {
         let dir = tempfile::tempdir().unwrap();
         let start = StartFile {
             attempt: 1,
-            argv: vec![std::env::current_exe().unwrap().to_str().unwrap().to_owned()],
+            argv: vec![
+                std::env::current_exe()
+                    .unwrap()
+                    .to_str()
+                    .unwrap()
+                    .to_owned(),
+            ],
             env: vec![(program::VARIABLE.into(), program_spec.into())],
             cwd: "/".into(),
             cgroup_procs: group.procs_files(),
@@ -94,17 +128,29 @@ impl TestRun {
             ..StartFile::default()
         };
         start.write(dir.path()).unwrap();
-        let runner = Command::new(runner()).arg(dir.path()).stdout(Stdio::null()).spawn().unwrap();
+        let runner = Command::new(runner())
+            .arg(dir.path())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
         TestRun { dir, runner }
     }
     fn pid(&self) -> u32 {
-        until("the program has started", || RunRecord::read(self.dir.path()).unwrap()).pid
+        until("the program has started", || {
+            RunRecord::read(self.dir.path()).unwrap()
+        })
+        .pid
     }
     fn exit(&self) -> ExitRecord {
-        until("the program has exited", || ExitRecord::read(self.dir.path()).unwrap())
+        until("the program has exited", || {
+            ExitRecord::read(self.dir.path()).unwrap()
+        })
     }
     fn send_request(&self, request: Request) {
-        UnixStream::connect(self.dir.path().join(SOCKET)).unwrap().write_all(request.encode().as_bytes()).unwrap();
+        UnixStream::connect(self.dir.path().join(SOCKET))
+            .unwrap()
+            .write_all(request.encode().as_bytes())
+            .unwrap();
     }
     fn output(&self) -> String {
         fs::read_to_string(self.dir.path().join("log.0")).unwrap_or_default()
@@ -125,16 +171,28 @@ impl Drop for TestRun {
 fn read_cgroup_file(group: &ControlGroup, v1: &str, v2: &str) -> String {
     let found = group.procs_files().iter().find_map(|procs| {
         let dir = procs.parent().unwrap();
-        [v1, v2].iter().filter(|n| !n.is_empty()).find_map(|name| fs::read_to_string(dir.join(name)).ok())
+        [v1, v2]
+            .iter()
+            .filter(|n| !n.is_empty())
+            .find_map(|name| fs::read_to_string(dir.join(name)).ok())
     });
-    found.unwrap_or_else(|| panic!("neither {v1} nor {v2}")).trim().to_owned()
+    found
+        .unwrap_or_else(|| panic!("neither {v1} nor {v2}"))
+        .trim()
+        .to_owned()
 }
 
 /// Whether this kernel still has the v1 soft limit. Newer kernels accept any value and ignore it.
 fn keeps_soft_limits(owner: &TestCgroupRoot) -> bool {
     let group = owner.root.create("soft", &Limits::default()).unwrap();
-    let mut files = group.procs_files().into_iter().map(|procs| procs.with_file_name("memory.soft_limit_in_bytes"));
-    let keeps = |file: PathBuf| fs::write(&file, MIB.to_string()).is_ok() && fs::read_to_string(&file).unwrap().trim() == MIB.to_string();
+    let mut files = group
+        .procs_files()
+        .into_iter()
+        .map(|procs| procs.with_file_name("memory.soft_limit_in_bytes"));
+    let keeps = |file: PathBuf| {
+        fs::write(&file, MIB.to_string()).is_ok()
+            && fs::read_to_string(&file).unwrap().trim() == MIB.to_string()
+    };
     let kept = files.find(|file| file.exists()).is_some_and(keeps);
     group.delete().unwrap();
     kept
@@ -146,7 +204,9 @@ fn gone(pid: u32) -> bool {
 
 /// Waits until all processes are dead. A killed process leaves its cgroup slightly before that.
 fn wait_until_dead(pids: &[u32]) {
-    until("all processes are dead", || pids.iter().all(|&pid| gone(pid)).then_some(()));
+    until("all processes are dead", || {
+        pids.iter().all(|&pid| gone(pid)).then_some(())
+    });
 }
 
 #[test]
@@ -173,32 +233,68 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
     let group = owner.root.create("resized", &first).unwrap();
     let run = TestRun::start(&group, "sleep", None);
     let pid = run.pid();
-    for wanted in [first, limits(1500, 256 * MIB, 64 * MIB, 300), limits(100, 32 * MIB, 16 * MIB, 20)] {
+    for wanted in [
+        first,
+        limits(1500, 256 * MIB, 64 * MIB, 300),
+        limits(100, 32 * MIB, 16 * MIB, 20),
+    ] {
         group.resize(&wanted).unwrap();
-        assert_eq!(group.read_back(), Limits { memory_request: wanted.memory_request.filter(|_| keeps_requests), ..wanted });
+        assert_eq!(
+            group.read_back(),
+            Limits {
+                memory_request: wanted.memory_request.filter(|_| keeps_requests),
+                ..wanted
+            }
+        );
         // Also verify the kernel's files directly.
-        let Limits { cpu_millicores: Some(cpu), memory_limit: Some(limit), memory_request: Some(request), pids: Some(pids) } = wanted
+        let Limits {
+            cpu_millicores: Some(cpu),
+            memory_limit: Some(limit),
+            memory_request: Some(request),
+            pids: Some(pids),
+        } = wanted
         else {
             unreachable!()
         };
         let quota = cpu * 100;
         match owner.version() {
             Version::V1 => {
-                assert_eq!(read_cgroup_file(&group, "cpu.cfs_quota_us", ""), quota.to_string());
+                assert_eq!(
+                    read_cgroup_file(&group, "cpu.cfs_quota_us", ""),
+                    quota.to_string()
+                );
                 assert_eq!(read_cgroup_file(&group, "cpu.cfs_period_us", ""), "100000");
-                assert_eq!(read_cgroup_file(&group, "cpu.shares", ""), (cpu * 1024 / 1000).to_string());
+                assert_eq!(
+                    read_cgroup_file(&group, "cpu.shares", ""),
+                    (cpu * 1024 / 1000).to_string()
+                );
             }
             Version::V2 => {
-                assert_eq!(read_cgroup_file(&group, "", "cpu.max"), format!("{quota} 100000"));
-                assert_eq!(read_cgroup_file(&group, "", "cpu.weight"), (cpu / 10).to_string());
+                assert_eq!(
+                    read_cgroup_file(&group, "", "cpu.max"),
+                    format!("{quota} 100000")
+                );
+                assert_eq!(
+                    read_cgroup_file(&group, "", "cpu.weight"),
+                    (cpu / 10).to_string()
+                );
                 assert_eq!(read_cgroup_file(&group, "", "memory.oom.group"), "1");
             }
         }
-        assert_eq!(read_cgroup_file(&group, "memory.limit_in_bytes", "memory.max"), limit.to_string());
+        assert_eq!(
+            read_cgroup_file(&group, "memory.limit_in_bytes", "memory.max"),
+            limit.to_string()
+        );
         if keeps_requests {
-            assert_eq!(read_cgroup_file(&group, "memory.soft_limit_in_bytes", "memory.low"), request.to_string());
+            assert_eq!(
+                read_cgroup_file(&group, "memory.soft_limit_in_bytes", "memory.low"),
+                request.to_string()
+            );
         }
-        assert_eq!(read_cgroup_file(&group, "pids.max", "pids.max"), pids.to_string());
+        assert_eq!(
+            read_cgroup_file(&group, "pids.max", "pids.max"),
+            pids.to_string()
+        );
     }
     assert_eq!(run.pid(), pid);
     assert!(!gone(pid), "a resize must not kill the process");
@@ -208,21 +304,46 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
 #[test]
 fn host_reservation_excludes_cores_and_memory() {
     let owner = TestCgroupRoot::new();
-    let reserved = HostReserve { cpu: Millicores(1000), memory: Bytes(512 * MIB), disk: Bytes(0) };
-    let enter = owner.root.reserve_for_host(&reserved, Bytes(900 * MIB)).unwrap();
-    let file = if owner.version() == Version::V1 { "memory.limit_in_bytes" } else { "memory.max" };
-    let limit = owner.dirs().into_iter().find_map(|dir| fs::read_to_string(dir.join(file)).ok()).unwrap();
+    let reserved = HostReserve {
+        cpu: Millicores(1000),
+        memory: Bytes(512 * MIB),
+        disk: Bytes(0),
+    };
+    let enter = owner
+        .root
+        .reserve_for_host(&reserved, Bytes(900 * MIB))
+        .unwrap();
+    let file = if owner.version() == Version::V1 {
+        "memory.limit_in_bytes"
+    } else {
+        "memory.max"
+    };
+    let limit = owner
+        .dirs()
+        .into_iter()
+        .find_map(|dir| fs::read_to_string(dir.join(file)).ok())
+        .unwrap();
     assert_eq!(limit.trim(), (388 * MIB).to_string());
     let allowed = |run: &TestRun| {
         let status = fs::read_to_string(format!("/proc/{}/status", run.pid())).unwrap();
-        status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:\t")).unwrap().to_owned()
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("Cpus_allowed_list:\t"))
+            .unwrap()
+            .to_owned()
     };
     let group = owner.root.create("guest", &Limits::default()).unwrap();
     let run = TestRun::start_in_shared(&group, "sleep", None, enter);
-    assert!(std::thread::available_parallelism().unwrap().get() > 1, "this test needs at least two cores");
+    assert!(
+        std::thread::available_parallelism().unwrap().get() > 1,
+        "this test needs at least two cores"
+    );
     assert!(!allowed(&run).starts_with('0'), "{}", allowed(&run));
     // Removing the reservation makes the cores available again.
-    let enter = owner.root.reserve_for_host(&HostReserve::default(), Bytes(900 * MIB)).unwrap();
+    let enter = owner
+        .root
+        .reserve_for_host(&HostReserve::default(), Bytes(900 * MIB))
+        .unwrap();
     drop(run);
     group.kill_all();
     let run = TestRun::start_in_shared(&group, "sleep", None, enter);
@@ -235,14 +356,29 @@ fn host_reservation_excludes_cores_and_memory() {
 #[test]
 fn limit_below_current_usage_is_rejected_and_old_limit_stays() {
     let owner = TestCgroupRoot::new();
-    let before = Limits { memory_limit: Some(128 * MIB), ..Limits::default() };
+    let before = Limits {
+        memory_limit: Some(128 * MIB),
+        ..Limits::default()
+    };
     let group = owner.root.create("in-use", &before).unwrap();
     let run = TestRun::start(&group, "hog 67108864", None);
     run.wait_for_output("holding 64 MiB");
-    let error = group.resize(&Limits { memory_limit: Some(16 * MIB), ..Limits::default() }).unwrap_err();
+    let error = group
+        .resize(&Limits {
+            memory_limit: Some(16 * MIB),
+            ..Limits::default()
+        })
+        .unwrap_err();
     println!("{error}");
-    let file = if owner.version() == Version::V1 { "memory.limit_in_bytes" } else { "memory.max" };
-    assert!(error.to_string().contains(file) && error.to_string().contains("16777216"), "{error}");
+    let file = if owner.version() == Version::V1 {
+        "memory.limit_in_bytes"
+    } else {
+        "memory.max"
+    };
+    assert!(
+        error.to_string().contains(file) && error.to_string().contains("16777216"),
+        "{error}"
+    );
     assert_eq!(group.read_back().memory_limit, Some(128 * MIB));
     if owner.version() == Version::V2 {
         assert_eq!(
@@ -251,10 +387,17 @@ fn limit_below_current_usage_is_rejected_and_old_limit_stays() {
             "memory.high must stay slightly below the old limit"
         );
     }
-    assert!(!gone(run.pid()), "a rejected resize must not kill the process");
+    assert!(
+        !gone(run.pid()),
+        "a rejected resize must not kill the process"
+    );
     assert_eq!(group.usage().unwrap().oom_kills, 0);
     // A resize is atomic: the memory limit is valid but the pids limit is not, so neither changes.
-    let limits = Limits { memory_limit: Some(256 * MIB), pids: Some(5_000_000), ..Limits::default() };
+    let limits = Limits {
+        memory_limit: Some(256 * MIB),
+        pids: Some(5_000_000),
+        ..Limits::default()
+    };
     group.resize(&limits).unwrap_err();
     assert_eq!(group.read_back().memory_limit, Some(128 * MIB));
 }
@@ -262,7 +405,12 @@ fn limit_below_current_usage_is_rejected_and_old_limit_stays() {
 #[test]
 fn limit_rejected_by_kernel_is_named_in_error_and_leaves_no_cgroup() {
     let owner = TestCgroupRoot::new();
-    let limits = Limits { cpu_millicores: Some(500), memory_limit: Some(64 * MIB), memory_request: None, pids: Some(5_000_000) };
+    let limits = Limits {
+        cpu_millicores: Some(500),
+        memory_limit: Some(64 * MIB),
+        memory_request: None,
+        pids: Some(5_000_000),
+    };
     let error = owner.root.create("refused", &limits).unwrap_err();
     let text = error.to_string();
     println!("{text}");
@@ -272,7 +420,16 @@ fn limit_rejected_by_kernel_is_named_in_error_and_leaves_no_cgroup() {
     assert_eq!(error.limit_name(), "the pids limit");
     assert_eq!(owner.groups(), BTreeSet::new());
     // A limit that overflows a signed number must not become "unlimited".
-    let error = owner.root.create("huge", &Limits { memory_limit: Some(u64::MAX), ..Limits::default() }).unwrap_err();
+    let error = owner
+        .root
+        .create(
+            "huge",
+            &Limits {
+                memory_limit: Some(u64::MAX),
+                ..Limits::default()
+            },
+        )
+        .unwrap_err();
     println!("{error}");
     assert_eq!(owner.groups(), BTreeSet::new());
 }
@@ -292,16 +449,36 @@ fn disk_io_is_throttled_to_its_limit() {
     let disk = Disk::from_path(dir.path()).unwrap();
     let group = owner.root.create("slow", &Limits::default()).unwrap();
     assert!(group.io_limits(&disk).is_unlimited());
-    let io = Io { read: Some(Bytes(50 * MIB)), write: Some(Bytes(2 * MIB)), read_ops: Some(5000), write_ops: None };
+    let io = Io {
+        read: Some(Bytes(50 * MIB)),
+        write: Some(Bytes(2 * MIB)),
+        read_ops: Some(5000),
+        write_ops: None,
+    };
     group.limit_io(&disk, &io).unwrap();
     assert_eq!(group.io_limits(&disk), io);
-    let run = TestRun::start(&group, &format!("write 4194304 {}", dir.path().join("file").display()), None);
+    let run = TestRun::start(
+        &group,
+        &format!("write 4194304 {}", dir.path().join("file").display()),
+        None,
+    );
     run.wait_for_output("wrote");
     let output = run.output();
-    let took: u64 = output.split("wrote in ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
+    let took: u64 = output
+        .split("wrote in ")
+        .nth(1)
+        .unwrap()
+        .split(' ')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
     println!("4 MiB at 2 MiB a second took {took} ms");
     assert!(took >= 1000, "{output}");
-    assert!(group.files().io.is_some(), "the cgroup must have I/O statistics");
+    assert!(
+        group.files().io.is_some(),
+        "the cgroup must have I/O statistics"
+    );
     group.limit_io(&disk, &Io::default()).unwrap();
     assert!(group.io_limits(&disk).is_unlimited());
 }
@@ -311,16 +488,39 @@ fn limits_can_be_lifted_and_restored() {
     let owner = TestCgroupRoot::new();
     let dir = on_disk();
     let disk = Disk::from_path(dir.path()).unwrap();
-    let limits = Limits { cpu_millicores: Some(500), ..Limits::default() };
+    let limits = Limits {
+        cpu_millicores: Some(500),
+        ..Limits::default()
+    };
     let group = owner.root.create("limited", &limits).unwrap();
-    let io = Io { read: Some(Bytes::mib(5)), ..Io::default() };
+    let io = Io {
+        read: Some(Bytes::mib(5)),
+        ..Io::default()
+    };
     group.limit_io(&disk, &io).unwrap();
     let lifts = group.limit_lift_switches(Some(&disk));
-    lifts.iter().for_each(|lift| fs::write(&lift.file, &lift.frozen).unwrap());
-    assert_eq!((group.read_back().cpu_millicores, group.io_limits(&disk)), (None, Io::default()));
-    lifts.iter().for_each(|lift| fs::write(&lift.file, &lift.thawed).unwrap());
-    assert_eq!((group.read_back().cpu_millicores, group.io_limits(&disk)), (Some(500), io));
-    assert_eq!(owner.root.create("free", &Limits::default()).unwrap().limit_lift_switches(Some(&disk)), []);
+    lifts
+        .iter()
+        .for_each(|lift| fs::write(&lift.file, &lift.frozen).unwrap());
+    assert_eq!(
+        (group.read_back().cpu_millicores, group.io_limits(&disk)),
+        (None, Io::default())
+    );
+    lifts
+        .iter()
+        .for_each(|lift| fs::write(&lift.file, &lift.thawed).unwrap());
+    assert_eq!(
+        (group.read_back().cpu_millicores, group.io_limits(&disk)),
+        (Some(500), io)
+    );
+    assert_eq!(
+        owner
+            .root
+            .create("free", &Limits::default())
+            .unwrap()
+            .limit_lift_switches(Some(&disk)),
+        []
+    );
 }
 
 #[test]
@@ -329,26 +529,41 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
     let has_quotas = std::env::var_os("OPTIMUS_QUOTA_DISK").is_some();
     let mut spec = spec(&["true"]);
     spec.placement.volumes = vec!["data".parse().unwrap()];
-    spec.placement.sizes.insert("data".parse().unwrap(), Bytes(4 * MIB));
+    spec.placement
+        .sizes
+        .insert("data".parse().unwrap(), Bytes(4 * MIB));
     let allocs = dir.path().join("allocs");
     let data = dir.path().join("volumes/p/dev/data");
     fs::create_dir_all(data.join("deep")).unwrap();
     fs::write(data.join("deep/before"), vec![1; 2 * MIB as usize]).unwrap();
     let (all, full) = volumes::measure(&allocs, &desired(1, &spec), &spec);
     assert_eq!((all[0].enforced, full), (has_quotas, None));
-    assert!((2 * MIB..3 * MIB).contains(&all[0].used.0), "existing files must count towards the usage: {all:?}");
+    assert!(
+        (2 * MIB..3 * MIB).contains(&all[0].used.0),
+        "existing files must count towards the usage: {all:?}"
+    );
     // Write as an unprivileged user, like a workload: root with all capabilities can exceed quotas.
     let mut file = fs::File::create(data.join("deep/more")).unwrap();
     let more = std::thread::spawn(move || {
         // SAFETY: this changes only the user of this thread, which exits afterwards.
-        assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, -1, 1000, -1) }, 0);
+        assert_eq!(
+            unsafe { libc::syscall(libc::SYS_setresuid, -1, 1000, -1) },
+            0
+        );
         file.write_all(&vec![1; 3 * MIB as usize])
     });
     let more = more.join().unwrap();
     assert_eq!(more.is_err(), has_quotas, "{more:?}");
-    assert!(volumes::measure(&allocs, &desired(1, &spec), &spec).1.is_some(), "a nearly full volume must be reported");
+    assert!(
+        volumes::measure(&allocs, &desired(1, &spec), &spec)
+            .1
+            .is_some(),
+        "a nearly full volume must be reported"
+    );
     // Raise the size without a restart.
-    spec.placement.sizes.insert("data".parse().unwrap(), Bytes(16 * MIB));
+    spec.placement
+        .sizes
+        .insert("data".parse().unwrap(), Bytes(16 * MIB));
     assert_eq!(volumes::measure(&allocs, &desired(1, &spec), &spec).1, None);
     fs::write(data.join("deep/more"), vec![1; 3 * MIB as usize]).unwrap();
 }
@@ -357,11 +572,26 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
 fn memory_hog_is_killed_and_reported_as_oom() {
     let owner = TestCgroupRoot::new();
     let limit = 64 * MIB;
-    let group = owner.root.create("hog", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "hog",
+            &Limits {
+                memory_limit: Some(limit),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "hog 1073741824", Some(limit));
     let exit = run.exit();
-    let RunOutcome::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 1, peak: Some(peak), limit: Some(reported), .. } =
-        exit.end
+    let RunOutcome::Exited {
+        code: None,
+        signal: Some(libc::SIGKILL),
+        oom_kills: 1,
+        peak: Some(peak),
+        limit: Some(reported),
+        ..
+    } = exit.end
     else {
         panic!("{exit:?}")
     };
@@ -375,23 +605,62 @@ fn memory_hog_is_killed_and_reported_as_oom() {
     run.pid();
     run.send_request(Request::Kill);
     let exit = run.exit();
-    assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
+    assert!(
+        matches!(
+            exit.end,
+            RunOutcome::Exited {
+                signal: Some(libc::SIGKILL),
+                oom_kills: 0,
+                ..
+            }
+        ),
+        "{exit:?}"
+    );
 }
 
 #[test]
 fn child_oom_kill_is_counted_on_v1_and_v2() {
     let owner = TestCgroupRoot::new();
     let limit = 64 * MIB;
-    let group = owner.root.create("child", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "child",
+            &Limits {
+                memory_limit: Some(limit),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "child-hog 1073741824", Some(limit));
     let exit = run.exit();
     match (owner.version(), &exit.end) {
         // v1 kills only the child, so the main process decides the exit status.
-        (Version::V1, RunOutcome::Exited { code: Some(0), signal: None, oom_kills: 1, .. }) => {
-            assert!(run.output().contains("child ended by signal 9"), "{}", run.output());
+        (
+            Version::V1,
+            RunOutcome::Exited {
+                code: Some(0),
+                signal: None,
+                oom_kills: 1,
+                ..
+            },
+        ) => {
+            assert!(
+                run.output().contains("child ended by signal 9"),
+                "{}",
+                run.output()
+            );
         }
         // v2 is configured to kill the whole cgroup, and counts each process.
-        (Version::V2, RunOutcome::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 2, .. }) => {}
+        (
+            Version::V2,
+            RunOutcome::Exited {
+                code: None,
+                signal: Some(libc::SIGKILL),
+                oom_kills: 2,
+                ..
+            },
+        ) => {}
         _ => panic!("{exit:?}"),
     }
 }
@@ -400,16 +669,36 @@ fn child_oom_kill_is_counted_on_v1_and_v2() {
 fn five_hundred_oom_kills_are_all_reported() {
     const AT_ONCE: u64 = 4;
     // An emulated machine only has time for a few.
-    let kills_per_thread = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() { 5 } else { 500 / AT_ONCE };
+    let kills_per_thread = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() {
+        5
+    } else {
+        500 / AT_ONCE
+    };
     let kill = || {
         let owner = TestCgroupRoot::new();
         let limit = 16 * MIB;
-        let group = owner.root.create("short", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
+        let group = owner
+            .root
+            .create(
+                "short",
+                &Limits {
+                    memory_limit: Some(limit),
+                    ..Limits::default()
+                },
+            )
+            .unwrap();
         for n in 0..kills_per_thread {
             // Include the case where only a child is killed and the main process succeeds.
-            let what = if n % 2 == 0 { "hog 1073741824" } else { "child-hog 1073741824" };
+            let what = if n % 2 == 0 {
+                "hog 1073741824"
+            } else {
+                "child-hog 1073741824"
+            };
             let exit = TestRun::start(&group, what, Some(limit)).exit();
-            assert!(matches!(exit.end, RunOutcome::Exited { oom_kills: 1.., .. }), "{what}, {n}: {exit:?}");
+            assert!(
+                matches!(exit.end, RunOutcome::Exited { oom_kills: 1.., .. }),
+                "{what}, {n}: {exit:?}"
+            );
         }
     };
     std::thread::scope(|scope| (0..AT_ONCE).for_each(|_| drop(scope.spawn(kill))));
@@ -418,7 +707,16 @@ fn five_hundred_oom_kills_are_all_reported() {
 #[test]
 fn cpu_limit_of_half_a_core_is_enforced() {
     let owner = TestCgroupRoot::new();
-    let group = owner.root.create("burner", &Limits { cpu_millicores: Some(500), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "burner",
+            &Limits {
+                cpu_millicores: Some(500),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     // Measure the quota, not the weight: give the cgroup top priority over other load on this machine.
     for dir in owner.dirs().into_iter().flat_map(|d| [d.join("burner"), d]) {
         for (file, max_value) in [("cpu.shares", "262144"), ("cpu.weight", "10000")] {
@@ -429,7 +727,9 @@ fn cpu_limit_of_half_a_core_is_enforced() {
     }
     let run = TestRun::start(&group, "burn 2", None);
     run.pid();
-    until("the workload is using CPU", || (group.usage().unwrap().cpu_usec > 200_000).then_some(()));
+    until("the workload is using CPU", || {
+        (group.usage().unwrap().cpu_usec > 200_000).then_some(())
+    });
     let before = group.usage().unwrap();
     let started = Instant::now();
     // This sleep is the measurement period.
@@ -443,17 +743,32 @@ fn cpu_limit_of_half_a_core_is_enforced() {
         (after.throttled_usec - before.throttled_usec) / 1000
     );
     assert!((0.45..=0.55).contains(&cores), "{cores}");
-    assert!(periods >= 80, "two busy threads must be throttled in nearly all of 100 periods: {periods}");
+    assert!(
+        periods >= 80,
+        "two busy threads must be throttled in nearly all of 100 periods: {periods}"
+    );
     assert!(after.throttled_usec > before.throttled_usec);
 }
 
 #[test]
 fn a_fork_bomb_is_contained_and_killed() {
     let owner = TestCgroupRoot::new();
-    let group = owner.root.create("bomb", &Limits { cpu_millicores: Some(1000), pids: Some(64), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "bomb",
+            &Limits {
+                cpu_millicores: Some(1000),
+                pids: Some(64),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "bomb", None);
     run.wait_for_output("fork refused");
-    until("the cgroup has reached its pids limit", || (group.usage().unwrap().pids == 64).then_some(()));
+    until("the cgroup has reached its pids limit", || {
+        (group.usage().unwrap().pids == 64).then_some(())
+    });
     // The kernel's own count is briefly one higher while it rejects a fork.
     for _ in 0..50 {
         assert!(group.pids().len() <= 64);
@@ -461,8 +776,21 @@ fn a_fork_bomb_is_contained_and_killed() {
     let started = Instant::now();
     run.send_request(Request::Kill);
     let exit = run.exit();
-    println!("64 processes that fork were gone after {:?}", started.elapsed());
-    assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
+    println!(
+        "64 processes that fork were gone after {:?}",
+        started.elapsed()
+    );
+    assert!(
+        matches!(
+            exit.end,
+            RunOutcome::Exited {
+                signal: Some(libc::SIGKILL),
+                oom_kills: 0,
+                ..
+            }
+        ),
+        "{exit:?}"
+    );
     assert_eq!(group.pids(), Vec::<u32>::new());
     group.delete().unwrap();
 }
@@ -470,10 +798,21 @@ fn a_fork_bomb_is_contained_and_killed() {
 #[test]
 fn killing_a_cgroup_reaches_processes_in_other_sessions() {
     let owner = TestCgroupRoot::new();
-    let group = owner.root.create("escape", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "escape",
+            &Limits {
+                pids: Some(100),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "escape 10", None);
     run.wait_for_output("escaped");
-    let pids = until("all processes have started", || Some(group.pids()).filter(|p| p.len() == 11));
+    let pids = until("all processes have started", || {
+        Some(group.pids()).filter(|p| p.len() == 11)
+    });
     let started = Instant::now();
     assert!(group.kill_all());
     println!("11 processes gone after {:?}", started.elapsed());
@@ -486,14 +825,29 @@ fn killing_a_cgroup_reaches_processes_in_other_sessions() {
 
 #[test]
 fn killing_a_cgroup_reaches_fork_bombs_fork_chains_and_leaderless_processes() {
-    for (program_spec, expected_output) in [("bomb", "fork refused"), ("comet 1000000", "flying"), ("headless", "headless")] {
+    for (program_spec, expected_output) in [
+        ("bomb", "fork refused"),
+        ("comet 1000000", "flying"),
+        ("headless", "headless"),
+    ] {
         let owner = TestCgroupRoot::new();
-        let group = owner.root.create("stubborn", &Limits { pids: Some(50), ..Limits::default() }).unwrap();
+        let group = owner
+            .root
+            .create(
+                "stubborn",
+                &Limits {
+                    pids: Some(50),
+                    ..Limits::default()
+                },
+            )
+            .unwrap();
         let run = TestRun::start(&group, program_spec, None);
         run.wait_for_output(expected_output);
         assert!(group.kill_all(), "{program_spec}: {:?}", group.pids());
         // Dead processes are counted until their parent reaps them.
-        until("the last process has been reaped", || (group.usage().unwrap().pids == 0).then_some(()));
+        until("the last process has been reaped", || {
+            (group.usage().unwrap().pids == 0).then_some(())
+        });
         group.delete().unwrap();
         run.exit();
     }
@@ -502,14 +856,42 @@ fn killing_a_cgroup_reaches_fork_bombs_fork_chains_and_leaderless_processes() {
 #[test]
 fn main_process_exit_kills_its_whole_cgroup() {
     let owner = TestCgroupRoot::new();
-    let group = owner.root.create("orphans", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "orphans",
+            &Limits {
+                pids: Some(100),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "escape 5", None);
     run.wait_for_output("escaped");
-    let pids = until("all processes have started", || Some(group.pids()).filter(|p| p.len() == 6));
-    rustix::process::kill_process(rustix::process::Pid::from_raw(run.pid() as i32).unwrap(), rustix::process::Signal::TERM).unwrap();
+    let pids = until("all processes have started", || {
+        Some(group.pids()).filter(|p| p.len() == 6)
+    });
+    rustix::process::kill_process(
+        rustix::process::Pid::from_raw(run.pid() as i32).unwrap(),
+        rustix::process::Signal::TERM,
+    )
+    .unwrap();
     let exit = run.exit();
-    assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGTERM), .. }), "{exit:?}");
-    assert_eq!(group.pids(), Vec::<u32>::new(), "all processes must be gone when the exit is reported");
+    assert!(
+        matches!(
+            exit.end,
+            RunOutcome::Exited {
+                signal: Some(libc::SIGTERM),
+                ..
+            }
+        ),
+        "{exit:?}"
+    );
+    assert_eq!(
+        group.pids(),
+        Vec::<u32>::new(),
+        "all processes must be gone when the exit is reported"
+    );
     wait_until_dead(&pids);
     group.delete().unwrap();
 }
@@ -517,7 +899,16 @@ fn main_process_exit_kills_its_whole_cgroup() {
 #[test]
 fn nested_cgroups_are_killed_and_removed_with_their_parent() {
     let owner = TestCgroupRoot::new();
-    let group = owner.root.create("outer", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "outer",
+            &Limits {
+                pids: Some(100),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "sleep", None);
     let pid = run.pid();
     // A root workload can create a child cgroup and move itself there.
@@ -538,9 +929,23 @@ fn nested_cgroups_are_killed_and_removed_with_their_parent() {
 #[test]
 fn sweep_removes_only_unlisted_cgroups() {
     let owner = TestCgroupRoot::new();
-    let create = |name: &str| owner.root.create(name, &Limits { pids: Some(10), ..Limits::default() }).unwrap();
+    let create = |name: &str| {
+        owner
+            .root
+            .create(
+                name,
+                &Limits {
+                    pids: Some(10),
+                    ..Limits::default()
+                },
+            )
+            .unwrap()
+    };
     let groups: Vec<ControlGroup> = ["kept", "leaked", "empty"].map(create).into();
-    let runs: Vec<TestRun> = groups[..2].iter().map(|group| TestRun::start(group, "sleep", None)).collect();
+    let runs: Vec<TestRun> = groups[..2]
+        .iter()
+        .map(|group| TestRun::start(group, "sleep", None))
+        .collect();
     let pids: Vec<u32> = runs.iter().map(TestRun::pid).collect();
     let keep = BTreeSet::from(["kept".to_owned()]);
     assert_eq!(owner.root.sweep(&keep), ["empty", "leaked"]);
@@ -554,11 +959,22 @@ fn sweep_removes_only_unlisted_cgroups() {
 #[test]
 fn frozen_cgroup_stops_and_resumes() {
     let owner = TestCgroupRoot::new();
-    let group = owner.root.create("frozen", &Limits { cpu_millicores: Some(500), ..Limits::default() }).unwrap();
+    let group = owner
+        .root
+        .create(
+            "frozen",
+            &Limits {
+                cpu_millicores: Some(500),
+                ..Limits::default()
+            },
+        )
+        .unwrap();
     let run = TestRun::start(&group, "burn 1", None);
     run.pid();
     let used = |group: &ControlGroup| group.usage().unwrap().cpu_usec;
-    until("the workload is using CPU", || (used(&group) > 20_000).then_some(()));
+    until("the workload is using CPU", || {
+        (used(&group) > 20_000).then_some(())
+    });
     group.freeze(true);
     until("it is frozen", || {
         let state = read_cgroup_file(&group, "freezer.state", "cgroup.events");
@@ -572,7 +988,9 @@ fn frozen_cgroup_stops_and_resumes() {
         (used(&group) == before).then_some(before)
     });
     group.freeze(false);
-    until("the workload is using CPU again", || (used(&group) > before + 20_000).then_some(()));
+    until("the workload is using CPU again", || {
+        (used(&group) > before + 20_000).then_some(())
+    });
     // A frozen cgroup can still be killed.
     group.freeze(true);
     assert!(group.kill_all());
@@ -590,6 +1008,13 @@ fn start_in_missing_cgroup_fails() {
     assert!(!dir.exists());
     let run = TestRun::start(&group, "sleep", None);
     let exit = run.exit();
-    let RunOutcome::NotStarted { step: optimus_runner::Step::Cgroup, errno: libc::ENOENT, detail } = exit.end else { panic!("{exit:?}") };
+    let RunOutcome::NotStarted {
+        step: optimus_runner::Step::Cgroup,
+        errno: libc::ENOENT,
+        detail,
+    } = exit.end
+    else {
+        panic!("{exit:?}")
+    };
     assert_eq!(Path::new(&detail), first);
 }

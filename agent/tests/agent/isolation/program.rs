@@ -12,7 +12,9 @@ pub const VARIABLE: &str = "OPTIMUS_TEST_PROGRAM";
 static BEFORE_MAIN: extern "C" fn() = before_main;
 
 extern "C" fn before_main() {
-    let Ok(text) = std::env::var(VARIABLE) else { return };
+    let Ok(text) = std::env::var(VARIABLE) else {
+        return;
+    };
     let (what, rest) = text.split_once(' ').unwrap_or((&text, "0"));
     let (number, path) = rest.split_once(' ').unwrap_or((rest, ""));
     let number: usize = number.parse().unwrap();
@@ -55,7 +57,13 @@ fn write(bytes: usize, path: &str) -> ! {
     /// Direct I/O needs a page-aligned buffer.
     #[repr(align(4096))]
     struct Page([u8; CHUNK_SIZE]);
-    let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
+    let mut file = std::fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .custom_flags(libc::O_DIRECT)
+        .open(path)
+        .unwrap();
     let page = Box::new(Page([7; CHUNK_SIZE]));
     let started = std::time::Instant::now();
     for _ in 0..bytes / CHUNK_SIZE {

@@ -33,13 +33,17 @@ pub(super) enum AccessCommand {
     #[command(after_help = "Examples:\n  optimus access ls")]
     Ls,
     /// List, add and remove users
-    #[command(after_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana")]
+    #[command(
+        after_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana"
+    )]
     Users {
         #[command(subcommand)]
         what: Option<UsersCommand>,
     },
     /// List, create and remove roles
-    #[command(after_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs")]
+    #[command(
+        after_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs"
+    )]
     Roles {
         #[command(subcommand)]
         what: Option<RolesCommand>,
@@ -67,26 +71,35 @@ pub(super) enum AccessCommand {
         what: Option<providers::ProvidersCommand>,
     },
     /// Show or set the issuer URL of workload identity tokens
-    #[command(after_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com")]
+    #[command(
+        after_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com"
+    )]
     Issuer {
         /// An `https://` URL, or `none` to use only the cluster ID
         url: Option<String>,
     },
     /// Invalidate all access tokens after a signing key may have leaked; sessions stay valid
-    #[command(alias = "replace-signing-key", after_help = "Examples:\n  optimus access rotate-signing-key")]
+    #[command(
+        alias = "replace-signing-key",
+        after_help = "Examples:\n  optimus access rotate-signing-key"
+    )]
     RotateSigningKey {
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     /// List or revoke sessions
-    #[command(after_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 9c41d07e")]
+    #[command(
+        after_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 9c41d07e"
+    )]
     Sessions {
         #[command(subcommand)]
         what: Option<SessionsCommand>,
     },
     /// Check whether a user has a permission, and why (exit code 4 if denied)
-    #[command(after_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin")]
+    #[command(
+        after_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin"
+    )]
     Can {
         user: UserName,
         /// Permission to check; `optimus access roles` lists them

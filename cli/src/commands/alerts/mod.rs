@@ -78,7 +78,11 @@ enum AlertsCommand {
 
 fn parse_id(text: &str) -> Result<String, &'static str> {
     let is_id = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if is_id { Ok(text.to_owned()) } else { Err("expected an ID from `optimus alerts` or `optimus alerts silences`") }
+    if is_id {
+        Ok(text.to_owned())
+    } else {
+        Err("expected an ID from `optimus alerts` or `optimus alerts silences`")
+    }
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -89,7 +93,18 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(AlertsCommand::Show { id }) => show(terminal, &get(&session, id).await?),
         Some(AlertsCommand::Ack { id }) => {
             let path = format!("/v1/alerts/{id}:acknowledge");
-            show(terminal, &session.client.post::<Alert>(&path, &serde_json::json!({}), "cannot acknowledge the alert").await?.value)
+            show(
+                terminal,
+                &session
+                    .client
+                    .post::<Alert>(
+                        &path,
+                        &serde_json::json!({}),
+                        "cannot acknowledge the alert",
+                    )
+                    .await?
+                    .value,
+            )
         }
         Some(AlertsCommand::Silence(args)) => silences::create(&session, args).await,
         Some(AlertsCommand::Silences) => silences::list(&session).await,
@@ -99,14 +114,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 async fn get(session: &Session, id: &str) -> Result<Alert, Failure> {
-    Ok(session.client.get(&format!("/v1/alerts/{id}"), &[], "cannot read the alert").await?.value)
+    Ok(session
+        .client
+        .get(&format!("/v1/alerts/{id}"), &[], "cannot read the alert")
+        .await?
+        .value)
 }
 
 async fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
     let mut query = args.scope.scope().query();
     query.extend(args.all.then(|| ("resolved", "true".to_owned())));
-    let page: Page<Alert> = session.client.list("/v1/alerts", &query, "cannot list the alerts").await?;
+    let page: Page<Alert> = session
+        .client
+        .list("/v1/alerts", &query, "cannot list the alerts")
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
     } else if page.items.is_empty() {
@@ -123,7 +145,12 @@ async fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
                 summary(alert),
             ]
         };
-        terminal.table(&["ID", "STATE", "SEVERITY", "RULE", "SUBJECT", "STARTED", "SUMMARY"], page.items.iter().map(row).collect())?;
+        terminal.table(
+            &[
+                "ID", "STATE", "SEVERITY", "RULE", "SUBJECT", "STARTED", "SUMMARY",
+            ],
+            page.items.iter().map(row).collect(),
+        )?;
     }
     Ok(())
 }
@@ -134,18 +161,40 @@ fn show(terminal: Terminal, alert: &Alert) -> Result<(), Failure> {
         return Ok(());
     }
     let fields = [
-        ("alert", Some(format!("{} ({}, {})", escape_control(&alert.id), alert.rule, alert.severity))),
+        (
+            "alert",
+            Some(format!(
+                "{} ({}, {})",
+                escape_control(&alert.id),
+                alert.rule,
+                alert.severity
+            )),
+        ),
         ("subject", Some(escape_control(&alert.subject))),
         ("state", Some(format_state(alert, terminal.stdout_paint()))),
         ("summary", Some(summary(alert))),
         ("started", Some(local_time(alert.started_at))),
         ("fired", alert.fired_at.map(local_time)),
         ("resolved", alert.ended_at.map(local_time)),
-        ("acknowledged", alert.acknowledged.as_ref().map(|ack| format!("{} by {}", local_time(ack.at), escape_control(&ack.by)))),
-        ("silenced", alert.silenced_until.map(|until| format!("until {}", local_time(until)))),
+        (
+            "acknowledged",
+            alert
+                .acknowledged
+                .as_ref()
+                .map(|ack| format!("{} by {}", local_time(ack.at), escape_control(&ack.by))),
+        ),
+        (
+            "silenced",
+            alert
+                .silenced_until
+                .map(|until| format!("until {}", local_time(until))),
+        ),
         ("next step", Some(escape_control(&alert.next_step))),
     ];
-    for (key, value) in fields.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+    for (key, value) in fields
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+    {
         terminal.line(&format!("{key:<12} {value}"))?;
     }
     Ok(())

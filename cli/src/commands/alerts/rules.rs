@@ -79,13 +79,29 @@ struct SetArgs {
 }
 
 fn parse_metric(text: &str) -> Result<Gauge, String> {
-    text.parse().map_err(|_| format!("expected one of: {}", Gauge::ALL.iter().map(|gauge| gauge.as_str()).collect::<Vec<_>>().join(", ")))
+    text.parse().map_err(|_| {
+        format!(
+            "expected one of: {}",
+            Gauge::ALL
+                .iter()
+                .map(|gauge| gauge.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
+        )
+    })
 }
 
 fn parse_threshold(text: &str) -> Result<Finite, &'static str> {
-    let number = text.trim_end_matches('%').parse::<f64>().ok().filter(|number| number.is_finite());
+    let number = text
+        .trim_end_matches('%')
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.is_finite());
     let size = || text.parse::<Bytes>().ok().map(|size| size.0 as f64);
-    number.or_else(size).map(Finite::new).ok_or("expected a number such as 90, or a size such as 512M")
+    number
+        .or_else(size)
+        .map(Finite::new)
+        .ok_or("expected a number such as 90, or a size such as 512M")
 }
 
 pub async fn run(session: &Session, args: &RulesArgs) -> Result<(), Failure> {
@@ -95,13 +111,23 @@ pub async fn run(session: &Session, args: &RulesArgs) -> Result<(), Failure> {
         Some(RulesCommand::Set(args)) => set(session, args).await,
         Some(RulesCommand::Rm { name, scope, yes }) => {
             let scope = scope.resolve(session).await?.unwrap_or_default();
-            confirm_if_interactive(&session.terminal, *yes, &format!("This will remove alert rule {name} of {scope}."))?;
+            confirm_if_interactive(
+                &session.terminal,
+                *yes,
+                &format!("This will remove alert rule {name} of {scope}."),
+            )?;
             let path = format!("/v1/alert-rules/{name}");
-            let response: RemoveResponse = session.client.delete_query(&path, &query(&scope), "cannot remove the alert rule").await?.value;
+            let response: RemoveResponse = session
+                .client
+                .delete_query(&path, &query(&scope), "cannot remove the alert rule")
+                .await?
+                .value;
             if session.terminal.json {
                 session.terminal.json_document(&response)?;
             } else {
-                session.terminal.note(&format!("removed alert rule {name} of {scope}"));
+                session
+                    .terminal
+                    .note(&format!("removed alert rule {name} of {scope}"));
             }
             Ok(())
         }
@@ -109,13 +135,28 @@ pub async fn run(session: &Session, args: &RulesArgs) -> Result<(), Failure> {
 }
 
 fn query(scope: &AlertScope) -> Vec<(&'static str, String)> {
-    let names = [("project", &scope.project), ("environment", &scope.environment), ("workload", &scope.workload)];
-    let names = names.into_iter().filter_map(|(key, value)| Some((key, value.as_ref()?.to_string())));
-    names.chain(scope.nodes.then(|| ("nodes", "true".to_owned()))).collect()
+    let names = [
+        ("project", &scope.project),
+        ("environment", &scope.environment),
+        ("workload", &scope.workload),
+    ];
+    let names = names
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value.as_ref()?.to_string())));
+    names
+        .chain(scope.nodes.then(|| ("nodes", "true".to_owned())))
+        .collect()
 }
 
 async fn list(session: &Session, scope: &ScopeArgs) -> Result<(), Failure> {
-    let page: Page<AlertRule> = session.client.list("/v1/alert-rules", &scope.scope().query(), "cannot list the alert rules").await?;
+    let page: Page<AlertRule> = session
+        .client
+        .list(
+            "/v1/alert-rules",
+            &scope.scope().query(),
+            "cannot list the alert rules",
+        )
+        .await?;
     if session.terminal.json {
         session.terminal.json_document(&page)?;
         return Ok(());
@@ -126,9 +167,18 @@ async fn list(session: &Session, scope: &ScopeArgs) -> Result<(), Failure> {
             AlertRuleSource::ProjectFile => "project file",
             AlertRuleSource::Api => "user",
         };
-        vec![rule.name.to_string(), rule.scope.to_string(), describe_rule(&rule.spec), rule.spec.severity.to_string(), source.to_owned()]
+        vec![
+            rule.name.to_string(),
+            rule.scope.to_string(),
+            describe_rule(&rule.spec),
+            rule.spec.severity.to_string(),
+            source.to_owned(),
+        ]
     };
-    session.terminal.table(&["RULE", "SCOPE", "WHEN", "SEVERITY", "SOURCE"], page.items.iter().map(row).collect())?;
+    session.terminal.table(
+        &["RULE", "SCOPE", "WHEN", "SEVERITY", "SOURCE"],
+        page.items.iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
@@ -136,23 +186,53 @@ async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
     let headline = format!("cannot set alert rule {}", args.name);
     let name = &args.name;
     let scope = args.scope.resolve(session).await?.unwrap_or_default();
-    let named: Page<AlertRule> = session.client.list("/v1/alert-rules", &[("filter", format!("name = \"{name}\""))], &headline).await?;
+    let named: Page<AlertRule> = session
+        .client
+        .list(
+            "/v1/alert-rules",
+            &[("filter", format!("name = \"{name}\""))],
+            &headline,
+        )
+        .await?;
     // The list has each rule after those that it replaces. A disabled rule may have no settings to inherit.
-    let has_settings = |rule: &&AlertRule| rule.spec.metric.is_some() || rule.spec.condition.is_some();
-    let current = named.items.iter().filter(has_settings).rfind(|rule| rule.scope.covers(&scope));
+    let has_settings =
+        |rule: &&AlertRule| rule.spec.metric.is_some() || rule.spec.condition.is_some();
+    let current = named
+        .items
+        .iter()
+        .filter(has_settings)
+        .rfind(|rule| rule.scope.covers(&scope));
     if current.is_none() && args.metric.is_none() && args.condition.is_none() {
         let hint = match named.items.first() {
             Some(other) if other.scope.nodes => "the rule applies to nodes: add --nodes",
-            _ => "a new rule needs --metric or --condition; `optimus alerts rules` lists the existing rules",
+            _ => {
+                "a new rule needs --metric or --condition; `optimus alerts rules` lists the existing rules"
+            }
         };
         return Err(Failure::usage(format!("no alert rule {name} applies to {scope}")).hint(hint));
     }
-    let spec = with_flags(current.map(|rule| rule.spec.clone()).unwrap_or_default(), args);
-    let rule: AlertRule = session.client.put_query(&format!("/v1/alert-rules/{name}"), &query(&scope), &spec, &headline).await?.value;
+    let spec = with_flags(
+        current.map(|rule| rule.spec.clone()).unwrap_or_default(),
+        args,
+    );
+    let rule: AlertRule = session
+        .client
+        .put_query(
+            &format!("/v1/alert-rules/{name}"),
+            &query(&scope),
+            &spec,
+            &headline,
+        )
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&rule)?;
     } else {
-        session.terminal.note(&format!("set alert rule {name} for {scope}: {} ({})", describe_rule(&rule.spec), rule.spec.severity));
+        session.terminal.note(&format!(
+            "set alert rule {name} for {scope}: {} ({})",
+            describe_rule(&rule.spec),
+            rule.spec.severity
+        ));
     }
     Ok(())
 }
@@ -165,13 +245,31 @@ fn with_flags(current: AlertRuleSpec, args: &SetArgs) -> AlertRuleSpec {
         && args.condition.is_none()
         && (args.metric.is_none() || args.metric == current.metric);
     AlertRuleSpec {
-        metric: args.metric.or(current.metric).filter(|_| args.condition.is_none()),
-        above: if keeps_threshold { current.above } else { args.above },
-        below: if keeps_threshold { current.below } else { args.below },
-        condition: args.condition.or(current.condition).filter(|_| args.metric.is_none()),
+        metric: args
+            .metric
+            .or(current.metric)
+            .filter(|_| args.condition.is_none()),
+        above: if keeps_threshold {
+            current.above
+        } else {
+            args.above
+        },
+        below: if keeps_threshold {
+            current.below
+        } else {
+            args.below
+        },
+        condition: args
+            .condition
+            .or(current.condition)
+            .filter(|_| args.metric.is_none()),
         duration: args.duration.unwrap_or(current.duration),
         severity: args.severity.unwrap_or(current.severity),
-        next_step: args.next_step.clone().or(current.next_step).filter(|text| !text.is_empty()),
+        next_step: args
+            .next_step
+            .clone()
+            .or(current.next_step)
+            .filter(|text| !text.is_empty()),
         disabled: args.disable,
     }
 }

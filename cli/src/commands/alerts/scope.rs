@@ -26,16 +26,30 @@ pub struct AlertScopeArgs {
 impl AlertScopeArgs {
     /// Returns the selected scope, or `None` if no flag was given.
     pub async fn resolve(&self, session: &Session) -> Result<Option<AlertScope>, Failure> {
-        let Self { nodes, project, environment, workload } = self;
+        let Self {
+            nodes,
+            project,
+            environment,
+            workload,
+        } = self;
         if let Some(workload) = workload {
-            let within = Scope { project: project.clone(), environment: environment.clone() };
-            let found = target::resolve(&session.client, workload, &within, &session.defaults).await?;
+            let within = Scope {
+                project: project.clone(),
+                environment: environment.clone(),
+            };
+            let found =
+                target::resolve(&session.client, workload, &within, &session.defaults).await?;
             return Ok(Some(AlertScope::of_workload(&found.key)));
         }
         if environment.is_some() && project.is_none() {
             return Err(Failure::usage("--env needs --project"));
         }
-        let scope = AlertScope { nodes: *nodes, project: project.clone(), environment: environment.clone(), workload: None };
+        let scope = AlertScope {
+            nodes: *nodes,
+            project: project.clone(),
+            environment: environment.clone(),
+            workload: None,
+        };
         Ok(Some(scope).filter(|scope| *scope != AlertScope::WORKLOADS))
     }
 }

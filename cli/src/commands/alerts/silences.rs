@@ -43,23 +43,44 @@ pub async fn create(session: &Session, args: &SilenceArgs) -> Result<(), Failure
         Some(id) => {
             let alert = super::get(session, id).await?;
             let scope = alert.scope();
-            (Some(alert.rule), Some(scope), alert.node.filter(|_| alert.project.is_none()))
+            (
+                Some(alert.rule),
+                Some(scope),
+                alert.node.filter(|_| alert.project.is_none()),
+            )
         }
-        None => (args.rule.clone(), args.scope.resolve(session).await?, args.node.clone()),
+        None => (
+            args.rule.clone(),
+            args.scope.resolve(session).await?,
+            args.node.clone(),
+        ),
     };
     if rule.is_none() && scope.is_none() && node.is_none() && !args.all {
-        return Err(
-            Failure::usage("nothing to silence").hint("give an alert's ID, or one of --rule, --node, --project, --workload and --all")
-        );
+        return Err(Failure::usage("nothing to silence").hint(
+            "give an alert's ID, or one of --rule, --node, --project, --workload and --all",
+        ));
     }
-    let request = SilenceRequest { rule, scope, node, duration: args.duration, comment: args.comment.clone().unwrap_or_default() };
-    let silence = session.client.post::<Silence>("/v1/silences", &request, "cannot silence the alerts").await?.value;
+    let request = SilenceRequest {
+        rule,
+        scope,
+        node,
+        duration: args.duration,
+        comment: args.comment.clone().unwrap_or_default(),
+    };
+    let silence = session
+        .client
+        .post::<Silence>("/v1/silences", &request, "cannot silence the alerts")
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&silence)?;
     } else {
         let what = escape_control(&silence.describe());
         let id = escape_control(&silence.id);
-        session.terminal.note(&format!("silenced {what} until {}\n  hint: optimus alerts unsilence {id}", local_time(silence.ends_at)));
+        session.terminal.note(&format!(
+            "silenced {what} until {}\n  hint: optimus alerts unsilence {id}",
+            local_time(silence.ends_at)
+        ));
     }
     if let Some(rule) = &args.rule {
         warn_if_unknown(session, rule).await;
@@ -70,31 +91,52 @@ pub async fn create(session: &Session, args: &SilenceArgs) -> Result<(), Failure
 /// A silence for a misspelled rule matches nothing. It is not an error, because the rule may be added later.
 async fn warn_if_unknown(session: &Session, rule: &Name) {
     let query = [("filter", format!("name = \"{rule}\""))];
-    let listed = session.client.list::<AlertRule>("/v1/alert-rules", &query, "cannot list the alert rules").await;
+    let listed = session
+        .client
+        .list::<AlertRule>("/v1/alert-rules", &query, "cannot list the alert rules")
+        .await;
     if listed.is_ok_and(|page| page.items.is_empty()) {
-        session.terminal.note(&format!("warning: no alert rule is named {rule}; `optimus alerts rules` lists the rules"));
+        session.terminal.note(&format!(
+            "warning: no alert rule is named {rule}; `optimus alerts rules` lists the rules"
+        ));
     }
 }
 
 pub async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Silence> = session.client.list("/v1/silences", &[], "cannot list the silences").await?;
+    let page: Page<Silence> = session
+        .client
+        .list("/v1/silences", &[], "cannot list the silences")
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
     } else if page.items.is_empty() {
         terminal.note("no silences");
     } else {
         let row = |silence: &Silence| -> Vec<String> {
-            let cells = [&silence.id, &silence.describe(), &local_time(silence.ends_at), &silence.created_by, &silence.comment];
+            let cells = [
+                &silence.id,
+                &silence.describe(),
+                &local_time(silence.ends_at),
+                &silence.created_by,
+                &silence.comment,
+            ];
             cells.into_iter().map(|cell| escape_control(cell)).collect()
         };
-        terminal.table(&["ID", "MATCHES", "ENDS", "BY", "COMMENT"], page.items.iter().map(row).collect())?;
+        terminal.table(
+            &["ID", "MATCHES", "ENDS", "BY", "COMMENT"],
+            page.items.iter().map(row).collect(),
+        )?;
     }
     Ok(())
 }
 
 pub async fn remove(session: &Session, id: &str) -> Result<(), Failure> {
-    let response = session.client.delete::<RemoveResponse>(&format!("/v1/silences/{id}"), "cannot end the silence").await?.value;
+    let response = session
+        .client
+        .delete::<RemoveResponse>(&format!("/v1/silences/{id}"), "cannot end the silence")
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&response)?;
     } else {

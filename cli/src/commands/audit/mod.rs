@@ -52,7 +52,9 @@ enum AuditCommand {
         keys: Option<PathBuf>,
     },
     /// Export all records as JSON lines, oldest first
-    #[command(after_help = "Examples:\n  optimus audit export > audit.jsonl\n  optimus audit export --after 1200 >> audit.jsonl")]
+    #[command(
+        after_help = "Examples:\n  optimus audit export > audit.jsonl\n  optimus audit export --after 1200 >> audit.jsonl"
+    )]
     Export {
         /// Export only records after this number
         #[arg(long, default_value_t = 0)]
@@ -76,12 +78,27 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let session = session()?;
             let mut out = io::stdout().lock();
             // Fetch the signed head before the records, so that the export must contain every record up to it.
-            let head = session.client.get::<AuditHead>("/v1/audit/head", &[], "cannot read the audit log").await?.value;
+            let head = session
+                .client
+                .get::<AuditHead>("/v1/audit/head", &[], "cannot read the audit log")
+                .await?
+                .value;
             if head.number > *after {
-                writeln!(out, "{}", serde_json::to_string(&head).map_err(io::Error::from)?)?;
+                writeln!(
+                    out,
+                    "{}",
+                    serde_json::to_string(&head).map_err(io::Error::from)?
+                )?;
             }
             for_each_record(&session, *after, |row| {
-                serde_json::to_writer(&mut out, &AuditRecord { display: None, ..row.clone() }).map_err(io::Error::from)?;
+                serde_json::to_writer(
+                    &mut out,
+                    &AuditRecord {
+                        display: None,
+                        ..row.clone()
+                    },
+                )
+                .map_err(io::Error::from)?;
                 out.write_all(b"\n")?;
                 Ok(())
             })
@@ -91,12 +108,25 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 }
 
 /// Visits all records after number `after`, oldest first, page by page.
-async fn for_each_record(session: &Session, after: u64, mut visit: impl FnMut(&AuditRecord) -> Result<(), Failure>) -> Result<(), Failure> {
+async fn for_each_record(
+    session: &Session,
+    after: u64,
+    mut visit: impl FnMut(&AuditRecord) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut after = after;
     loop {
-        let query = [("after", after.to_string()), ("page_size", PAGE_MAX.to_string())];
-        let page = session.client.get::<Page<AuditRecord>>("/v1/audit", &query, "cannot read the audit log").await?.value;
-        let Some(last) = page.items.last() else { return Ok(()) };
+        let query = [
+            ("after", after.to_string()),
+            ("page_size", PAGE_MAX.to_string()),
+        ];
+        let page = session
+            .client
+            .get::<Page<AuditRecord>>("/v1/audit", &query, "cannot read the audit log")
+            .await?
+            .value;
+        let Some(last) = page.items.last() else {
+            return Ok(());
+        };
         after = last.number;
         page.items.iter().try_for_each(&mut visit)?;
     }
@@ -106,7 +136,12 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
     let terminal = session.terminal;
     let mut query = vec![("page_size", lines.clamp(1, PAGE_MAX).to_string())];
     query.extend(user.map(|user| ("user", user.to_owned())));
-    let mut rows = session.client.get::<Page<AuditRecord>>("/v1/audit", &query, "cannot read the audit log").await?.value.items;
+    let mut rows = session
+        .client
+        .get::<Page<AuditRecord>>("/v1/audit", &query, "cannot read the audit log")
+        .await?
+        .value
+        .items;
     rows.reverse();
     if terminal.json {
         for row in &rows {
@@ -120,19 +155,42 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
     }
     let now = output::now();
     let rows = rows.iter().map(|row| {
-        let exported =
-            || AuditText { who: row.who.clone(), result: row.result.clone(), before: row.before.clone(), after: row.after.clone() };
+        let exported = || AuditText {
+            who: row.who.clone(),
+            result: row.result.clone(),
+            before: row.before.clone(),
+            after: row.after.clone(),
+        };
         let text = row.display.clone().unwrap_or_else(exported);
         // A result is a status, optionally followed by a reason: `denied: REASON`.
         let (status, reason) = text.result.split_once(": ").unwrap_or((&text.result, ""));
-        let times = if row.times > 1 { format!("{} times", row.times) } else { String::new() };
-        let change = text.before.as_deref().zip(text.after.as_deref()).map(|(before, after)| format!("{before} -> {after}"));
+        let times = if row.times > 1 {
+            format!("{} times", row.times)
+        } else {
+            String::new()
+        };
+        let change = text
+            .before
+            .as_deref()
+            .zip(text.after.as_deref())
+            .map(|(before, after)| format!("{before} -> {after}"));
         let change = change.unwrap_or_default();
-        let detail: Vec<&str> =
-            [row.object.as_str(), reason, times.as_str(), change.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
-        let cells: [&str; 5] = [&ago(row.at, now), &text.who, &row.verb, status, &detail.join("; ")];
+        let detail: Vec<&str> = [row.object.as_str(), reason, times.as_str(), change.as_str()]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect();
+        let cells: [&str; 5] = [
+            &ago(row.at, now),
+            &text.who,
+            &row.verb,
+            status,
+            &detail.join("; "),
+        ];
         cells.into_iter().map(escape_control).collect()
     });
-    terminal.table(&["TIME", "USER", "ACTION", "STATUS", "DETAIL"], rows.collect())?;
+    terminal.table(
+        &["TIME", "USER", "ACTION", "STATUS", "DETAIL"],
+        rows.collect(),
+    )?;
     Ok(())
 }

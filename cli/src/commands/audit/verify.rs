@@ -14,7 +14,11 @@ use crate::client::Session;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::{self, Terminal};
 
-pub(super) fn export(path: &PathBuf, keys: Option<&PathBuf>, terminal: &Terminal) -> Result<(), Failure> {
+pub(super) fn export(
+    path: &PathBuf,
+    keys: Option<&PathBuf>,
+    terminal: &Terminal,
+) -> Result<(), Failure> {
     verify_file(path, keys)?.print(terminal)
 }
 
@@ -33,8 +37,14 @@ struct VerifiedRange {
 }
 
 impl VerifiedRange {
-    fn verify_next(&mut self, chain: &mut AuditChainVerifier, row: &AuditRecord) -> Result<(), Failure> {
-        let to_failure = |error| Failure::new(Exit::Failed, "audit log verification failed").because(format!("{error}"));
+    fn verify_next(
+        &mut self,
+        chain: &mut AuditChainVerifier,
+        row: &AuditRecord,
+    ) -> Result<(), Failure> {
+        let to_failure = |error| {
+            Failure::new(Exit::Failed, "audit log verification failed").because(format!("{error}"))
+        };
         chain.verify_next(row).map_err(to_failure)?;
         if self.first == 0 {
             self.first = row.number;
@@ -46,7 +56,9 @@ impl VerifiedRange {
     fn print(&self, terminal: &Terminal) -> Result<(), Failure> {
         let VerifiedRange { first, last } = *self;
         if terminal.json {
-            terminal.json_document(&serde_json::json!({ "whole": true, "first": first, "last": last }))?;
+            terminal.json_document(
+                &serde_json::json!({ "whole": true, "first": first, "last": last }),
+            )?;
             return Ok(());
         }
         terminal.line(&match first {
@@ -63,11 +75,16 @@ impl VerifiedRange {
 /// Verifies the hash chain of an exported file and, if `keys` is given, its signed heads.
 fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, Failure> {
     let headline = format!("cannot verify {}", path.display());
-    let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &headline).because(error.to_string()));
+    let open = |path: &PathBuf| {
+        File::open(path)
+            .map_err(|error| Failure::new(Exit::NotFound, &headline).because(error.to_string()))
+    };
     let failed = |cause: String| Failure::new(Exit::Failed, &headline).because(cause);
     let file = open(path)?;
-    let keys =
-        keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
+    let keys = keys.map(|path| {
+        serde_json::from_reader::<_, Value>(open(path)?)
+            .map_err(|error| failed(format!("invalid keys file: {error}")))
+    });
     let keys = keys.transpose()?;
     let mut chain = AuditChainVerifier::default();
     let mut range = VerifiedRange::default();
@@ -78,12 +95,17 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
         match (serde_json::from_str::<AuditHead>(&line), &keys) {
             (Ok(_), None) => {}
             (Ok(head), Some(keys)) => {
-                let forged = || failed(format!("the signature of record {} matches none of the keys", head.number));
+                let forged = || {
+                    failed(format!(
+                        "the signature of record {} matches none of the keys",
+                        head.number
+                    ))
+                };
                 signed = Some(jwt::verify_head(&head.signed, keys).ok_or_else(forged)?);
             }
             (Err(_), _) => {
-                let row: AuditRecord =
-                    serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", range.last)))?;
+                let row: AuditRecord = serde_json::from_str(&line)
+                    .map_err(|error| failed(format!("after record {}: {error}", range.last)))?;
                 range.verify_next(&mut chain, &row)?;
             }
         }
@@ -91,16 +113,19 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
             && number >= head.number
         {
             if (number, &hash) != (head.number, &head.hash) {
-                return Err(Failure::new(Exit::Failed, "audit log verification failed")
-                    .because(format!("record {} does not match its signature", head.number)));
+                return Err(
+                    Failure::new(Exit::Failed, "audit log verification failed").because(format!(
+                        "record {} does not match its signature",
+                        head.number
+                    )),
+                );
             }
             signed = None;
         }
     }
     match signed {
-        Some(head) => {
-            Err(Failure::new(Exit::Failed, "audit log verification failed").because(format!("records up to {} are missing", head.number)))
-        }
+        Some(head) => Err(Failure::new(Exit::Failed, "audit log verification failed")
+            .because(format!("records up to {} are missing", head.number))),
         None => Ok(range),
     }
 }
@@ -114,7 +139,10 @@ mod tests {
 
     #[test]
     fn export_of_the_first_release_still_verifies() {
-        let export = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/audit-55e745ef.jsonl"));
+        let export = PathBuf::from(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/data/audit-55e745ef.jsonl"
+        ));
         let verified = verify_file(&export, None).unwrap();
         assert_eq!((verified.first, verified.last), (1, 22));
     }
@@ -122,20 +150,44 @@ mod tests {
     #[test]
     fn signed_head_detects_truncated_export() {
         let signer = jwt::Signer::new(&[7; 32]).unwrap();
-        let signed = signer.sign_head(ClusterId(uuid::Uuid::nil()), 2, "ab".into(), Timestamp(5_000));
-        let x = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, signer.public());
+        let signed = signer.sign_head(
+            ClusterId(uuid::Uuid::nil()),
+            2,
+            "ab".into(),
+            Timestamp(5_000),
+        );
+        let x = base64::Engine::encode(
+            &base64::engine::general_purpose::URL_SAFE_NO_PAD,
+            signer.public(),
+        );
         let keys = serde_json::json!({"keys": [{"kid": signer.id, "crv": "Ed25519", "x": x}]});
         let head = jwt::verify_head(&signed, &keys).unwrap();
         assert_eq!((head.number, &*head.hash), (2, "ab"));
-        assert_eq!(jwt::verify_head(&signed, &serde_json::json!({"keys": []})), None);
+        assert_eq!(
+            jwt::verify_head(&signed, &serde_json::json!({"keys": []})),
+            None
+        );
 
         let dir = tempfile::tempdir().unwrap();
         let export = dir.path().join("audit.jsonl");
         let keys_file = dir.path().join("keys.json");
         std::fs::write(&keys_file, keys.to_string()).unwrap();
-        std::fs::write(&export, format!("{}\n", serde_json::to_string(&AuditHead { number: 2, signed }).unwrap())).unwrap();
+        std::fs::write(
+            &export,
+            format!(
+                "{}\n",
+                serde_json::to_string(&AuditHead { number: 2, signed }).unwrap()
+            ),
+        )
+        .unwrap();
         assert!(verify_file(&export, None).is_ok());
         let failure = verify_file(&export, Some(&keys_file)).err().unwrap();
-        assert!(failure.causes.iter().any(|cause| cause.contains("records up to 2 are missing")), "{failure:?}");
+        assert!(
+            failure
+                .causes
+                .iter()
+                .any(|cause| cause.contains("records up to 2 are missing")),
+            "{failure:?}"
+        );
     }
 }

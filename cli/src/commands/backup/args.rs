@@ -38,7 +38,12 @@ pub(super) enum BackupCommand {
         #[arg(long = "directory", value_name = "PATH", requires = "on")]
         directories: Vec<String>,
         /// Node that holds the directories
-        #[arg(long = "node", alias = "on", value_name = "NODE", requires = "directories")]
+        #[arg(
+            long = "node",
+            alias = "on",
+            value_name = "NODE",
+            requires = "directories"
+        )]
         on: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
@@ -54,7 +59,9 @@ pub(super) enum BackupCommand {
         scope: ScopeArgs,
     },
     /// List the files in a backup
-    #[command(after_help = "Examples:\n  optimus backup show db 4f1a09\n  optimus backup show db 4f1a09 /data/reports")]
+    #[command(
+        after_help = "Examples:\n  optimus backup show db 4f1a09\n  optimus backup show db 4f1a09 /data/reports"
+    )]
     Show {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
@@ -91,7 +98,9 @@ pub(super) enum BackupCommand {
     )]
     Restore(RestoreArgs),
     /// Check the integrity of a workload's backups
-    #[command(after_help = "Examples:\n  optimus backup check db\n  optimus backup check db --read-data")]
+    #[command(
+        after_help = "Examples:\n  optimus backup check db\n  optimus backup check db --read-data"
+    )]
     Check {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
@@ -142,7 +151,11 @@ pub(super) enum BackupCommand {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
         /// Backup IDs or ID prefixes
-        #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
+        #[arg(
+            value_name = "ID",
+            required_unless_present = "all",
+            conflicts_with = "all"
+        )]
         backups: Vec<String>,
         /// Remove all backups of the workload
         #[arg(long)]
@@ -232,7 +245,13 @@ fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
     if let Ok(ago) = text.parse::<Span>() {
         return Ok(now() - ago);
     }
-    let zoned = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok().map(|at| at.timestamp());
+    let zoned = || {
+        text.parse::<jiff::civil::DateTime>()
+            .ok()?
+            .to_zoned(jiff::tz::TimeZone::system())
+            .ok()
+            .map(|at| at.timestamp())
+    };
     let at = text.parse::<jiff::Timestamp>().ok().or_else(zoned);
     at.and_then(|at| u64::try_from(at.as_millisecond()).ok())
         .map(Timestamp)
@@ -248,8 +267,14 @@ mod tests {
     fn point_in_time_is_absolute_or_relative() {
         let ago = parse_point_in_time("2h").unwrap();
         assert!(now().since(ago) >= Span::secs(7200));
-        assert_eq!(parse_point_in_time("1970-01-01T00:00:05Z"), Ok(Timestamp(5000)));
-        assert!(parse_point_in_time("2026-05-04 12:30").is_ok() && parse_point_in_time("2026-05-04").is_ok());
+        assert_eq!(
+            parse_point_in_time("1970-01-01T00:00:05Z"),
+            Ok(Timestamp(5000))
+        );
+        assert!(
+            parse_point_in_time("2026-05-04 12:30").is_ok()
+                && parse_point_in_time("2026-05-04").is_ok()
+        );
         assert!(parse_point_in_time("yesterday").is_err());
     }
 }

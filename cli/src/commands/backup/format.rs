@@ -19,7 +19,11 @@ pub(super) fn format_size(bytes: u64) -> String {
         size /= 1024.0;
         unit = next;
     }
-    if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
+    if unit == "B" {
+        format!("{bytes} B")
+    } else {
+        format!("{size:.1} {unit}")
+    }
 }
 
 pub(super) fn short_id(id: &str) -> &str {
@@ -50,14 +54,27 @@ pub(super) fn task_label(task: BackupTask) -> &'static str {
 
 /// Formats progress as `3.4 GiB of 10.0 GiB in 1200 files, 120.0 MiB/s, 55s left`. The rate is `done` bytes in `since`.
 pub(super) fn format_progress(progress: BackupProgress, done: u64, since: Duration) -> String {
-    let BackupProgress { files, bytes, total_bytes } = progress;
+    let BackupProgress {
+        files,
+        bytes,
+        total_bytes,
+    } = progress;
     let rate = done as f64 / since.as_secs_f64().max(0.001);
-    let of_total = total_bytes.map(|total| format!(" of {}", format_size(total))).unwrap_or_default();
-    let mut text = format!("{}{of_total} in {}", format_size(bytes), pluralize(files, "file", "files"));
+    let of_total = total_bytes
+        .map(|total| format!(" of {}", format_size(total)))
+        .unwrap_or_default();
+    let mut text = format!(
+        "{}{of_total} in {}",
+        format_size(bytes),
+        pluralize(files, "file", "files")
+    );
     if rate >= 1.0 {
         text.push_str(&format!(", {}/s", format_size(rate as u64)));
         if let Some(remaining) = total_bytes.and_then(|total| total.checked_sub(bytes)) {
-            text.push_str(&format!(", {} left", Span::secs((remaining as f64 / rate) as u64)));
+            text.push_str(&format!(
+                ", {} left",
+                Span::secs((remaining as f64 / rate) as u64)
+            ));
         }
     }
     text
@@ -73,13 +90,33 @@ mod tests {
 
     #[test]
     fn progress_shows_rate_and_remaining_time() {
-        let progress = BackupProgress { files: 3, bytes: 3 << 20, total_bytes: Some(10 << 20) };
-        assert_eq!(format_progress(progress, 2 << 20, Duration::from_secs(2)), "3.0 MiB of 10.0 MiB in 3 files, 1.0 MiB/s, 7s left");
-        assert_eq!(format_progress(BackupProgress { total_bytes: None, ..progress }, 0, Duration::ZERO), "3.0 MiB in 3 files");
+        let progress = BackupProgress {
+            files: 3,
+            bytes: 3 << 20,
+            total_bytes: Some(10 << 20),
+        };
+        assert_eq!(
+            format_progress(progress, 2 << 20, Duration::from_secs(2)),
+            "3.0 MiB of 10.0 MiB in 3 files, 1.0 MiB/s, 7s left"
+        );
+        assert_eq!(
+            format_progress(
+                BackupProgress {
+                    total_bytes: None,
+                    ..progress
+                },
+                0,
+                Duration::ZERO
+            ),
+            "3.0 MiB in 3 files"
+        );
     }
 
     #[test]
     fn sizes_are_human_readable() {
-        assert_eq!([0, 999, 2048, 5 << 30].map(format_size), ["0 B", "999 B", "2.0 KiB", "5.0 GiB"]);
+        assert_eq!(
+            [0, 999, 2048, 5 << 30].map(format_size),
+            ["0 B", "999 B", "2.0 KiB", "5.0 GiB"]
+        );
     }
 }

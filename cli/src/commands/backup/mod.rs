@@ -16,7 +16,8 @@ mod wait;
 pub use args::{Args, EXAMPLES};
 
 use optimus_api_types::v1::{
-    BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest, DrillBackupRequest, RemoveBackupsRequest,
+    BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest,
+    DrillBackupRequest, RemoveBackupsRequest,
 };
 use optimus_common::{Name, WorkloadKey};
 
@@ -56,76 +57,191 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
         None | Some(BackupCommand::Ls { workload: None, .. }) => list(&session).await,
-        Some(BackupCommand::Ls { workload: Some(workload), .. }) => {
-            list_recovery_points(&session, &resolve_backup_workload(&session, workload, "backup ls").await?).await
+        Some(BackupCommand::Ls {
+            workload: Some(workload),
+            ..
+        }) => {
+            list_recovery_points(
+                &session,
+                &resolve_backup_workload(&session, workload, "backup ls").await?,
+            )
+            .await
         }
-        Some(BackupCommand::Run { workload, directories, on, wait, .. }) => {
+        Some(BackupCommand::Run {
+            workload,
+            directories,
+            on,
+            wait,
+            ..
+        }) => {
             let key = resolve_backup_workload(&session, workload, "backup run").await?;
             let path = format!("{}:backup", target::path(&key));
-            let request = CreateBackupRequest { directories: directories.clone(), on: on.clone() };
-            let response = session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}")).await?.value;
+            let request = CreateBackupRequest {
+                directories: directories.clone(),
+                on: on.clone(),
+            };
+            let response = session
+                .client
+                .post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}"))
+                .await?
+                .value;
             wait_for_run(&session, &key, response, wait).await
         }
-        Some(BackupCommand::Check { workload, read_data, copies_in, wait, .. }) => {
+        Some(BackupCommand::Check {
+            workload,
+            read_data,
+            copies_in,
+            wait,
+            ..
+        }) => {
             let key = resolve_backup_workload(&session, workload, "backup check").await?;
-            let request = CheckBackupsRequest { read_data: *read_data, copies_in: copies_in.clone() };
+            let request = CheckBackupsRequest {
+                read_data: *read_data,
+                copies_in: copies_in.clone(),
+            };
             let path = format!("{}:check-backups", target::path(&key));
-            let response =
-                session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot check the backups of {key}")).await?.value;
+            let response = session
+                .client
+                .post::<BackupRunResponse>(
+                    &path,
+                    &request,
+                    &format!("cannot check the backups of {key}"),
+                )
+                .await?
+                .value;
             wait_for_run(&session, &key, response, wait).await
         }
-        Some(BackupCommand::Get { workload, backup, path, to, .. }) => {
+        Some(BackupCommand::Get {
+            workload,
+            backup,
+            path,
+            to,
+            ..
+        }) => {
             let key = resolve_backup_workload(&session, workload, "backup get").await?;
             let path = get::utf8_path(path)?.to_owned();
-            download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path }, to).await
+            download(
+                &session,
+                &key,
+                DownloadBackupRequest {
+                    backup: backup.clone(),
+                    path,
+                },
+                to,
+            )
+            .await
         }
-        Some(BackupCommand::TestRestore { workload, copies_in, wait, .. }) => {
+        Some(BackupCommand::TestRestore {
+            workload,
+            copies_in,
+            wait,
+            ..
+        }) => {
             let key = resolve_backup_workload(&session, workload, "backup test-restore").await?;
             let path = format!("{}:drill-backup", target::path(&key));
             let headline = format!("cannot start a restore test of {key}");
-            let request = DrillBackupRequest { copies_in: copies_in.clone() };
-            let response = session.client.post::<BackupRunResponse>(&path, &request, &headline).await?.value;
+            let request = DrillBackupRequest {
+                copies_in: copies_in.clone(),
+            };
+            let response = session
+                .client
+                .post::<BackupRunResponse>(&path, &request, &headline)
+                .await?
+                .value;
             wait_for_run(&session, &key, response, wait).await
         }
-        Some(BackupCommand::Show { workload, backup, path, .. }) => {
+        Some(BackupCommand::Show {
+            workload,
+            backup,
+            path,
+            ..
+        }) => {
             let key = resolve_backup_workload(&session, workload, "backup show").await?;
             list_files(&session, &key, backup, path.as_deref()).await
         }
         Some(BackupCommand::Restore(restore_args)) => restore(&session, restore_args).await,
-        Some(BackupCommand::Cancel { workload, number, .. }) => {
-            cancel(&session, &resolve_backup_workload(&session, workload, "backup cancel").await?, *number).await
+        Some(BackupCommand::Cancel {
+            workload, number, ..
+        }) => {
+            cancel(
+                &session,
+                &resolve_backup_workload(&session, workload, "backup cancel").await?,
+                *number,
+            )
+            .await
         }
-        Some(BackupCommand::Rm { workload, backups, all, yes, .. }) => {
+        Some(BackupCommand::Rm {
+            workload,
+            backups,
+            all,
+            yes,
+            ..
+        }) => {
             // Without a terminal, refuse before any request. On a terminal, the prompt comes after the preview.
             if !(terminal.stdin_tty && terminal.stderr_tty) {
-                confirm_required(&terminal, *yes, &format!("This will permanently remove backups of {workload}."))?;
+                confirm_required(
+                    &terminal,
+                    *yes,
+                    &format!("This will permanently remove backups of {workload}."),
+                )?;
             }
             let key = resolve_backup_workload(&session, workload, "backup rm").await?;
-            remove(&session, &key, RemoveBackupsRequest { backups: backups.clone(), all: *all, anyway: true }, *yes).await
+            remove(
+                &session,
+                &key,
+                RemoveBackupsRequest {
+                    backups: backups.clone(),
+                    all: *all,
+                    anyway: true,
+                },
+                *yes,
+            )
+            .await
         }
         Some(BackupCommand::Usage { workload: None, .. }) => list_repositories(&session).await,
-        Some(BackupCommand::Usage { workload: Some(workload), .. }) => {
+        Some(BackupCommand::Usage {
+            workload: Some(workload),
+            ..
+        }) => {
             let key = resolve_backup_workload(&session, workload, "backup usage").await?;
             show_usage(&session, &key).await
         }
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
         #[cfg(feature = "host")]
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { yes }) }) => recovery_key::create_key(&session, *yes).await,
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment, yes }) }) => rotate_key(&session, environment, *yes).await,
+        Some(BackupCommand::Keys {
+            what: Some(KeysCommand::Create { yes }),
+        }) => recovery_key::create_key(&session, *yes).await,
+        Some(BackupCommand::Keys {
+            what: Some(KeysCommand::Rotate { environment, yes }),
+        }) => rotate_key(&session, environment, *yes).await,
         #[cfg(feature = "host")]
         Some(BackupCommand::VerifyRecoveryKey) => recovery_key::verify_key(&session).await,
         #[cfg(not(feature = "host"))]
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { .. }) } | BackupCommand::VerifyRecoveryKey) => {
-            Err(Failure::client_only())
-        }
+        Some(
+            BackupCommand::Keys {
+                what: Some(KeysCommand::Create { .. }),
+            }
+            | BackupCommand::VerifyRecoveryKey,
+        ) => Err(Failure::client_only()),
     }
 }
 
 /// Resolves a workload name. A fully qualified name is not looked up, because backups outlive their workload.
-async fn resolve_backup_workload(session: &Session, text: &str, command: &str) -> Result<WorkloadKey, Failure> {
-    let names: Vec<Name> = text.split('/').filter_map(|part| Name::new(part).ok()).collect();
+async fn resolve_backup_workload(
+    session: &Session,
+    text: &str,
+    command: &str,
+) -> Result<WorkloadKey, Failure> {
+    let names: Vec<Name> = text
+        .split('/')
+        .filter_map(|part| Name::new(part).ok())
+        .collect();
     match <[Name; 3]>::try_from(names) {
-        Ok([project, environment, workload]) if text.split('/').count() == 3 => Ok(WorkloadKey { project, environment, workload }),
+        Ok([project, environment, workload]) if text.split('/').count() == 3 => Ok(WorkloadKey {
+            project,
+            environment,
+            workload,
+        }),
         _ => resolve_workload(session, text, command).await,
     }
 }

@@ -21,7 +21,10 @@ pub(super) async fn create_key(session: &Session, yes: bool) -> Result<(), Failu
     let key = recovery::generate();
     let DerivedRecoveryKey { salt, derived } = recovery::derive_with_new_salt(&key);
     let request = RecoveryKeyRequest { salt, derived };
-    session.client.put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key").await?;
+    session
+        .client
+        .put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key")
+        .await?;
     // The key itself is only printed to standard output. It is never sent to the server.
     terminal.line(&key)?;
     terminal.note("Store this recovery key outside the cluster; it will not be shown again.");
@@ -32,7 +35,11 @@ pub(super) async fn create_key(session: &Session, yes: bool) -> Result<(), Failu
 
 pub(super) async fn verify_key(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let stored = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot read the recovery key status").await?.value;
+    let stored = session
+        .client
+        .get::<RecoveryKey>(KEY_PATH, &[], "cannot read the recovery key status")
+        .await?
+        .value;
     let typed = if terminal.stdin_tty {
         password_prompt::prompt_hidden("Recovery key: ", &terminal)?
     } else {
@@ -40,14 +47,28 @@ pub(super) async fn verify_key(session: &Session) -> Result<(), Failure> {
         std::io::stdin().lock().read_line(&mut line)?;
         line
     };
-    let derived = recovery::derive(&recovery::normalize(&typed), &stored.salt)
-        .map_err(|error| Failure::new(Exit::Failed, "cannot verify the recovery key").because(error.to_string()))?;
-    let check: String = Sha256::digest(derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
+    let derived =
+        recovery::derive(&recovery::normalize(&typed), &stored.salt).map_err(|error| {
+            Failure::new(Exit::Failed, "cannot verify the recovery key").because(error.to_string())
+        })?;
+    let check: String = Sha256::digest(derived.reveal())
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     if check != stored.check {
-        return Err(Failure::new(Exit::Failed, "the key does not match the cluster's recovery key")
-            .because(format!("the current recovery key was created {}", local_time(stored.created_at)))
-            .hint("if the key is lost, replace it with `optimus backup keys create`"));
+        return Err(Failure::new(
+            Exit::Failed,
+            "the key does not match the cluster's recovery key",
+        )
+        .because(format!(
+            "the current recovery key was created {}",
+            local_time(stored.created_at)
+        ))
+        .hint("if the key is lost, replace it with `optimus backup keys create`"));
     }
-    terminal.note(&format!("the key matches the recovery key created {}", local_time(stored.created_at)));
+    terminal.note(&format!(
+        "the key matches the recovery key created {}",
+        local_time(stored.created_at)
+    ));
     Ok(())
 }

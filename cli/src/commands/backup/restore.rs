@@ -25,18 +25,29 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         on: args.on.clone(),
     };
     let skip_prompt = args.yes || args.beside || args.dry_run;
-    let warning = format!("This will stop {key} and replace its data with the backup. The current data is kept until the next restore.");
+    let warning = format!(
+        "This will stop {key} and replace its data with the backup. The current data is kept until the next restore."
+    );
     // Without a terminal, refuse before the preview. On a terminal, the prompt comes after it.
     if !(terminal.stdin_tty && terminal.stderr_tty) {
         confirm_required(&terminal, skip_prompt, &warning)?;
     }
     let preview = format!("{workload_path}:preview-restore");
-    let planned = session.client.post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}")).await?.value;
+    let planned = session
+        .client
+        .post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}"))
+        .await?
+        .value;
     if args.dry_run && terminal.json {
         terminal.json_document(&planned)?;
         return Ok(());
     }
-    let RestorePreview { backup, files, bytes, reached } = &planned;
+    let RestorePreview {
+        backup,
+        files,
+        bytes,
+        reached,
+    } = &planned;
     let summary = format!(
         "{}, {}, as of {} ({})",
         pluralize(*files, "file", "files"),
@@ -47,7 +58,10 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     terminal.note(&format!(
         "backup {} in {}: {summary}",
         short_id(&backup.id),
-        escape_control(&format_destination(Some(&backup.node_name), backup.to.as_deref()))
+        escape_control(&format_destination(
+            Some(&backup.node_name),
+            backup.to.as_deref()
+        ))
     ));
     if let Some(reached) = reached {
         terminal.note(&format!("the WAL will be replayed on top of it: {reached}"));
@@ -65,7 +79,11 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     }
     let response = session
         .client
-        .post::<BackupRunResponse>(&format!("{workload_path}:restore"), &request, &format!("cannot restore {key}"))
+        .post::<BackupRunResponse>(
+            &format!("{workload_path}:restore"),
+            &request,
+            &format!("cannot restore {key}"),
+        )
         .await?
         .value;
     wait_for_run(session, &key, response, &args.wait).await

@@ -9,12 +9,21 @@ use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
 
 /// Removes backups, after showing what would be lost.
-pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackupsRequest, yes: bool) -> Result<(), Failure> {
+pub(super) async fn remove(
+    session: &Session,
+    key: &WorkloadKey,
+    mut request: RemoveBackupsRequest,
+    yes: bool,
+) -> Result<(), Failure> {
     let terminal = session.terminal;
     let headline = format!("cannot remove backups of {key}");
     let path = format!("{}:remove-backups", target::path(key));
     let dry_run = [("dry_run", "true".to_owned())];
-    let planned = session.client.post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &headline).await?.value;
+    let planned = session
+        .client
+        .post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &headline)
+        .await?
+        .value;
     if planned.backups.is_empty() {
         if terminal.json {
             terminal.json_document(&planned)?;
@@ -26,14 +35,24 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
     for lost in &planned.loses {
         terminal.note(&format!("warning: {}", escape_control(lost)));
     }
-    confirm_required(&terminal, yes, &format!("This will permanently remove {count_text} of {key} from all destinations."))?;
+    confirm_required(
+        &terminal,
+        yes,
+        &format!("This will permanently remove {count_text} of {key} from all destinations."),
+    )?;
     // Remove exactly the previewed backups, even if more have appeared since.
     request.backups = planned.backups;
     request.all = false;
-    let response = session.client.post::<RemoveBackupsResponse>(&path, &request, &headline).await?.value;
+    let response = session
+        .client
+        .post::<RemoveBackupsResponse>(&path, &request, &headline)
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&response)?;
     }
-    terminal.note(&format!("removed {count_text} of {key}; the storage is freed after a week"));
+    terminal.note(&format!(
+        "removed {count_text} of {key}; the storage is freed after a week"
+    ));
     Ok(())
 }

@@ -11,15 +11,31 @@ use crate::ui::output::pluralize;
 pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
     let terminal = session.terminal;
     let at = format!("{}/backup-usage", target::path(key));
-    let usage = session.client.get::<BackupUsage>(&at, &[], "cannot read the backup storage usage").await?.value;
+    let usage = session
+        .client
+        .get::<BackupUsage>(&at, &[], "cannot read the backup storage usage")
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&usage)?;
         return Ok(());
     }
-    let BackupUsage { stored_bytes, backups, restored_bytes, unique_bytes } = usage;
+    let BackupUsage {
+        stored_bytes,
+        backups,
+        restored_bytes,
+        unique_bytes,
+    } = usage;
     let ratio = format_ratio(restored_bytes, stored_bytes);
-    terminal.line(&format!("stored size    {} in {}", format_size(stored_bytes), pluralize(backups, "backup", "backups")))?;
-    terminal.line(&format!("original size  {} ({ratio}x the stored size)", format_size(restored_bytes)))?;
+    terminal.line(&format!(
+        "stored size    {} in {}",
+        format_size(stored_bytes),
+        pluralize(backups, "backup", "backups")
+    ))?;
+    terminal.line(&format!(
+        "original size  {} ({ratio}x the stored size)",
+        format_size(restored_bytes)
+    ))?;
     terminal.line(&format!(
         "deduplicated   {} (then compressed {}x)",
         format_size(unique_bytes),
@@ -30,8 +46,14 @@ pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(
 
 pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<BackupRepository> =
-        session.client.list("/v1/backups/repositories", &session.scope.query(), "cannot list the backup repositories").await?;
+    let page: Page<BackupRepository> = session
+        .client
+        .list(
+            "/v1/backups/repositories",
+            &session.scope.query(),
+            "cannot list the backup repositories",
+        )
+        .await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
@@ -43,7 +65,10 @@ pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> 
     let row = |row: &BackupRepository| {
         vec![
             format!("{}/{}", row.project, row.environment),
-            escape_control(&format_destination(row.node_name.as_deref(), row.to.as_deref())),
+            escape_control(&format_destination(
+                row.node_name.as_deref(),
+                row.to.as_deref(),
+            )),
             row.backups.to_string(),
             format_size(row.stored_bytes),
             format_size(row.restored_bytes),
@@ -51,7 +76,15 @@ pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> 
             format_ratio(row.unique_bytes, row.stored_bytes),
         ]
     };
-    let headers = ["ENVIRONMENT", "LOCATION", "BACKUPS", "STORED", "ORIGINAL", "DEDUP RATIO", "COMPRESSION"];
+    let headers = [
+        "ENVIRONMENT",
+        "LOCATION",
+        "BACKUPS",
+        "STORED",
+        "ORIGINAL",
+        "DEDUP RATIO",
+        "COMPRESSION",
+    ];
     terminal.table(&headers, page.items.iter().map(row).collect())?;
     Ok(())
 }

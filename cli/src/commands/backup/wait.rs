@@ -25,29 +25,46 @@ pub(super) async fn wait_for_run(
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let BackupRunResponse { mut run, mut index, backup: _ } = response;
+    let BackupRunResponse {
+        mut run,
+        mut index,
+        backup: _,
+    } = response;
     let name = format!("{} of {key}", task_label(run.task));
     let Some(limit) = wait.limit() else {
         if terminal.json {
             terminal.json_document(&run)?;
         }
-        terminal.note(&format!("requested the {name} (operation {})\n  hint: optimus backup", run.number));
+        terminal.note(&format!(
+            "requested the {name} (operation {})\n  hint: optimus backup",
+            run.number
+        ));
         return Ok(());
     };
-    terminal.note(&format!("waiting for the {name}; Ctrl-C stops waiting but does not cancel it"));
+    terminal.note(&format!(
+        "waiting for the {name}; Ctrl-C stops waiting but does not cancel it"
+    ));
     let deadline = tokio::time::Instant::now() + limit;
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let run_path = format!("{}/backup-runs/{}", target::path(key), run.number);
     let progress_path = format!("{run_path}/progress");
-    let spinner = terminal
-        .stderr_tty
-        .then(|| ProgressBar::new_spinner().with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant")));
+    let spinner = terminal.stderr_tty.then(|| {
+        ProgressBar::new_spinner()
+            .with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant"))
+    });
     let mut first_sample = None;
     let mut notice = WaitNotice::start();
-    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+    let mut ticks = tokio::time::interval_at(
+        tokio::time::Instant::now() + PROGRESS_INTERVAL,
+        PROGRESS_INTERVAL,
+    );
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut change = Box::pin(session.client.long_poll::<BackupRun>(&run_path, index, FOLLOW_ERROR));
+    let mut change = Box::pin(session.client.long_poll::<BackupRun>(
+        &run_path,
+        index,
+        FOLLOW_ERROR,
+    ));
     while !run.phase.is_final() {
         tokio::select! {
             changed = &mut change => {
@@ -90,10 +107,19 @@ pub(super) async fn wait_for_run(
     let duration = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.created_at));
     match run.phase {
         BackupPhase::Succeeded => {
-            terminal.note(&format!("done in {duration}: {}", escape_control(&run.message)));
+            terminal.note(&format!(
+                "done in {duration}: {}",
+                escape_control(&run.message)
+            ));
             Ok(())
         }
-        BackupPhase::Cancelled => Err(Failure::new(Exit::Conflict, format!("the {name} was cancelled after {duration}"))),
-        _ => Err(Failure::new(Exit::Failed, format!("the {name} failed after {duration}")).because(escape_control(&run.message))),
+        BackupPhase::Cancelled => Err(Failure::new(
+            Exit::Conflict,
+            format!("the {name} was cancelled after {duration}"),
+        )),
+        _ => Err(
+            Failure::new(Exit::Failed, format!("the {name} failed after {duration}"))
+                .because(escape_control(&run.message)),
+        ),
     }
 }

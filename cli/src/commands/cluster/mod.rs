@@ -12,7 +12,10 @@ use optimus_common::join_token::Role;
 #[cfg(feature = "host")]
 use self::recovery::{archive, recover, restore, root_key, snapshot};
 #[cfg(not(feature = "host"))]
-use super::{unavailable as archive, unavailable as recover, unavailable as restore, unavailable as root_key, unavailable as snapshot};
+use super::{
+    unavailable as archive, unavailable as recover, unavailable as restore,
+    unavailable as root_key, unavailable as snapshot,
+};
 use crate::client::Session;
 use crate::commands::nodes::join_tokens;
 use crate::flags::{GlobalArgs, ScopeArgs};
@@ -56,7 +59,9 @@ enum ClusterCommand {
         uses: Option<u32>,
     },
     /// Start a server and join a cluster; the same as `optimus server --join TOKEN`
-    #[command(after_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 \\\n    --advertise 10.0.0.6:7601")]
+    #[command(
+        after_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 \\\n    --advertise 10.0.0.6:7601"
+    )]
     Join {
         /// Token from `optimus cluster join-token`
         token: String,
@@ -74,7 +79,9 @@ enum ClusterCommand {
         yes: bool,
     },
     /// Transfer leadership to another server; writes pause for a few milliseconds
-    #[command(after_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7")]
+    #[command(
+        after_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7"
+    )]
     TransferLeader {
         /// ID of the new leader [default: the server with the most complete log]
         #[arg(long, value_name = "ID")]
@@ -123,10 +130,23 @@ pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<
         None | Some(ClusterCommand::Status) => servers::show(&session()?, true).await,
         Some(ClusterCommand::Members) => servers::show(&session()?, false).await,
         Some(ClusterCommand::JoinToken { ttl, uses }) => {
-            join_tokens::create(&session()?, JoinTokenRequest { ttl, uses, role: Role::Server }, false).await
+            join_tokens::create(
+                &session()?,
+                JoinTokenRequest {
+                    ttl,
+                    uses,
+                    role: Role::Server,
+                },
+                false,
+            )
+            .await
         }
-        Some(ClusterCommand::Leave { server, yes }) => servers::leave(&session()?, server, yes).await,
-        Some(ClusterCommand::TransferLeader { to }) => servers::transfer_leader(&session()?, to).await,
+        Some(ClusterCommand::Leave { server, yes }) => {
+            servers::leave(&session()?, server, yes).await
+        }
+        Some(ClusterCommand::TransferLeader { to }) => {
+            servers::transfer_leader(&session()?, to).await
+        }
         Some(ClusterCommand::RotateCa(args)) => rotate_ca::run(&session()?, args).await,
         Some(ClusterCommand::Resume { yes }) => servers::resume(&session()?, yes).await,
         #[cfg(feature = "host")]

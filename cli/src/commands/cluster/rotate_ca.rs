@@ -43,8 +43,18 @@ pub struct Args {
 }
 
 pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
-    let Args { watch, overlap, force, abort, yes } = args;
-    let before = if watch { Some(fetch_cluster(session).await?) } else { None };
+    let Args {
+        watch,
+        overlap,
+        force,
+        abort,
+        yes,
+    } = args;
+    let before = if watch {
+        Some(fetch_cluster(session).await?)
+    } else {
+        None
+    };
     if before.as_ref().is_none_or(|view| view.rotation.is_none()) {
         if !abort {
             let warning = if force {
@@ -54,13 +64,23 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
             };
             confirm_if_interactive(&session.terminal, yes, warning)?;
         }
-        let request = RotateCaRequest { force, abort, overlap };
-        let response = session.client.post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
+        let request = RotateCaRequest {
+            force,
+            abort,
+            overlap,
+        };
+        let response = session
+            .client
+            .post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA")
+            .await?
+            .value;
         if session.terminal.json && !watch {
             return Ok(session.terminal.json_document(&response)?);
         }
         session.terminal.note(match (force, abort) {
-            (true, _) => "the rotation continues without the remaining nodes; `optimus events` lists them",
+            (true, _) => {
+                "the rotation continues without the remaining nodes; `optimus events` lists them"
+            }
             (_, true) => "aborted the rotation; the old CA stays in use",
             _ => "started the CA rotation; `optimus cluster status` shows its progress",
         });
@@ -72,7 +92,11 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
 }
 
 async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
-    let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status").await?.value;
+    let view = session
+        .client
+        .get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status")
+        .await?
+        .value;
     session.save_ca_bundle(&view.ca_pem);
     Ok(view)
 }
@@ -106,7 +130,10 @@ async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), F
             if terminal.json {
                 return Ok(terminal.json_document(&view)?);
             }
-            terminal.note(&format!("rotation complete: CA {} is in use, and the previous CA is no longer trusted", view.ca));
+            terminal.note(&format!(
+                "rotation complete: CA {} is in use, and the previous CA is no longer trusted",
+                view.ca
+            ));
             return Ok(());
         };
         next_ca = Some(rotation.to);

@@ -1,6 +1,8 @@
 //! Control plane membership commands: status, removal, leadership transfer and resuming after a restore.
 
-use optimus_api_types::v1::{ActionResponse, ClusterView, ServerRole, TransferRequest, TransferResponse};
+use optimus_api_types::v1::{
+    ActionResponse, ClusterView, ServerRole, TransferRequest, TransferResponse,
+};
 
 use crate::client::Session;
 use crate::commands::nodes::versions;
@@ -10,20 +12,31 @@ use crate::ui::output::pluralize;
 
 pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status").await?.value;
+    let view = session
+        .client
+        .get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status")
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&view)?;
         return Ok(());
     }
     let paint = terminal.stdout_paint();
     if with_summary {
-        let voters = view.servers.iter().filter(|s| matches!(s.role, ServerRole::Leader | ServerRole::Voter)).count() as u64;
+        let voters = view
+            .servers
+            .iter()
+            .filter(|s| matches!(s.role, ServerRole::Leader | ServerRole::Voter))
+            .count() as u64;
         terminal.line(&format!(
             "cluster {} at version {}\n{}, {} in term {}, {}",
             view.cluster,
             view.version,
             pluralize(voters, "voting server", "voting servers"),
-            view.leader.map_or_else(|| "no leader".to_owned(), |id| format!("server {id} is the leader")),
+            view.leader.map_or_else(
+                || "no leader".to_owned(),
+                |id| format!("server {id} is the leader")
+            ),
             view.term,
             pluralize(view.last_log, "log entry", "log entries"),
         ))?;
@@ -43,44 +56,74 @@ pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Fa
                 server.id.to_string(),
                 server.name.clone(),
                 role.to_owned(),
-                if server.alive { paint.good("up") } else { paint.bad("unreachable") },
+                if server.alive {
+                    paint.good("up")
+                } else {
+                    paint.bad("unreachable")
+                },
                 server.address.clone(),
                 server.api.clone(),
-                server.behind.map_or_else(|| "?".to_owned(), |n| n.to_string()),
+                server
+                    .behind
+                    .map_or_else(|| "?".to_owned(), |n| n.to_string()),
                 server.version.clone(),
             ]
         })
         .collect();
-    terminal.table(&["ID", "NAME", "ROLE", "STATUS", "ADDRESS", "API", "LAG", "VERSION"], rows)?;
+    terminal.table(
+        &[
+            "ID", "NAME", "ROLE", "STATUS", "ADDRESS", "API", "LAG", "VERSION",
+        ],
+        rows,
+    )?;
     if let Some(rotation) = &view.rotation {
         terminal.note(&rotation.text);
     }
     for warning in &view.warnings {
-        terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
+        terminal.note(&format!(
+            "{} {warning}",
+            terminal.stderr_paint().busy("warning:")
+        ));
     }
     versions::report_with_servers(session, &view).await;
     Ok(())
 }
 
 pub(super) async fn leave(session: &Session, server: u64, yes: bool) -> Result<(), Failure> {
-    let warning =
-        format!("This will permanently remove server {server} from the cluster. It will lose its vote and its process will exit.");
+    let warning = format!(
+        "This will permanently remove server {server} from the cluster. It will lose its vote and its process will exit."
+    );
     confirm_if_interactive(&session.terminal, yes, &warning)?;
     let path = format!("/v1/cluster/servers/{server}");
-    let response = session.client.delete::<ActionResponse>(&path, "cannot remove the server").await?.value;
+    let response = session
+        .client
+        .delete::<ActionResponse>(&path, "cannot remove the server")
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&response)?;
         return Ok(());
     }
-    terminal.note(&if response.changed { format!("server {server} is leaving") } else { format!("server {server} is already leaving") });
+    terminal.note(&if response.changed {
+        format!("server {server} is leaving")
+    } else {
+        format!("server {server} is already leaving")
+    });
     Ok(())
 }
 
 pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Result<(), Failure> {
     let request = TransferRequest { to };
-    let response =
-        session.client.post::<TransferResponse>("/v1/cluster:transfer-leader", &request, "cannot transfer leadership").await?.value;
+    let response = session
+        .client
+        .post::<TransferResponse>(
+            "/v1/cluster:transfer-leader",
+            &request,
+            "cannot transfer leadership",
+        )
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&response)?;
@@ -93,8 +136,15 @@ pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Resul
 pub(super) async fn resume(session: &Session, yes: bool) -> Result<(), Failure> {
     let warning = "This will resume scheduling and stop the replicas that are not in the restored state. `optimus cluster` lists them.";
     confirm_if_interactive(&session.terminal, yes, warning)?;
-    let response =
-        session.client.post::<ActionResponse>("/v1/cluster:resume", &serde_json::json!({}), "cannot resume the cluster").await?.value;
+    let response = session
+        .client
+        .post::<ActionResponse>(
+            "/v1/cluster:resume",
+            &serde_json::json!({}),
+            "cannot resume the cluster",
+        )
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&response)?;

@@ -3,7 +3,9 @@
 mod outlook;
 mod recommendations;
 
-use optimus_api_types::council::{CouncilRound, CouncilStatus, HealingAction, HealingMode, HealingPolicy, HealingPolicyRequest};
+use optimus_api_types::council::{
+    CouncilRound, CouncilStatus, HealingAction, HealingMode, HealingPolicy, HealingPolicyRequest,
+};
 use optimus_common::Span;
 use serde_json::json;
 
@@ -30,7 +32,10 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum CouncilCommand {
     /// List recommendations
-    #[command(alias = "list", after_help = "Examples:\n  optimus council ls web --all")]
+    #[command(
+        alias = "list",
+        after_help = "Examples:\n  optimus council ls web --all"
+    )]
     Ls {
         /// Only this workload: `web`, `env/web` or `project/env/web`
         workload: Option<String>,
@@ -50,7 +55,9 @@ enum CouncilCommand {
         id: u64,
     },
     /// Apply a recommendation as a live resize or a rollback
-    #[command(after_help = "Examples:\n  optimus council apply 12\n  optimus council apply 12 --override 'outage during the freeze'")]
+    #[command(
+        after_help = "Examples:\n  optimus council apply 12\n  optimus council apply 12 --override 'outage during the freeze'"
+    )]
     Apply {
         /// ID of the recommendation
         id: u64,
@@ -73,7 +80,9 @@ enum CouncilCommand {
         duration: Span,
     },
     /// Hide a recommendation for as long as its cause lasts
-    #[command(after_help = "Examples:\n  optimus council dismiss 12 --reason 'sized for the yearly sale'")]
+    #[command(
+        after_help = "Examples:\n  optimus council dismiss 12 --reason 'sized for the yearly sale'"
+    )]
     Dismiss {
         /// ID of the recommendation
         id: u64,
@@ -82,7 +91,9 @@ enum CouncilCommand {
         reason: Option<String>,
     },
     /// Deliberate again on a recommendation's stored snapshot; exits with 1 if the result differs
-    #[command(after_help = "Examples:\n  optimus council replay 12 --json  # Includes the snapshot")]
+    #[command(
+        after_help = "Examples:\n  optimus council replay 12 --json  # Includes the snapshot"
+    )]
     Replay {
         /// ID of the recommendation
         id: u64,
@@ -99,7 +110,9 @@ enum CouncilCommand {
         scope: ScopeArgs,
     },
     /// Show when disks, volumes, memory or the capacity for a lost node will run out
-    #[command(after_help = "Examples:\n  optimus council forecast      # Nodes and pools\n  optimus council forecast web")]
+    #[command(
+        after_help = "Examples:\n  optimus council forecast      # Nodes and pools\n  optimus council forecast web"
+    )]
     Forecast {
         /// A workload, instead of the nodes and pools
         workload: Option<String>,
@@ -107,7 +120,9 @@ enum CouncilCommand {
         scope: ScopeArgs,
     },
     /// Show or change an environment's self-healing policy
-    #[command(after_help = "Examples:\n  optimus council policy -p shop -e prod raise-memory=auto lower-limits=off --watch 1h")]
+    #[command(
+        after_help = "Examples:\n  optimus council policy -p shop -e prod raise-memory=auto lower-limits=off --watch 1h"
+    )]
     Policy {
         /// ACTION is roll-back, raise-memory, raise-cpu or lower-limits; MODE is off, suggest or auto
         #[arg(value_name = "ACTION=MODE", value_parser = parse_mode)]
@@ -130,28 +145,53 @@ enum CouncilCommand {
 }
 
 fn parse_mode(text: &str) -> Result<(HealingAction, HealingMode), String> {
-    let (action, mode) = text.split_once('=').ok_or("expected ACTION=MODE, such as raise-memory=auto")?;
-    let action = HealingAction::ALL.iter().find(|known| known.to_string() == action.replace('-', "_"));
-    let action = action.ok_or("the action must be roll-back, raise-memory, raise-cpu or lower-limits")?;
-    let mode = HealingMode::ALL.iter().find(|known| known.to_string() == mode).ok_or("the mode must be off, suggest or auto")?;
+    let (action, mode) = text
+        .split_once('=')
+        .ok_or("expected ACTION=MODE, such as raise-memory=auto")?;
+    let action = HealingAction::ALL
+        .iter()
+        .find(|known| known.to_string() == action.replace('-', "_"));
+    let action =
+        action.ok_or("the action must be roll-back, raise-memory, raise-cpu or lower-limits")?;
+    let mode = HealingMode::ALL
+        .iter()
+        .find(|known| known.to_string() == mode)
+        .ok_or("the mode must be off, suggest or auto")?;
     Ok((*action, *mode))
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     use CouncilCommand::*;
     let scope = match &args.what {
-        Some(Ls { scope, .. } | Size { scope, .. } | Forecast { scope, .. } | Policy { scope, .. }) => scope.clone(),
+        Some(
+            Ls { scope, .. } | Size { scope, .. } | Forecast { scope, .. } | Policy { scope, .. },
+        ) => scope.clone(),
         _ => ScopeArgs::default(),
     };
     let session = &Session::open(global, &scope, terminal)?;
     match &args.what {
         None => recommendations::list(session, None, None, false).await,
-        Some(Ls { workload, node, all, .. }) => recommendations::list(session, workload.as_deref(), node.as_ref(), *all).await,
+        Some(Ls {
+            workload,
+            node,
+            all,
+            ..
+        }) => recommendations::list(session, workload.as_deref(), node.as_ref(), *all).await,
         Some(Show { id }) => recommendations::show(session, *id).await,
-        Some(Apply { id, override_reason, yes, wait }) => recommendations::apply(session, *id, override_reason.clone(), *yes, wait).await,
-        Some(Snooze { id, duration }) => recommendations::set_aside(session, *id, "snooze", json!({ "duration": duration })).await,
+        Some(Apply {
+            id,
+            override_reason,
+            yes,
+            wait,
+        }) => recommendations::apply(session, *id, override_reason.clone(), *yes, wait).await,
+        Some(Snooze { id, duration }) => {
+            recommendations::set_aside(session, *id, "snooze", json!({ "duration": duration }))
+                .await
+        }
         Some(Dismiss { id, reason }) => {
-            let body = reason.as_ref().map_or_else(|| json!({}), |reason| json!({ "reason": reason }));
+            let body = reason
+                .as_ref()
+                .map_or_else(|| json!({}), |reason| json!({ "reason": reason }));
             recommendations::set_aside(session, *id, "dismiss", body).await
         }
         Some(Replay { id }) => recommendations::replay(session, *id).await,
@@ -159,61 +199,117 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(Size { workload, .. }) => outlook::size(session, workload).await,
         Some(Forecast { workload, .. }) => outlook::forecast(session, workload.as_deref()).await,
         Some(Policy { modes, watch, .. }) => {
-            policy(session, HealingPolicyRequest { modes: modes.iter().copied().collect(), watch: *watch }).await
+            policy(
+                session,
+                HealingPolicyRequest {
+                    modes: modes.iter().copied().collect(),
+                    watch: *watch,
+                },
+            )
+            .await
         }
         Some(Status) => status(session).await,
-        Some(Pause) => set_paused(session, "pause", "paused all automatic actions\n  hint: optimus council resume").await,
+        Some(Pause) => {
+            set_paused(
+                session,
+                "pause",
+                "paused all automatic actions\n  hint: optimus council resume",
+            )
+            .await
+        }
         Some(Resume) => set_paused(session, "resume", "resumed automatic actions").await,
     }
 }
 
 async fn run_round(session: &Session) -> Result<(), Failure> {
-    let round = session.client.post::<CouncilRound>("/v1/council:run", &json!({}), "cannot run the Council").await?.value;
+    let round = session
+        .client
+        .post::<CouncilRound>("/v1/council:run", &json!({}), "cannot run the Council")
+        .await?
+        .value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&round)?);
     }
     let subjects = pluralize(round.subjects.into(), "subject", "subjects");
-    session.terminal.note(&format!("deliberated on {subjects}: {} new or revised, {} withdrawn", round.recorded, round.withdrawn));
+    session.terminal.note(&format!(
+        "deliberated on {subjects}: {} new or revised, {} withdrawn",
+        round.recorded, round.withdrawn
+    ));
     recommendations::list(session, None, None, false).await
 }
 
 async fn policy(session: &Session, change: HealingPolicyRequest) -> Result<(), Failure> {
     let scope = session.scope.or(&session.defaults);
     let Some((project, environment)) = scope.project.zip(scope.environment) else {
-        return Err(
-            Failure::usage("cannot determine the environment").hint("pass --project and --env, or run this in the project's directory")
-        );
+        return Err(Failure::usage("cannot determine the environment")
+            .hint("pass --project and --env, or run this in the project's directory"));
     };
     let path = format!("/v1/projects/{project}/envs/{environment}/healing");
     let policy = if change == HealingPolicyRequest::default() {
-        session.client.get::<HealingPolicy>(&path, &[], "cannot read the self-healing policy").await?.value
+        session
+            .client
+            .get::<HealingPolicy>(&path, &[], "cannot read the self-healing policy")
+            .await?
+            .value
     } else {
-        session.client.post::<HealingPolicy>(&format!("{path}:set"), &change, "cannot change the self-healing policy").await?.value
+        session
+            .client
+            .post::<HealingPolicy>(
+                &format!("{path}:set"),
+                &change,
+                "cannot change the self-healing policy",
+            )
+            .await?
+            .value
     };
     if session.terminal.json {
         return Ok(session.terminal.json_document(&policy)?);
     }
-    let rows = policy.modes.iter().map(|(action, mode)| vec![action.to_string().replace('_', "-"), mode.to_string()]).collect();
+    let rows = policy
+        .modes
+        .iter()
+        .map(|(action, mode)| vec![action.to_string().replace('_', "-"), mode.to_string()])
+        .collect();
     session.terminal.table(&["ACTION", "MODE"], rows)?;
-    session.terminal.note(&format!("outcomes in {project}/{environment} are watched for {}", policy.watch));
+    session.terminal.note(&format!(
+        "outcomes in {project}/{environment} are watched for {}",
+        policy.watch
+    ));
     Ok(())
 }
 
 async fn status(session: &Session) -> Result<(), Failure> {
-    let status = session.client.get::<CouncilStatus>("/v1/council", &[], "cannot read the Council's status").await?.value;
+    let status = session
+        .client
+        .get::<CouncilStatus>("/v1/council", &[], "cannot read the Council's status")
+        .await?
+        .value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&status)?);
     }
-    let switch = status.paused_since.map_or_else(|| "not paused".to_owned(), |at| format!("paused since {}", local_time(at)));
-    session.terminal.line(&format!("Automatic actions are {switch}."))?;
-    let rows = status.weights.iter().map(|(mind, weight)| vec![mind.to_string(), format_weight(*weight)]).collect();
+    let switch = status.paused_since.map_or_else(
+        || "not paused".to_owned(),
+        |at| format!("paused since {}", local_time(at)),
+    );
+    session
+        .terminal
+        .line(&format!("Automatic actions are {switch}."))?;
+    let rows = status
+        .weights
+        .iter()
+        .map(|(mind, weight)| vec![mind.to_string(), format_weight(*weight)])
+        .collect();
     Ok(session.terminal.table(&["MIND", "WEIGHT"], rows)?)
 }
 
 async fn set_paused(session: &Session, verb: &str, message: &str) -> Result<(), Failure> {
     let path = format!("/v1/council:{verb}");
     let headline = format!("cannot {verb} automatic actions");
-    let status = session.client.post::<CouncilStatus>(&path, &json!({}), &headline).await?.value;
+    let status = session
+        .client
+        .post::<CouncilStatus>(&path, &json!({}), &headline)
+        .await?
+        .value;
     if session.terminal.json {
         session.terminal.json_document(&status)?;
     }

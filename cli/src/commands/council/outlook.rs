@@ -10,7 +10,11 @@ use crate::ui::error::{Failure, escape_control};
 use crate::ui::format::local_time;
 use crate::ui::output::{format_age, now};
 
-async fn of_workload(session: &Session, workload: &str, command: &str) -> Result<(WorkloadKey, Outlook), Failure> {
+async fn of_workload(
+    session: &Session,
+    workload: &str,
+    command: &str,
+) -> Result<(WorkloadKey, Outlook), Failure> {
     let key = resolve_workload(session, workload, command).await?;
     let path = format!("{}/outlook", target::path(&key));
     let headline = format!("cannot analyze the history of {key}");
@@ -25,7 +29,10 @@ pub async fn size(session: &Session, workload: &str) -> Result<(), Failure> {
     }
     let mut rows = Vec::new();
     let mut flags = String::new();
-    for (resource, gauge, sizing) in [("cpu", Gauge::ReplicaCpu, outlook.cpu), ("memory", Gauge::ReplicaMemory, outlook.memory)] {
+    for (resource, gauge, sizing) in [
+        ("cpu", Gauge::ReplicaCpu, outlook.cpu),
+        ("memory", Gauge::ReplicaMemory, outlook.memory),
+    ] {
         let Some(sizing) = sizing else { continue };
         let Some(size) = sizing.recommended else {
             let have = format_age(sizing.history);
@@ -33,21 +40,51 @@ pub async fn size(session: &Session, workload: &str) -> Result<(), Failure> {
             terminal.line(&format!("Too little data to size the {resource} of {key}: {have} of history, and {need} are needed."))?;
             continue;
         };
-        let [current, peak, limit] = [sizing.current, size.peak, size.limit].map(|value| gauge.format(value as f64));
-        let saving = format!("{}{}", if size.saving < 0 { "-" } else { "" }, gauge.format(size.saving.unsigned_abs() as f64));
+        let [current, peak, limit] =
+            [sizing.current, size.peak, size.limit].map(|value| gauge.format(value as f64));
+        let saving = format!(
+            "{}{}",
+            if size.saving < 0 { "-" } else { "" },
+            gauge.format(size.saving.unsigned_abs() as f64)
+        );
         let risk = format!("{:.1}%", size.risk.get() * 100.0);
-        rows.push(vec![resource.to_owned(), current, peak, limit, saving, risk, format_age(sizing.history)]);
+        rows.push(vec![
+            resource.to_owned(),
+            current,
+            peak,
+            limit,
+            saving,
+            risk,
+            format_age(sizing.history),
+        ]);
         if size.limit != sizing.current {
-            let value = if gauge == Gauge::ReplicaCpu { Millicores(size.limit as u32).to_string() } else { Bytes(size.limit).to_string() };
+            let value = if gauge == Gauge::ReplicaCpu {
+                Millicores(size.limit as u32).to_string()
+            } else {
+                Bytes(size.limit).to_string()
+            };
             flags += &format!(" --{resource} {value}");
         }
     }
     if !rows.is_empty() {
-        terminal.table(&["RESOURCE", "LIMIT", "PEAK", "RECOMMENDED", "SAVING", "RISK", "HISTORY"], rows)?;
+        terminal.table(
+            &[
+                "RESOURCE",
+                "LIMIT",
+                "PEAK",
+                "RECOMMENDED",
+                "SAVING",
+                "RISK",
+                "HISTORY",
+            ],
+            rows,
+        )?;
         terminal.note("the saving is for all replicas; the risk is the share of hours in which usage would reach the limit");
     }
     if !flags.is_empty() {
-        terminal.note(&format!("  hint: run `optimus scale {key}{flags}`, and set the same limits in the project file"));
+        terminal.note(&format!(
+            "  hint: run `optimus scale {key}{flags}`, and set the same limits in the project file"
+        ));
     }
     Ok(())
 }
@@ -56,7 +93,13 @@ pub async fn forecast(session: &Session, workload: Option<&str>) -> Result<(), F
     let terminal = session.terminal;
     let outlook: Outlook = match workload {
         Some(workload) => of_workload(session, workload, "council forecast").await?.1,
-        None => session.client.get("/v1/council/outlook", &[], "cannot read the forecasts").await?.value,
+        None => {
+            session
+                .client
+                .get("/v1/council/outlook", &[], "cannot read the forecasts")
+                .await?
+                .value
+        }
     };
     if terminal.json {
         return Ok(terminal.json_document(&outlook)?);
@@ -64,11 +107,18 @@ pub async fn forecast(session: &Session, workload: Option<&str>) -> Result<(), F
     if outlook.forecasts.is_empty() {
         terminal.note("no forecasts: there are no recent metrics");
     } else {
-        terminal.table(&["NAME", "RESOURCE", "USED", "PER DAY", "FULL"], outlook.forecasts.iter().map(forecast_row).collect())?;
+        terminal.table(
+            &["NAME", "RESOURCE", "USED", "PER DAY", "FULL"],
+            outlook.forecasts.iter().map(forecast_row).collect(),
+        )?;
     }
     if let Some(load) = outlook.unusual_load {
-        let [value, expected] = [load.value, load.expected].map(|value| load.metric.format(value.get()));
-        terminal.line(&format!("Unusual load: {} is {value}, and is usually {expected} at this time of day.", load.metric))?;
+        let [value, expected] =
+            [load.value, load.expected].map(|value| load.metric.format(value.get()));
+        terminal.line(&format!(
+            "Unusual load: {} is {value}, and is usually {expected} at this time of day.",
+            load.metric
+        ))?;
     }
     Ok(())
 }
@@ -87,5 +137,11 @@ fn forecast_row(forecast: &Forecast) -> Vec<String> {
         Some(at) => format!("in {} ({})", format_age(at.since(now())), local_time(at)),
         None => "not expected".to_owned(),
     };
-    vec![escape_control(&forecast.name), resource.to_owned(), format!("{used}%"), format!("+{growth}%"), full]
+    vec![
+        escape_control(&forecast.name),
+        resource.to_owned(),
+        format!("{used}%"),
+        format!("+{growth}%"),
+        full,
+    ]
 }

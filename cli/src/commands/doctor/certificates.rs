@@ -28,34 +28,71 @@ const PUBLIC_MARGIN: Span = Span::secs(14 * DAY_SECONDS);
 const INGRESS_LINES_MAX: usize = 20;
 const PEM_FILE_MAX: usize = 256 << 10;
 
-pub fn check(host: &Host, probes: &[Probe], cluster: Option<&ClusterFacts>, now: Timestamp) -> Vec<Check> {
+pub fn check(
+    host: &Host,
+    probes: &[Probe],
+    cluster: Option<&ClusterFacts>,
+    now: Timestamp,
+) -> Vec<Check> {
     let mut checks = Vec::new();
-    if let Some(identity) = host.agent.as_ref().and_then(|agent| agent.identity.as_ref()) {
-        let period = Validity { not_before: identity.not_before, not_after: identity.not_after };
+    if let Some(identity) = host
+        .agent
+        .as_ref()
+        .and_then(|agent| agent.identity.as_ref())
+    {
+        let period = Validity {
+            not_before: identity.not_before,
+            not_after: identity.not_after,
+        };
         let fix = "start the agent and let it reach a server; it then renews the certificate automatically";
         checks.push(judge(period, now, NODE_MARGIN, fix).about(ID, "node"));
     }
     let mut presented_cas = Vec::new();
     for probe in probes {
-        let Some((leaf, cas)) = probe.handshake.as_ref().ok().and_then(|chain| chain.split_first()) else { continue };
+        let Some((leaf, cas)) = probe
+            .handshake
+            .as_ref()
+            .ok()
+            .and_then(|chain| chain.split_first())
+        else {
+            continue;
+        };
         let fix = "check the server's clock and restart the server, which issues a new certificate";
-        checks.extend(
-            validity(leaf).map(|period| judge(period, now, SERVER_MARGIN, fix).about(ID, format!("server {}", probe.target.address))),
-        );
+        checks.extend(validity(leaf).map(|period| {
+            judge(period, now, SERVER_MARGIN, fix)
+                .about(ID, format!("server {}", probe.target.address))
+        }));
         presented_cas.extend(cas.iter().filter_map(|ca| validity(ca)));
     }
     // During a rotation there are two CAs, and the newer one matters.
-    let stored = host.server.as_ref().and_then(|server| validity(&server.record.as_ref()?.cluster.ca_certificate));
+    let stored = host
+        .server
+        .as_ref()
+        .and_then(|server| validity(&server.record.as_ref()?.cluster.ca_certificate));
     let listed = || first_in_pem(cluster?.view.as_ref().ok()?.ca_pem.as_bytes());
-    if let Some(period) = presented_cas.into_iter().max_by_key(|period| period.not_after).or(stored).or_else(listed) {
-        checks.push(judge(period, now, CA_MARGIN, "run `optimus cluster rotate-ca`").about(ID, "cluster CA"));
+    if let Some(period) = presented_cas
+        .into_iter()
+        .max_by_key(|period| period.not_after)
+        .or(stored)
+        .or_else(listed)
+    {
+        checks.push(
+            judge(period, now, CA_MARGIN, "run `optimus cluster rotate-ca`")
+                .about(ID, "cluster CA"),
+        );
     }
-    if let Some((file, _)) = host.server.as_ref().and_then(|server| server.certificate.as_ref()) {
+    if let Some((file, _)) = host
+        .server
+        .as_ref()
+        .and_then(|server| server.certificate.as_ref())
+    {
         checks.push(check_file(file, now).about(ID, "API"));
     }
     match cluster.map(|facts| &facts.certificates) {
         Some(Ok(certificates)) => checks.extend(judge_ingress(certificates, now)),
-        Some(Err(failure)) => checks.push(Verdict::skipped(cluster::reason(failure)).about(ID, "ingress")),
+        Some(Err(failure)) => {
+            checks.push(Verdict::skipped(cluster::reason(failure)).about(ID, "ingress"))
+        }
         None => checks.push(Verdict::skipped("not logged in to a cluster").about(ID, "ingress")),
     }
     checks
@@ -66,7 +103,10 @@ fn first_in_pem(pem: &[u8]) -> Option<Validity> {
 }
 
 fn check_file(file: &Path, now: Timestamp) -> Verdict {
-    let fix = format!("put a valid PEM certificate in {}; the server reloads it automatically", file.display());
+    let fix = format!(
+        "put a valid PEM certificate in {}; the server reloads it automatically",
+        file.display()
+    );
     match read_bounded(file, PEM_FILE_MAX).map(|pem| first_in_pem(&pem)) {
         Ok(Some(period)) => judge(period, now, PUBLIC_MARGIN, &fix),
         Ok(None) => Verdict::failed("the file contains no certificate", fix),
@@ -77,8 +117,14 @@ fn check_file(file: &Path, now: Timestamp) -> Verdict {
 fn judge(period: Validity, now: Timestamp, margin: Span, fix: &str) -> Verdict {
     let expiry = ago(period.not_after, now);
     if now < period.not_before {
-        let message = format!("not valid yet; it becomes valid {}", ago(period.not_before, now));
-        Verdict::failed(message, "correct the clocks of this host and the servers with `timedatectl set-ntp true`")
+        let message = format!(
+            "not valid yet; it becomes valid {}",
+            ago(period.not_before, now)
+        );
+        Verdict::failed(
+            message,
+            "correct the clocks of this host and the servers with `timedatectl set-ntp true`",
+        )
     } else if now >= period.not_after {
         Verdict::failed(format!("expired {expiry}"), fix)
     } else if period.not_after.since(now) < margin {
@@ -92,9 +138,16 @@ fn judge(period: Validity, now: Timestamp, margin: Span, fix: &str) -> Verdict {
 fn judge_ingress(certificates: &[Certificate], now: Timestamp) -> Vec<Check> {
     let mut sorted: Vec<&Certificate> = certificates.iter().collect();
     sorted.sort_by_key(|certificate| certificate.not_after);
-    let Some(first) = sorted.first() else { return vec![Verdict::skipped("there are no certificates").about(ID, "ingress")] };
+    let Some(first) = sorted.first() else {
+        return vec![Verdict::skipped("there are no certificates").about(ID, "ingress")];
+    };
     let problem = |certificate: &&Certificate| {
-        let Certificate { name, not_before, not_after, .. } = *certificate;
+        let Certificate {
+            name,
+            not_before,
+            not_after,
+            ..
+        } = *certificate;
         let fix = if certificate.source == CertificateSource::Acme {
             "find out from `optimus domains` why the renewal fails".to_owned()
         } else {
@@ -102,15 +155,36 @@ fn judge_ingress(certificates: &[Certificate], now: Timestamp) -> Vec<Check> {
         };
         // Short-lived certificates are renewed less than two weeks before they expire.
         let margin = PUBLIC_MARGIN.min(Span(not_after.since(*not_before).0 / 4));
-        let verdict = judge(Validity { not_before: *not_before, not_after: *not_after }, now, margin, &fix);
-        verdict.fix.is_some().then(|| verdict.about(ID, format!("ingress {name}")))
+        let verdict = judge(
+            Validity {
+                not_before: *not_before,
+                not_after: *not_after,
+            },
+            now,
+            margin,
+            &fix,
+        );
+        verdict
+            .fix
+            .is_some()
+            .then(|| verdict.about(ID, format!("ingress {name}")))
     };
-    let problems: Vec<Check> = sorted.iter().filter_map(problem).take(INGRESS_LINES_MAX).collect();
+    let problems: Vec<Check> = sorted
+        .iter()
+        .filter_map(problem)
+        .take(INGRESS_LINES_MAX)
+        .collect();
     if !problems.is_empty() {
         return problems;
     }
     let count = pluralize(sorted.len() as u64, "certificate", "certificates");
-    vec![Verdict::ok(format!("{count}; the first expires {}", ago(first.not_after, now))).about(ID, "ingress")]
+    vec![
+        Verdict::ok(format!(
+            "{count}; the first expires {}",
+            ago(first.not_after, now)
+        ))
+        .about(ID, "ingress"),
+    ]
 }
 
 #[cfg(test)]
@@ -124,7 +198,17 @@ mod tests {
 
     #[test]
     fn a_certificate_warns_within_its_margin_and_fails_outside_its_period() {
-        let on = |today| judge(Validity { not_before: day(10), not_after: day(100) }, day(today), PUBLIC_MARGIN, "renew");
+        let on = |today| {
+            judge(
+                Validity {
+                    not_before: day(10),
+                    not_after: day(100),
+                },
+                day(today),
+                PUBLIC_MARGIN,
+                "renew",
+            )
+        };
         assert_eq!(on(9).status, Status::Failed);
         assert_eq!(on(86), Verdict::ok("expires in 14d"));
         assert_eq!(on(87), Verdict::warning("expires in 13d", "renew"));
@@ -142,9 +226,26 @@ mod tests {
             not_after: day(to),
             expired: false,
         };
-        let all = [certificate("long", 50, 140), certificate("short", 98, 104), certificate("due", 15, 105), certificate("old", 0, 90)];
-        assert_eq!(judge_ingress(&all[..2], day(100)), [Verdict::ok("2 certificates; the first expires in 4d").about(ID, "ingress")]);
-        let problems: Vec<_> = judge_ingress(&all, day(100)).into_iter().map(|check| (check.subject, check.verdict.status)).collect();
-        assert_eq!(problems, [(Some("ingress old".into()), Status::Failed), (Some("ingress due".into()), Status::Warning)]);
+        let all = [
+            certificate("long", 50, 140),
+            certificate("short", 98, 104),
+            certificate("due", 15, 105),
+            certificate("old", 0, 90),
+        ];
+        assert_eq!(
+            judge_ingress(&all[..2], day(100)),
+            [Verdict::ok("2 certificates; the first expires in 4d").about(ID, "ingress")]
+        );
+        let problems: Vec<_> = judge_ingress(&all, day(100))
+            .into_iter()
+            .map(|check| (check.subject, check.verdict.status))
+            .collect();
+        assert_eq!(
+            problems,
+            [
+                (Some("ingress old".into()), Status::Failed),
+                (Some("ingress due".into()), Status::Warning)
+            ]
+        );
     }
 }

@@ -26,15 +26,43 @@ pub struct ClusterFacts {
 pub async fn gather(client: &Client) -> ClusterFacts {
     let url = client.url();
     // Requests over the local socket do not use the URL.
-    let anonymous = async { if client.is_root() { None } else { probe::get(&format!("{url}/healthz")).await.ok() } };
+    let anonymous = async {
+        if client.is_root() {
+            None
+        } else {
+            probe::get(&format!("{url}/healthz")).await.ok()
+        }
+    };
     let (response, version, view, certificates) = tokio::join!(
         Box::pin(anonymous),
-        limited(url, Box::pin(client.get::<Version>("/v1/version", &[], "cannot get the server version"))),
-        limited(url, Box::pin(client.get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status"))),
-        limited(url, Box::pin(client.list::<Certificate>("/v1/certificates", &[], "cannot list the certificates"))),
+        limited(
+            url,
+            Box::pin(client.get::<Version>("/v1/version", &[], "cannot get the server version"))
+        ),
+        limited(
+            url,
+            Box::pin(client.get::<ClusterView>(
+                "/v1/cluster",
+                &[],
+                "cannot read the cluster status"
+            ))
+        ),
+        limited(
+            url,
+            Box::pin(client.list::<Certificate>(
+                "/v1/certificates",
+                &[],
+                "cannot list the certificates"
+            ))
+        ),
     );
     ClusterFacts {
-        url: if client.is_root() { "local socket" } else { url }.to_owned(),
+        url: if client.is_root() {
+            "local socket"
+        } else {
+            url
+        }
+        .to_owned(),
         response,
         version: version.map(|response| response.value),
         view: view.map(|response| response.value),
@@ -42,9 +70,19 @@ pub async fn gather(client: &Client) -> ClusterFacts {
     }
 }
 
-async fn limited<T>(url: &str, request: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let timed_out = |_| Err(unreachable(url, format!("no response within {}s", REQUEST_TIMEOUT.as_secs())));
-    tokio::time::timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(timed_out)
+async fn limited<T>(
+    url: &str,
+    request: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let timed_out = |_| {
+        Err(unreachable(
+            url,
+            format!("no response within {}s", REQUEST_TIMEOUT.as_secs()),
+        ))
+    };
+    tokio::time::timeout(REQUEST_TIMEOUT, request)
+        .await
+        .unwrap_or_else(timed_out)
 }
 
 /// Returns the most specific cause of a failure.
@@ -54,45 +92,68 @@ pub fn reason(failure: &Failure) -> &str {
 
 /// Judges the API and the cluster. Problems with the context are failures only if it is `essential`.
 pub fn judge(facts: &ClusterFacts, essential: bool) -> Vec<Check> {
-    let is_rejected = |failure: &&Failure| failure.code.as_deref() == Some(code::UNAUTHENTICATED.code);
-    let api = match (&facts.version, facts.view.as_ref().err().filter(is_rejected)) {
-        (_, Some(failure)) => {
-            Verdict::failed(reason(failure), "run `optimus login`, and check whether OPTIMUS_TOKEN overrides the context")
-        }
-        (Ok(version), None) => Verdict::ok(format!("version {}", version.version)),
-        (Err(failure), None) if failure.exit == Exit::Unreachable && facts.response.is_none() => Verdict::failed(
+    let is_rejected =
+        |failure: &&Failure| failure.code.as_deref() == Some(code::UNAUTHENTICATED.code);
+    let api = match (
+        &facts.version,
+        facts.view.as_ref().err().filter(is_rejected),
+    ) {
+        (_, Some(failure)) => Verdict::failed(
             reason(failure),
-            "check the address in `optimus context`, the server's api_listen, and that firewalls allow the TCP port",
+            "run `optimus login`, and check whether OPTIMUS_TOKEN overrides the context",
         ),
-        (Err(failure), None) => Verdict::failed(reason(failure), "check this host's clock, and the address and CA in `optimus context`"),
+        (Ok(version), None) => Verdict::ok(format!("version {}", version.version)),
+        (Err(failure), None) if failure.exit == Exit::Unreachable && facts.response.is_none() => {
+            Verdict::failed(
+                reason(failure),
+                "check the address in `optimus context`, the server's api_listen, and that firewalls allow the TCP port",
+            )
+        }
+        (Err(failure), None) => Verdict::failed(
+            reason(failure),
+            "check this host's clock, and the address and CA in `optimus context`",
+        ),
     };
     let mut checks = vec![api.fails_only_if(essential).about("api", &facts.url)];
     match &facts.view {
         Ok(view) => {
             checks.push(judge_servers(view).of("cluster"));
-            checks.extend(view.warnings.iter().map(|warning| Verdict::warning(warning, "see `optimus cluster` for details").of("cluster")));
+            checks.extend(view.warnings.iter().map(|warning| {
+                Verdict::warning(warning, "see `optimus cluster` for details").of("cluster")
+            }));
         }
-        Err(failure) if failure.code.as_deref() == Some(code::NO_LEADER.code) => checks.push(no_leader().of("cluster")),
+        Err(failure) if failure.code.as_deref() == Some(code::NO_LEADER.code) => {
+            checks.push(no_leader().of("cluster"))
+        }
         Err(failure) => checks.push(Verdict::skipped(reason(failure)).of("cluster")),
     }
     checks
 }
 
 fn no_leader() -> Verdict {
-    Verdict::failed("there is no leader", "start a majority of the servers, and allow UDP between them")
+    Verdict::failed(
+        "there is no leader",
+        "start a majority of the servers, and allow UDP between them",
+    )
 }
 
 fn judge_servers(view: &ClusterView) -> Verdict {
-    let down: Vec<&str> = view.servers.iter().filter(|server| !server.alive).map(|server| server.name.as_str()).collect();
+    let down: Vec<&str> = view
+        .servers
+        .iter()
+        .filter(|server| !server.alive)
+        .map(|server| server.name.as_str())
+        .collect();
     match view.leader {
         None => no_leader(),
         Some(_) if !down.is_empty() => Verdict::warning(
             format!("the leader cannot reach {}", down.join(", ")),
             "run `optimus doctor` there, or remove a lost server with `optimus cluster leave --server ID`",
         ),
-        Some(leader) => {
-            Verdict::ok(format!("{} up, server {leader} is the leader", pluralize(view.servers.len() as u64, "server", "servers")))
-        }
+        Some(leader) => Verdict::ok(format!(
+            "{} up, server {leader} is the leader",
+            pluralize(view.servers.len() as u64, "server", "servers")
+        )),
     }
 }
 
@@ -104,27 +165,57 @@ mod tests {
     use super::super::report::Status;
     use super::*;
 
-    fn statuses(version: Result<Version, Failure>, view: Result<ClusterView, Failure>, essential: bool) -> Vec<Status> {
-        let facts = ClusterFacts { url: "https://example.com".into(), response: None, version, view, certificates: Ok(vec![]) };
-        judge(&facts, essential).iter().map(|check| check.verdict.status).collect()
+    fn statuses(
+        version: Result<Version, Failure>,
+        view: Result<ClusterView, Failure>,
+        essential: bool,
+    ) -> Vec<Status> {
+        let facts = ClusterFacts {
+            url: "https://example.com".into(),
+            response: None,
+            version,
+            view,
+            certificates: Ok(vec![]),
+        };
+        judge(&facts, essential)
+            .iter()
+            .map(|check| check.verdict.status)
+            .collect()
     }
 
     fn version() -> Result<Version, Failure> {
-        Ok(Version { version: "0.2.0".into(), api: vec![], min_client: "0.1.0".into(), cluster: None })
+        Ok(Version {
+            version: "0.2.0".into(),
+            api: vec![],
+            min_client: "0.1.0".into(),
+            cluster: None,
+        })
     }
 
     #[test]
     fn an_unreachable_api_fails_only_an_essential_context() {
         let down = || unreachable("https://example.com", "connection refused".to_owned());
-        assert_eq!(statuses(Err(down()), Err(down()), true), [Status::Failed, Status::Skipped]);
-        assert_eq!(statuses(Err(down()), Err(down()), false), [Status::Warning, Status::Skipped]);
+        assert_eq!(
+            statuses(Err(down()), Err(down()), true),
+            [Status::Failed, Status::Skipped]
+        );
+        assert_eq!(
+            statuses(Err(down()), Err(down()), false),
+            [Status::Warning, Status::Skipped]
+        );
     }
 
     #[test]
     fn a_rejected_credential_fails_but_a_missing_permission_does_not() {
         let denied = |code| Err(Failure::new(Exit::Denied, "denied").with_code(code));
-        assert_eq!(statuses(version(), denied(&code::UNAUTHENTICATED), true), [Status::Failed, Status::Skipped]);
-        assert_eq!(statuses(version(), denied(&code::FORBIDDEN), true), [Status::Ok, Status::Skipped]);
+        assert_eq!(
+            statuses(version(), denied(&code::UNAUTHENTICATED), true),
+            [Status::Failed, Status::Skipped]
+        );
+        assert_eq!(
+            statuses(version(), denied(&code::FORBIDDEN), true),
+            [Status::Ok, Status::Skipped]
+        );
     }
 
     #[test]
@@ -140,6 +231,13 @@ mod tests {
             });
             statuses(version(), Ok(serde_json::from_value(view).unwrap()), true)[1]
         };
-        assert_eq!([cluster(Some(1), true), cluster(Some(1), false), cluster(None, true)], [Status::Ok, Status::Warning, Status::Failed]);
+        assert_eq!(
+            [
+                cluster(Some(1), true),
+                cluster(Some(1), false),
+                cluster(None, true)
+            ],
+            [Status::Ok, Status::Warning, Status::Failed]
+        );
     }
 }

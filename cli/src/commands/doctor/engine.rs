@@ -16,7 +16,13 @@ pub async fn check(agent: &Agent) -> Check {
         Some(process) => process.variable(SOCKET_VARIABLE),
         None => std::env::var(SOCKET_VARIABLE).ok(),
     };
-    let engine = Engine::open(configured.filter(|path| !path.is_empty()).map(PathBuf::from), HostEnv::new()).await;
+    let engine = Engine::open(
+        configured
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from),
+        HostEnv::new(),
+    )
+    .await;
     let info = match engine.state() {
         EngineState::Up(connection) => Ok(EngineInfo::clone(&connection.facts)),
         EngineState::Down(reason) => Err(reason),
@@ -25,14 +31,25 @@ pub async fn check(agent: &Agent) -> Check {
 }
 
 fn judge(socket: Option<&Path>, info: Result<EngineInfo, String>, is_root: bool) -> Verdict {
-    let Some(socket) = socket else { return Verdict::skipped("no Docker or Podman socket; only container workloads need one") };
+    let Some(socket) = socket else {
+        return Verdict::skipped("no Docker or Podman socket; only container workloads need one");
+    };
     match info {
-        Ok(info) if info.unenforced.is_empty() => Verdict::ok(format!("version {} at {}", info.version, socket.display())),
-        Ok(info) => Verdict::warning(info.unenforced.join("; "), "enable the cgroup controllers that `docker info` warns about"),
-        Err(reason) if !is_root && reason.contains("Permission denied") => Verdict::skipped(NEEDS_ROOT),
+        Ok(info) if info.unenforced.is_empty() => {
+            Verdict::ok(format!("version {} at {}", info.version, socket.display()))
+        }
+        Ok(info) => Verdict::warning(
+            info.unenforced.join("; "),
+            "enable the cgroup controllers that `docker info` warns about",
+        ),
+        Err(reason) if !is_root && reason.contains("Permission denied") => {
+            Verdict::skipped(NEEDS_ROOT)
+        }
         Err(reason) => Verdict::warning(
             format!("container workloads will not start: {reason}"),
-            format!("run `systemctl start docker` or `systemctl start podman.socket`, or set {SOCKET_VARIABLE} to the engine's socket"),
+            format!(
+                "run `systemctl start docker` or `systemctl start podman.socket`, or set {SOCKET_VARIABLE} to the engine's socket"
+            ),
         ),
     }
 }
@@ -55,10 +72,25 @@ mod tests {
                 unenforced,
             })
         };
-        assert_eq!(judge(socket, up(vec![]), true), Verdict::ok("version 28.0 at /run/docker.sock"));
-        assert_eq!(judge(socket, up(vec!["memory: unsupported".into()]), true).status, Status::Warning);
-        assert_eq!(judge(None, Err("not found".into()), true).status, Status::Skipped);
-        assert_eq!(judge(socket, Err("Connection refused".into()), false).status, Status::Warning);
-        assert_eq!(judge(socket, Err("Permission denied (os error 13)".into()), false).status, Status::Skipped);
+        assert_eq!(
+            judge(socket, up(vec![]), true),
+            Verdict::ok("version 28.0 at /run/docker.sock")
+        );
+        assert_eq!(
+            judge(socket, up(vec!["memory: unsupported".into()]), true).status,
+            Status::Warning
+        );
+        assert_eq!(
+            judge(None, Err("not found".into()), true).status,
+            Status::Skipped
+        );
+        assert_eq!(
+            judge(socket, Err("Connection refused".into()), false).status,
+            Status::Warning
+        );
+        assert_eq!(
+            judge(socket, Err("Permission denied (os error 13)".into()), false).status,
+            Status::Skipped
+        );
     }
 }

@@ -58,8 +58,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Err(failure) if global.context.is_some() => return Err(failure),
         session => session,
     };
-    let joins_as = token.as_ref().map(|token| token.role).or((!args.servers.is_empty()).then_some(join_token::Role::Agent));
-    let (host, mut checks) = Host::detect(args.server_data_dir.as_deref(), args.agent_data_dir.as_deref(), joins_as, session.is_ok());
+    let joins_as = token
+        .as_ref()
+        .map(|token| token.role)
+        .or((!args.servers.is_empty()).then_some(join_token::Role::Agent));
+    let (host, mut checks) = Host::detect(
+        args.server_data_dir.as_deref(),
+        args.agent_data_dir.as_deref(),
+        joins_as,
+        session.is_ok(),
+    );
 
     checks.extend(service::check(&host).await);
     if let Some(agent) = &host.agent {
@@ -78,17 +86,33 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let targets = servers::targets(&host, &args.servers, token.as_ref(), cluster.as_ref().ok());
     let probes = futures_util::future::join_all(targets.into_iter().map(servers::probe)).await;
-    checks.extend(servers::judge(&probes, cluster.as_ref().ok(), !host.roles().is_empty()));
+    checks.extend(servers::judge(
+        &probes,
+        cluster.as_ref().ok(),
+        !host.roles().is_empty(),
+    ));
     match &cluster {
         // A server or agent works without the user's context, so an outdated context is not a failure there.
-        Ok(facts) => checks.extend(cluster::judge(facts, host.roles().is_empty() || global.context.is_some())),
+        Ok(facts) => checks.extend(cluster::judge(
+            facts,
+            host.roles().is_empty() || global.context.is_some(),
+        )),
         Err(failure) => checks.push(Verdict::skipped(cluster::reason(failure)).of("api")),
     }
-    checks.extend(certificates::check(&host, &probes, cluster.as_ref().ok(), now()));
+    checks.extend(certificates::check(
+        &host,
+        &probes,
+        cluster.as_ref().ok(),
+        now(),
+    ));
 
     let report = Report::new(host.roles(), checks);
     report.print(terminal)?;
-    if report.summary.failed == 0 { Ok(()) } else { Err(Failure::quiet(Exit::Failed)) }
+    if report.summary.failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::quiet(Exit::Failed))
+    }
 }
 
 fn read_token(file: &Path) -> Result<JoinToken, Failure> {
@@ -97,9 +121,16 @@ fn read_token(file: &Path) -> Result<JoinToken, Failure> {
 }
 
 fn judge_token(token: &JoinToken) -> Verdict {
-    let command = if token.role.is_agent() { "nodes" } else { "cluster" };
+    let command = if token.role.is_agent() {
+        "nodes"
+    } else {
+        "cluster"
+    };
     match token.check_expiry(now()) {
         Ok(()) => Verdict::ok(format!("{} token, not expired", token.role)),
-        Err(_) => Verdict::failed("the token has expired", format!("create another with `optimus {command} join-token`")),
+        Err(_) => Verdict::failed(
+            "the token has expired",
+            format!("create another with `optimus {command} join-token`"),
+        ),
     }
 }

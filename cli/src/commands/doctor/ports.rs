@@ -39,63 +39,126 @@ enum Holder {
 pub fn check(host: &Host) -> Vec<Check> {
     let mut ports = Vec::new();
     if let Some(server) = &host.server {
-        let port =
-            |protocol, address, key| Port { instance: &server.instance, protocol, address, key, consequence: "the server cannot start" };
-        ports.extend([port("tcp", server.api_listen, "api_listen"), port("udp", server.agent_listen, "agent_listen")]);
+        let port = |protocol, address, key| Port {
+            instance: &server.instance,
+            protocol,
+            address,
+            key,
+            consequence: "the server cannot start",
+        };
+        ports.extend([
+            port("tcp", server.api_listen, "api_listen"),
+            port("udp", server.agent_listen, "agent_listen"),
+        ]);
     }
     if let Some(agent) = &host.agent {
-        let port = |address, key, consequence| Port { instance: &agent.instance, protocol: "tcp", address, key, consequence };
+        let port = |address, key, consequence| Port {
+            instance: &agent.instance,
+            protocol: "tcp",
+            address,
+            key,
+            consequence,
+        };
         ports.extend([
-            port(agent.listen.http, "http_listen", "this node cannot serve HTTP"),
-            port(agent.listen.https, "https_listen", "this node cannot serve HTTPS"),
-            port(agent.listen.tunnel, "tunnel_listen", "the proxy uses a random port, which a firewall may block"),
+            port(
+                agent.listen.http,
+                "http_listen",
+                "this node cannot serve HTTP",
+            ),
+            port(
+                agent.listen.https,
+                "https_listen",
+                "this node cannot serve HTTPS",
+            ),
+            port(
+                agent.listen.tunnel,
+                "tunnel_listen",
+                "the proxy uses a random port, which a firewall may block",
+            ),
         ]);
     }
     let check = |port: &Port<'_>| {
         let verdict = match find_holder(port.protocol, port.address) {
             Ok(holder) => judge(port, &holder),
-            Err(error) => Verdict::skipped(format!("cannot read /proc/net/{}: {error}", port.protocol)),
+            Err(error) => {
+                Verdict::skipped(format!("cannot read /proc/net/{}: {error}", port.protocol))
+            }
         };
         verdict.about("port", format!("{}/{}", port.address.port(), port.protocol))
     };
     // Port 0 selects any free port.
-    ports.iter().filter(|port| port.address.port() != 0).map(check).collect()
+    ports
+        .iter()
+        .filter(|port| port.address.port() != 0)
+        .map(check)
+        .collect()
 }
 
 fn judge(port: &Port<'_>, holder: &Holder) -> Verdict {
-    let Port { instance, protocol, address, key, consequence } = port;
+    let Port {
+        instance,
+        protocol,
+        address,
+        key,
+        consequence,
+    } = port;
     let role = instance.role;
     let is_server = instance.role == "server";
     let taken = |program: &str, stop: &str| {
         let fix = format!("{stop}, or set {key} in /etc/optimus/{role}.toml");
-        Verdict::failed(format!("held by {program}, so {consequence}"), fix).fails_only_if(is_server)
+        Verdict::failed(format!("held by {program}, so {consequence}"), fix)
+            .fails_only_if(is_server)
     };
     match holder {
         Holder::Nobody => Verdict::ok("free"),
         Holder::Program { pid, name } if is_optimus(name) => {
             // The proxy outlives its agent, so only a server's ports can be matched to a process.
-            let is_own = instance.is_set_up && (!is_server || instance.running().is_some_and(|process| process.pid == *pid));
+            let is_own = instance.is_set_up
+                && (!is_server
+                    || instance
+                        .running()
+                        .is_some_and(|process| process.pid == *pid));
             if is_own {
                 Verdict::ok(format!("held by Optimus (pid {pid})"))
             } else {
-                taken(&format!("another Optimus process (pid {pid})"), "stop that process")
+                taken(
+                    &format!("another Optimus process (pid {pid})"),
+                    "stop that process",
+                )
             }
         }
-        Holder::Program { pid, name } => taken(&format!("{name} (pid {pid})"), &format!("stop {name}")),
+        Holder::Program { pid, name } => {
+            taken(&format!("{name} (pid {pid})"), &format!("stop {name}"))
+        }
         Holder::Hidden if instance.is_set_up && !matches!(instance.process, Ok(None)) => {
             Verdict::skipped("in use by a process that this user cannot inspect")
         }
-        Holder::Hidden => {
-            taken("another program", &format!("stop the program that `sudo ss -lnp --{protocol} sport = :{}` shows", address.port()))
-        }
+        Holder::Hidden => taken(
+            "another program",
+            &format!(
+                "stop the program that `sudo ss -lnp --{protocol} sport = :{}` shows",
+                address.port()
+            ),
+        ),
     }
 }
 
 fn find_holder(protocol: &str, address: SocketAddr) -> io::Result<Holder> {
-    let state = if protocol == "tcp" { TCP_LISTEN } else { UDP_UNCONNECTED };
+    let state = if protocol == "tcp" {
+        TCP_LISTEN
+    } else {
+        UDP_UNCONNECTED
+    };
     // The second table is missing on a host without IPv6.
-    let tables = [Some(File::open(format!("/proc/net/{protocol}"))?), File::open(format!("/proc/net/{protocol}6")).ok()];
-    for line in tables.into_iter().flatten().flat_map(|table| BufReader::new(table).lines()) {
+    let tables = [
+        Some(File::open(format!("/proc/net/{protocol}"))?),
+        File::open(format!("/proc/net/{protocol}6")).ok(),
+    ];
+    for line in tables
+        .into_iter()
+        .flatten()
+        .flat_map(|table| BufReader::new(table).lines())
+    {
         if let Some((bound, inode)) = parse_socket(&line?, state)
             && conflicts(bound, address)
         {
@@ -111,27 +174,54 @@ fn parse_socket(line: &str, state: &str) -> Option<(SocketAddr, u64)> {
     fields.get(3).filter(|found| **found == state)?;
     let (ip, port) = fields[1].split_once(':')?;
     // The address is printed as 32-bit words in the host's byte order.
-    let word = |at: usize| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
-    let bytes = (0..ip.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-    let ip = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
-    Some((SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?), fields.get(9)?.parse().ok()?))
+    let word = |at: usize| {
+        u32::from_str_radix(ip.get(at..at + 8)?, 16)
+            .ok()
+            .map(u32::to_ne_bytes)
+    };
+    let bytes = (0..ip.len())
+        .step_by(8)
+        .map(word)
+        .collect::<Option<Vec<_>>>()?
+        .concat();
+    let ip = <[u8; 4]>::try_from(&bytes[..])
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from))
+        .ok()?;
+    Some((
+        SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?),
+        fields.get(9)?.parse().ok()?,
+    ))
 }
 
 /// Returns whether two sockets cannot both be bound. The IPv6 wildcard is assumed to cover IPv4, as it does by default.
 fn conflicts(a: SocketAddr, b: SocketAddr) -> bool {
-    let covers = |wide: SocketAddr, other: SocketAddr| wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4());
+    let covers = |wide: SocketAddr, other: SocketAddr| {
+        wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
+    };
     a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
 }
 
 fn socket_owner(inode: u64) -> Option<Holder> {
     let link = format!("socket:[{inode}]");
     let holds_socket = |pid: &u32| {
-        let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        descriptors.any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|target| target == Path::new(&link)))
+        let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        descriptors.any(|descriptor| {
+            fs::read_link(descriptor.path()).is_ok_and(|target| target == Path::new(&link))
+        })
     };
-    let pid =
-        fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).find(holds_socket)?;
-    Some(Holder::Program { pid, name: process::name(pid)? })
+    let pid = fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok())
+        .find(holds_socket)?;
+    Some(Holder::Program {
+        pid,
+        name: process::name(pid)?,
+    })
 }
 
 #[cfg(test)]
@@ -144,26 +234,62 @@ mod tests {
     use super::*;
 
     fn verdict(role: &'static str, running: Option<u32>, holder: &Holder) -> Verdict {
-        let process = Ok(running.map(|pid| Process { pid, ..Process::default() }));
-        let instance = Instance { role, data_dir: "/data".into(), is_set_up: true, is_default: true, process };
+        let process = Ok(running.map(|pid| Process {
+            pid,
+            ..Process::default()
+        }));
+        let instance = Instance {
+            role,
+            data_dir: "/data".into(),
+            is_set_up: true,
+            is_default: true,
+            process,
+        };
         let address = "0.0.0.0:7600".parse().unwrap();
-        judge(&Port { instance: &instance, protocol: "tcp", address, key: "api_listen", consequence: "it fails" }, holder)
+        judge(
+            &Port {
+                instance: &instance,
+                protocol: "tcp",
+                address,
+                key: "api_listen",
+                consequence: "it fails",
+            },
+            holder,
+        )
     }
 
     #[test]
     fn a_taken_port_fails_a_server_and_warns_an_agent() {
-        let nginx = Holder::Program { pid: 7, name: "nginx".into() };
-        let expected = Verdict::failed("held by nginx (pid 7), so it fails", "stop nginx, or set api_listen in /etc/optimus/server.toml");
+        let nginx = Holder::Program {
+            pid: 7,
+            name: "nginx".into(),
+        };
+        let expected = Verdict::failed(
+            "held by nginx (pid 7), so it fails",
+            "stop nginx, or set api_listen in /etc/optimus/server.toml",
+        );
         assert_eq!(verdict("server", None, &nginx), expected);
         assert_eq!(verdict("agent", None, &nginx).status, Status::Warning);
-        assert_eq!(verdict("server", None, &Holder::Hidden).status, Status::Failed);
-        assert_eq!(verdict("server", Some(7), &Holder::Hidden).status, Status::Skipped);
-        assert_eq!(verdict("server", None, &Holder::Nobody), Verdict::ok("free"));
+        assert_eq!(
+            verdict("server", None, &Holder::Hidden).status,
+            Status::Failed
+        );
+        assert_eq!(
+            verdict("server", Some(7), &Holder::Hidden).status,
+            Status::Skipped
+        );
+        assert_eq!(
+            verdict("server", None, &Holder::Nobody),
+            Verdict::ok("free")
+        );
     }
 
     #[test]
     fn another_optimus_process_is_a_conflict() {
-        let optimus = Holder::Program { pid: 7, name: "optimus".into() };
+        let optimus = Holder::Program {
+            pid: 7,
+            name: "optimus".into(),
+        };
         assert_eq!(verdict("server", Some(7), &optimus).status, Status::Ok);
         assert_eq!(verdict("server", None, &optimus).status, Status::Failed);
         assert_eq!(verdict("agent", None, &optimus).status, Status::Ok);
@@ -178,7 +304,11 @@ mod tests {
             ("10.0.0.1:80", "127.0.0.1:80", false),
             ("[::]:80", "[::]:81", false),
         ] {
-            assert_eq!(conflicts(a.parse().unwrap(), b.parse().unwrap()), expected, "{a} {b}");
+            assert_eq!(
+                conflicts(a.parse().unwrap(), b.parse().unwrap()),
+                expected,
+                "{a} {b}"
+            );
         }
     }
 
@@ -186,9 +316,15 @@ mod tests {
     fn holders_of_real_sockets_are_found() {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-        for (protocol, address) in [("tcp", tcp.local_addr().unwrap()), ("udp", udp.local_addr().unwrap())] {
+        for (protocol, address) in [
+            ("tcp", tcp.local_addr().unwrap()),
+            ("udp", udp.local_addr().unwrap()),
+        ] {
             let holder = find_holder(protocol, address).unwrap();
-            assert!(matches!(holder, Holder::Program { pid, .. } if pid == std::process::id()), "{protocol}: {holder:?}");
+            assert!(
+                matches!(holder, Holder::Program { pid, .. } if pid == std::process::id()),
+                "{protocol}: {holder:?}"
+            );
         }
     }
 }

@@ -47,12 +47,30 @@ pub enum HandshakeError {
 
 /// Sends a `GET` without credentials, and does not read the body.
 pub async fn get(url: &str) -> Result<Response, String> {
-    let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
-    let client = builder.tls_backend_preconfigured(anonymous_tls(b"http/1.1")?).build().map_err(|error| root_cause(&error))?;
+    let builder = reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .timeout(TIMEOUT);
+    let client = builder
+        .tls_backend_preconfigured(anonymous_tls(b"http/1.1")?)
+        .build()
+        .map_err(|error| root_cause(&error))?;
     let sent = now();
-    let response = client.get(url).send().await.map_err(|error| root_cause(&error))?;
-    let date = response.headers().get(reqwest::header::DATE).and_then(|value| parse_http_date(value.to_str().ok()?));
-    Ok(Response { status: response.status().as_u16(), date, sent, received: now() })
+    let response = client
+        .get(url)
+        .send()
+        .await
+        .map_err(|error| root_cause(&error))?;
+    let date = response
+        .headers()
+        .get(reqwest::header::DATE)
+        .and_then(|value| parse_http_date(value.to_str().ok()?));
+    Ok(Response {
+        status: response.status().as_u16(),
+        date,
+        sent,
+        received: now(),
+    })
 }
 
 /// Completes a QUIC handshake and returns the server's certificate chain in DER, leaf first.
@@ -61,17 +79,34 @@ pub async fn get(url: &str) -> Result<Response, String> {
 /// or use up a join token.
 pub async fn handshake(address: &str) -> Result<Vec<Vec<u8>>, HandshakeError> {
     let setup_failed = |error: transport::SetupError| HandshakeError::Other(root_cause(&error));
-    let config = transport::client_config(anonymous_tls(ALPN_JOIN).map_err(HandshakeError::Other)?).map_err(setup_failed)?;
+    let config = transport::client_config(anonymous_tls(ALPN_JOIN).map_err(HandshakeError::Other)?)
+        .map_err(setup_failed)?;
     let endpoint = transport::client_endpoint().map_err(setup_failed)?;
-    let connection = dial(&endpoint, config, address, TIMEOUT).await.map_err(|error| match error {
-        DialError::Unreachable(reason) if reason.contains("resolve") => HandshakeError::Unresolved(reason),
-        DialError::Unreachable(reason) if reason.ends_with("(UDP)") => HandshakeError::NoResponse,
-        other => HandshakeError::Other(other.to_string()),
-    })?;
-    let chain = connection.peer_identity().and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
+    let connection =
+        dial(&endpoint, config, address, TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                DialError::Unreachable(reason) if reason.contains("resolve") => {
+                    HandshakeError::Unresolved(reason)
+                }
+                DialError::Unreachable(reason) if reason.ends_with("(UDP)") => {
+                    HandshakeError::NoResponse
+                }
+                other => HandshakeError::Other(other.to_string()),
+            })?;
+    let chain = connection
+        .peer_identity()
+        .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
     connection.close(transport::close::DONE.into(), b"");
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await; // otherwise the server times the connection out
-    Ok(chain.map(|chain| chain.iter().map(|certificate| certificate.to_vec()).collect()).unwrap_or_default())
+    Ok(chain
+        .map(|chain| {
+            chain
+                .iter()
+                .map(|certificate| certificate.to_vec())
+                .collect()
+        })
+        .unwrap_or_default())
 }
 
 /// Maps a wildcard listen address to the loopback address.
@@ -84,14 +119,20 @@ pub fn connectable(address: SocketAddr) -> SocketAddr {
 }
 
 fn parse_http_date(text: &str) -> Option<Timestamp> {
-    let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
+    let time = jiff::fmt::rfc2822::DateTimeParser::new()
+        .parse_timestamp(text)
+        .ok()?;
     u64::try_from(time.as_millisecond()).ok().map(Timestamp)
 }
 
 fn anonymous_tls(alpn: &[u8]) -> Result<rustls::ClientConfig, String> {
-    let builder = rustls::ClientConfig::builder_with_provider(tls::provider()).with_protocol_versions(&[&rustls::version::TLS13]);
+    let builder = rustls::ClientConfig::builder_with_provider(tls::provider())
+        .with_protocol_versions(&[&rustls::version::TLS13]);
     let builder = builder.map_err(|error| error.to_string())?;
-    let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
+    let mut config = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate))
+        .with_no_client_auth();
     config.alpn_protocols = vec![alpn.to_vec()];
     Ok(config)
 }
@@ -114,7 +155,12 @@ impl ServerCertVerifier for AnyCertificate {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Verified<HandshakeSignatureValid> {
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
         Err(rustls::PeerIncompatible::Tls12NotOffered.into())
     }
 
@@ -124,11 +170,18 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Verified<HandshakeSignatureValid> {
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, &tls::provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &tls::provider().signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        tls::provider().signature_verification_algorithms.supported_schemes()
+        tls::provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -138,7 +191,10 @@ mod tests {
 
     #[test]
     fn http_dates_are_parsed() {
-        assert_eq!(parse_http_date("Sun, 06 Nov 1994 08:49:37 GMT"), Some(Timestamp(784_111_777_000)));
+        assert_eq!(
+            parse_http_date("Sun, 06 Nov 1994 08:49:37 GMT"),
+            Some(Timestamp(784_111_777_000))
+        );
         assert_eq!(parse_http_date("yesterday"), None);
     }
 }

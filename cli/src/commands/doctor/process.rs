@@ -22,31 +22,44 @@ impl Process {
             lock => lock?.ino(),
         };
         let locks = fs::read_to_string("/proc/locks")?;
-        let pid = lock_holders(&locks, inode).into_iter().find(|pid| name(*pid).is_some_and(|name| is_optimus(&name)));
+        let pid = lock_holders(&locks, inode)
+            .into_iter()
+            .find(|pid| name(*pid).is_some_and(|name| is_optimus(&name)));
         Ok(pid.map(|pid| Process {
             pid,
             arguments: read_list(pid, "cmdline"),
-            is_outdated: fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)")),
+            is_outdated: fs::read_link(format!("/proc/{pid}/exe"))
+                .is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)")),
         }))
     }
 
     /// Returns the value of `--name VALUE` or `--name=VALUE` on the command line.
     pub fn flag(&self, name: &str) -> Option<&str> {
-        self.arguments.iter().enumerate().find_map(|(at, argument)| match argument.strip_prefix(name)? {
-            "" => self.arguments.get(at + 1).map(String::as_str),
-            rest => rest.strip_prefix('='),
-        })
+        self.arguments
+            .iter()
+            .enumerate()
+            .find_map(|(at, argument)| match argument.strip_prefix(name)? {
+                "" => self.arguments.get(at + 1).map(String::as_str),
+                rest => rest.strip_prefix('='),
+            })
     }
 
     /// Returns the value of an environment variable.
     pub fn variable(&self, name: &str) -> Option<String> {
-        read_list(self.pid, "environ").iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))
+        read_list(self.pid, "environ").iter().find_map(|entry| {
+            entry
+                .strip_prefix(name)?
+                .strip_prefix('=')
+                .map(str::to_owned)
+        })
     }
 }
 
 /// Returns the program name of a process.
 pub fn name(pid: u32) -> Option<String> {
-    fs::read_to_string(format!("/proc/{pid}/comm")).ok().map(|name| name.trim_end().to_owned())
+    fs::read_to_string(format!("/proc/{pid}/comm"))
+        .ok()
+        .map(|name| name.trim_end().to_owned())
 }
 
 /// Returns whether a program name is that of a server, an agent or a proxy.
@@ -60,7 +73,10 @@ pub fn is_root() -> bool {
 
 fn read_list(pid: u32, file: &str) -> Vec<String> {
     let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect()
+    String::from_utf8_lossy(&bytes)
+        .split_terminator('\0')
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Parses `/proc/locks`. The device is ignored, because on Btrfs and overlayfs it differs from the one that `stat` returns.
@@ -88,8 +104,14 @@ mod tests {
 
     #[test]
     fn flags_are_found_in_both_spellings() {
-        let arguments = "optimus agent --https-listen=:1 --http-listen :2 --name".split(' ').map(str::to_owned).collect();
-        let process = Process { arguments, ..Process::default() };
+        let arguments = "optimus agent --https-listen=:1 --http-listen :2 --name"
+            .split(' ')
+            .map(str::to_owned)
+            .collect();
+        let process = Process {
+            arguments,
+            ..Process::default()
+        };
         assert_eq!(
             ["--https-listen", "--http-listen", "--http", "--name"].map(|name| process.flag(name)),
             [Some(":1"), Some(":2"), None, None]

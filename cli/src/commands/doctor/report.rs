@@ -34,35 +34,64 @@ pub struct Verdict {
 
 impl Verdict {
     pub fn ok(message: impl Into<String>) -> Self {
-        Verdict { status: Status::Ok, message: message.into(), fix: None }
+        Verdict {
+            status: Status::Ok,
+            message: message.into(),
+            fix: None,
+        }
     }
 
     pub fn skipped(reason: impl Into<String>) -> Self {
-        Verdict { status: Status::Skipped, ..Verdict::ok(reason) }
+        Verdict {
+            status: Status::Skipped,
+            ..Verdict::ok(reason)
+        }
     }
 
     pub fn warning(message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Verdict { status: Status::Warning, message: message.into(), fix: Some(fix.into()) }
+        Verdict {
+            status: Status::Warning,
+            message: message.into(),
+            fix: Some(fix.into()),
+        }
     }
 
     pub fn failed(message: impl Into<String>, fix: impl Into<String>) -> Self {
-        Verdict { status: Status::Failed, ..Verdict::warning(message, fix) }
+        Verdict {
+            status: Status::Failed,
+            ..Verdict::warning(message, fix)
+        }
     }
 
     /// Turns a failure into a warning, unless the checked object is `essential`.
     #[must_use]
     pub fn fails_only_if(self, essential: bool) -> Self {
-        if self.status == Status::Failed && !essential { Verdict { status: Status::Warning, ..self } } else { self }
+        if self.status == Status::Failed && !essential {
+            Verdict {
+                status: Status::Warning,
+                ..self
+            }
+        } else {
+            self
+        }
     }
 
     /// Makes this the result of the check `id`.
     pub fn of(self, id: &'static str) -> Check {
-        Check { id, subject: None, verdict: self }
+        Check {
+            id,
+            subject: None,
+            verdict: self,
+        }
     }
 
     /// Makes this the result of the check `id` for one of several objects, such as a port or a server.
     pub fn about(self, id: &'static str, subject: impl Into<String>) -> Check {
-        Check { id, subject: Some(subject.into()), verdict: self }
+        Check {
+            id,
+            subject: Some(subject.into()),
+            verdict: self,
+        }
     }
 }
 
@@ -92,23 +121,50 @@ pub struct Report {
 
 impl Report {
     pub fn new(roles: Vec<&'static str>, checks: Vec<Check>) -> Self {
-        let count = |status| checks.iter().filter(|check| check.verdict.status == status).count() as u64;
-        let [ok, warning, failed, skipped] = [Status::Ok, Status::Warning, Status::Failed, Status::Skipped].map(count);
-        Report { roles, checks, summary: Summary { ok, warning, failed, skipped } }
+        let count = |status| {
+            checks
+                .iter()
+                .filter(|check| check.verdict.status == status)
+                .count() as u64
+        };
+        let [ok, warning, failed, skipped] =
+            [Status::Ok, Status::Warning, Status::Failed, Status::Skipped].map(count);
+        Report {
+            roles,
+            checks,
+            summary: Summary {
+                ok,
+                warning,
+                failed,
+                skipped,
+            },
+        }
     }
 
     pub fn print(&self, terminal: Terminal) -> io::Result<()> {
         if terminal.json {
             return terminal.json_document(self);
         }
-        self.lines(terminal.stdout_paint()).iter().try_for_each(|line| terminal.paragraph(line))
+        self.lines(terminal.stdout_paint())
+            .iter()
+            .try_for_each(|line| terminal.paragraph(line))
     }
 
     /// Lays out the report. A table would truncate the messages, and has no place for the fixes.
     fn lines(&self, paint: Paint) -> Vec<String> {
-        let id_width = self.checks.iter().map(|check| check.id.len()).max().unwrap_or(0);
+        let id_width = self
+            .checks
+            .iter()
+            .map(|check| check.id.len())
+            .max()
+            .unwrap_or(0);
         let mut lines = Vec::new();
-        for Check { id, subject, verdict } in &self.checks {
+        for Check {
+            id,
+            subject,
+            verdict,
+        } in &self.checks
+        {
             let padded = |word: &str| format!("{word:STATUS_WIDTH$}");
             let status = match verdict.status {
                 Status::Ok => paint.good(&padded("ok")),
@@ -116,15 +172,35 @@ impl Report {
                 Status::Failed => paint.error(&padded("failed")),
                 Status::Skipped => paint.dim(&padded("skipped")),
             };
-            let text = subject.as_ref().map_or_else(|| verdict.message.clone(), |subject| format!("{subject}: {}", verdict.message));
-            lines.push(format!("{status}  {id:id_width$}  {}", escape_control(&text)));
+            let text = subject.as_ref().map_or_else(
+                || verdict.message.clone(),
+                |subject| format!("{subject}: {}", verdict.message),
+            );
+            lines.push(format!(
+                "{status}  {id:id_width$}  {}",
+                escape_control(&text)
+            ));
             if let Some(fix) = &verdict.fix {
-                lines.push(format!("{}  {:id_width$}  {} {}", padded(""), "", paint.bold("fix:"), escape_control(fix)));
+                lines.push(format!(
+                    "{}  {:id_width$}  {} {}",
+                    padded(""),
+                    "",
+                    paint.bold("fix:"),
+                    escape_control(fix)
+                ));
             }
         }
-        let Summary { ok, warning, failed, skipped } = self.summary;
+        let Summary {
+            ok,
+            warning,
+            failed,
+            skipped,
+        } = self.summary;
         lines.push(String::new());
-        lines.push(format!("{ok} ok, {}, {failed} failed, {skipped} skipped", pluralize(warning, "warning", "warnings")));
+        lines.push(format!(
+            "{ok} ok, {}, {failed} failed, {skipped} skipped",
+            pluralize(warning, "warning", "warnings")
+        ));
         lines
     }
 }

@@ -47,11 +47,23 @@ pub struct Probe {
 }
 
 /// Lists the servers that this host must reach over UDP. A client needs none.
-pub fn targets(host: &Host, given: &[Address], token: Option<&JoinToken>, cluster: Option<&ClusterFacts>) -> Vec<Target> {
-    let mut addresses: Vec<(String, Expected)> =
-        given.iter().map(|address| (address.with_default_port(AGENT_PORT), Expected::Any)).collect();
+pub fn targets(
+    host: &Host,
+    given: &[Address],
+    token: Option<&JoinToken>,
+    cluster: Option<&ClusterFacts>,
+) -> Vec<Target> {
+    let mut addresses: Vec<(String, Expected)> = given
+        .iter()
+        .map(|address| (address.with_default_port(AGENT_PORT), Expected::Any))
+        .collect();
     if let Some(token) = token {
-        addresses.extend(token.servers.iter().map(|address| (address.clone(), Expected::Ca(token.ca_sha256))));
+        addresses.extend(
+            token
+                .servers
+                .iter()
+                .map(|address| (address.clone(), Expected::Ca(token.ca_sha256))),
+        );
     }
     // Pairs of a server's UDP and API addresses.
     let mut apis: Vec<(String, String)> = Vec::new();
@@ -60,19 +72,48 @@ pub fn targets(host: &Host, given: &[Address], token: Option<&JoinToken>, cluste
         && let Some(record) = &server.record
     {
         // A server that has just started may not be in its own record yet.
-        let own = record.servers.iter().find(|row| row.id == record.server).map(|row| row.address.clone());
-        let own = own.or_else(|| server.advertise.clone()).unwrap_or_else(|| probe::connectable(server.agent_listen).to_string());
-        apis.extend(record.servers.iter().map(|row| (row.address.clone(), row.api.clone())));
+        let own = record
+            .servers
+            .iter()
+            .find(|row| row.id == record.server)
+            .map(|row| row.address.clone());
+        let own = own
+            .or_else(|| server.advertise.clone())
+            .unwrap_or_else(|| probe::connectable(server.agent_listen).to_string());
+        apis.extend(
+            record
+                .servers
+                .iter()
+                .map(|row| (row.address.clone(), row.api.clone())),
+        );
         apis.push((own.clone(), server.api_listen.to_string()));
-        addresses.extend(apis.iter().map(|(address, _)| (address.clone(), Expected::Cluster(record.cluster.id))));
+        addresses.extend(
+            apis.iter()
+                .map(|(address, _)| (address.clone(), Expected::Cluster(record.cluster.id))),
+        );
         local = Some(own);
     }
-    if let Some(identity) = host.agent.as_ref().and_then(|agent| agent.identity.as_ref()) {
+    if let Some(identity) = host
+        .agent
+        .as_ref()
+        .and_then(|agent| agent.identity.as_ref())
+    {
         // The addresses from the join token may belong to servers that have left.
-        let current = if identity.learned.is_empty() { &identity.servers } else { &identity.learned };
-        addresses.extend(current.iter().map(|address| (address.clone(), Expected::Cluster(identity.cluster))));
+        let current = if identity.learned.is_empty() {
+            &identity.servers
+        } else {
+            &identity.learned
+        };
+        addresses.extend(
+            current
+                .iter()
+                .map(|address| (address.clone(), Expected::Cluster(identity.cluster))),
+        );
     }
-    let listed = cluster.and_then(|facts| facts.view.as_ref().ok()).into_iter().flat_map(|view| &view.servers);
+    let listed = cluster
+        .and_then(|facts| facts.view.as_ref().ok())
+        .into_iter()
+        .flat_map(|view| &view.servers);
     apis.extend(listed.map(|server| (server.address.clone(), server.api.clone())));
 
     let mut targets: Vec<Target> = Vec::new();
@@ -82,7 +123,12 @@ pub fn targets(host: &Host, given: &[Address], token: Option<&JoinToken>, cluste
                 target.expected = expected;
             }
         } else if targets.len() < TARGETS_MAX {
-            targets.push(Target { api: api_address(&address, &apis), expected, is_local: local.as_ref() == Some(&address), address });
+            targets.push(Target {
+                api: api_address(&address, &apis),
+                expected,
+                is_local: local.as_ref() == Some(&address),
+                address,
+            });
         }
     }
     targets
@@ -99,36 +145,72 @@ fn api_address(address: &str, apis: &[(String, String)]) -> Option<String> {
 }
 
 pub async fn probe(target: Target) -> Probe {
-    let api = async { probe::get(&format!("https://{}/healthz", target.api.as_ref()?)).await.ok() };
+    let api = async {
+        probe::get(&format!("https://{}/healthz", target.api.as_ref()?))
+            .await
+            .ok()
+    };
     let (handshake, api) = tokio::join!(Box::pin(probe::handshake(&target.address)), Box::pin(api));
-    Probe { target, handshake, api }
+    Probe {
+        target,
+        handshake,
+        api,
+    }
 }
 
 /// Judges the servers and the clock. `needs_servers` is false on a client.
 pub fn judge(probes: &[Probe], cluster: Option<&ClusterFacts>, needs_servers: bool) -> Vec<Check> {
-    let mut checks: Vec<Check> = probes.iter().map(|probe| judge_server(probe).about("server", &probe.target.address)).collect();
+    let mut checks: Vec<Check> = probes
+        .iter()
+        .map(|probe| judge_server(probe).about("server", &probe.target.address))
+        .collect();
     if checks.is_empty() && needs_servers {
-        checks.push(Verdict::skipped("no server is known; pass --server or --join-file to test one").of("server"));
+        checks.push(
+            Verdict::skipped("no server is known; pass --server or --join-file to test one")
+                .of("server"),
+        );
     }
     // The local server shares this host's clock, so it is the last choice.
     let samples = |is_local: bool| {
-        probes.iter().filter(move |probe| probe.target.is_local == is_local).filter_map(|probe| probe.target.api.as_deref().zip(probe.api))
+        probes
+            .iter()
+            .filter(move |probe| probe.target.is_local == is_local)
+            .filter_map(|probe| probe.target.api.as_deref().zip(probe.api))
     };
     let from_context = cluster.and_then(|facts| Some((facts.url.as_str(), facts.response?)));
-    let verdict = samples(false).chain(from_context).chain(samples(true)).find_map(|(server, response)| judge_clock(server, response));
-    checks.push(verdict.unwrap_or_else(|| Verdict::skipped("no server's API is reachable to compare with")).of("clock"));
+    let verdict = samples(false)
+        .chain(from_context)
+        .chain(samples(true))
+        .find_map(|(server, response)| judge_clock(server, response));
+    checks.push(
+        verdict
+            .unwrap_or_else(|| Verdict::skipped("no server's API is reachable to compare with"))
+            .of("clock"),
+    );
     checks
 }
 
 fn judge_server(probe: &Probe) -> Verdict {
-    let Target { address, expected, is_local, .. } = &probe.target;
+    let Target {
+        address,
+        expected,
+        is_local,
+        ..
+    } = &probe.target;
     let port = address.rsplit(':').next().unwrap_or_default();
-    let open_port = format!("allow UDP port {port} from this host in every firewall and security group; a TCP rule does not open it");
+    let open_port = format!(
+        "allow UDP port {port} from this host in every firewall and security group; a TCP rule does not open it"
+    );
     let chain = match &probe.handshake {
         Ok(chain) => chain,
         Err(HandshakeError::NoResponse) if probe.api.is_some() => {
-            let fix = format!("{open_port}. Also check that the server's agent_listen is not a loopback address");
-            return Verdict::failed("no response over UDP, although the API responds over TCP", fix);
+            let fix = format!(
+                "{open_port}. Also check that the server's agent_listen is not a loopback address"
+            );
+            return Verdict::failed(
+                "no response over UDP, although the API responds over TCP",
+                fix,
+            );
         }
         Err(HandshakeError::NoResponse) if *is_local => {
             return Verdict::failed(
@@ -137,26 +219,48 @@ fn judge_server(probe: &Probe) -> Verdict {
             );
         }
         Err(HandshakeError::NoResponse) => {
-            return Verdict::failed("no response over UDP", format!("check that the server is running, and {open_port}"));
+            return Verdict::failed(
+                "no response over UDP",
+                format!("check that the server is running, and {open_port}"),
+            );
         }
-        Err(HandshakeError::Unresolved(reason)) => return Verdict::failed(reason, "correct the name, or add it to DNS or /etc/hosts"),
+        Err(HandshakeError::Unresolved(reason)) => {
+            return Verdict::failed(reason, "correct the name, or add it to DNS or /etc/hosts");
+        }
         Err(HandshakeError::Other(reason)) => {
-            return Verdict::failed(format!("the QUIC handshake failed: {reason}"), "check the address, and read the server's log");
+            return Verdict::failed(
+                format!("the QUIC handshake failed: {reason}"),
+                "check the address, and read the server's log",
+            );
         }
     };
-    let Some(identity) = chain.first().and_then(|leaf| PeerIdentity::from_certificate(leaf).ok()) else {
-        return Verdict::failed("the peer is not an Optimus server", "use the address that `optimus cluster` shows for the server");
+    let Some(identity) = chain
+        .first()
+        .and_then(|leaf| PeerIdentity::from_certificate(leaf).ok())
+    else {
+        return Verdict::failed(
+            "the peer is not an Optimus server",
+            "use the address that `optimus cluster` shows for the server",
+        );
     };
     let is_expected = match expected {
         Expected::Any => true,
         Expected::Cluster(cluster) => identity.cluster == *cluster,
-        Expected::Ca(pin) => chain.iter().any(|certificate| tls::sha256(certificate) == *pin),
+        Expected::Ca(pin) => chain
+            .iter()
+            .any(|certificate| tls::sha256(certificate) == *pin),
     };
     if is_expected {
         Verdict::ok("QUIC handshake succeeded over UDP")
     } else {
-        let message = format!("the server belongs to another cluster ({}), or has another CA", identity.cluster);
-        Verdict::failed(message, "check the address; if the cluster was recreated, join it with a new token and an empty data directory")
+        let message = format!(
+            "the server belongs to another cluster ({}), or has another CA",
+            identity.cluster
+        );
+        Verdict::failed(
+            message,
+            "check the address; if the cluster was recreated, join it with a new token and an empty data directory",
+        )
     }
 }
 
@@ -170,9 +274,18 @@ fn judge_clock(server: &str, response: Response) -> Option<Verdict> {
         return Some(Verdict::ok(format!("in sync with {server}")));
     }
     let signed = i64::try_from(skew).unwrap_or(i64::MAX) * if ahead > 0 { 1 } else { -1 };
-    let message = format!("this host is {}, compared with {server}", format_skew(signed));
+    let message = format!(
+        "this host is {}, compared with {server}",
+        format_skew(signed)
+    );
     // Beyond the backdating of certificates, the host with the earlier time rejects new ones.
-    Some(Verdict::failed(message, "enable NTP on both hosts with `timedatectl set-ntp true`").fails_only_if(skew >= BACKDATE.0))
+    Some(
+        Verdict::failed(
+            message,
+            "enable NTP on both hosts with `timedatectl set-ntp true`",
+        )
+        .fails_only_if(skew >= BACKDATE.0),
+    )
 }
 
 #[cfg(test)]
@@ -187,11 +300,29 @@ mod tests {
 
     fn response(sent: i64, received: i64) -> Response {
         let at = |offset| Timestamp(SERVER_TIME.saturating_add_signed(offset));
-        Response { status: 200, date: Some(at(0)), sent: at(sent), received: at(received) }
+        Response {
+            status: 200,
+            date: Some(at(0)),
+            sent: at(sent),
+            received: at(received),
+        }
     }
 
-    fn verdict(expected: Expected, handshake: Result<Vec<Vec<u8>>, HandshakeError>, api: Option<Response>) -> Verdict {
-        judge_server(&Probe { target: Target { address: "10.0.0.5:7601".into(), api: None, expected, is_local: false }, handshake, api })
+    fn verdict(
+        expected: Expected,
+        handshake: Result<Vec<Vec<u8>>, HandshakeError>,
+        api: Option<Response>,
+    ) -> Verdict {
+        judge_server(&Probe {
+            target: Target {
+                address: "10.0.0.5:7601".into(),
+                api: None,
+                expected,
+                is_local: false,
+            },
+            handshake,
+            api,
+        })
     }
 
     #[test]
@@ -199,16 +330,38 @@ mod tests {
         let clock = |sent, received| judge_clock("s1", response(sent, received)).unwrap();
         assert_eq!(clock(900, 950), Verdict::ok("in sync with s1"));
         assert_eq!(clock(-4_000, 4_000).status, Status::Ok);
-        assert_eq!(clock(-14_100, -14_000).message, "this host is 14 s behind, compared with s1");
+        assert_eq!(
+            clock(-14_100, -14_000).message,
+            "this host is 14 s behind, compared with s1"
+        );
         assert_eq!(clock(15_000, 15_100).status, Status::Warning);
         assert_eq!(clock(600_000, 600_100).status, Status::Failed);
-        assert_eq!(judge_clock("s1", Response { date: None, ..response(0, 0) }), None);
+        assert_eq!(
+            judge_clock(
+                "s1",
+                Response {
+                    date: None,
+                    ..response(0, 0)
+                }
+            ),
+            None
+        );
     }
 
     #[test]
     fn a_tcp_only_firewall_rule_is_recognised() {
-        let blocked = verdict(Expected::Any, Err(HandshakeError::NoResponse), Some(response(0, 0)));
-        assert_eq!((blocked.status, blocked.message.contains("responds over TCP")), (Status::Failed, true));
+        let blocked = verdict(
+            Expected::Any,
+            Err(HandshakeError::NoResponse),
+            Some(response(0, 0)),
+        );
+        assert_eq!(
+            (
+                blocked.status,
+                blocked.message.contains("responds over TCP")
+            ),
+            (Status::Failed, true)
+        );
         assert!(blocked.fix.unwrap().starts_with("allow UDP port 7601"));
     }
 
@@ -216,12 +369,35 @@ mod tests {
     fn a_server_must_belong_to_the_expected_cluster() {
         let [ours, theirs] = [1, 2].map(|number| ClusterId(uuid::Uuid::from_u128(number)));
         let mut params = rcgen::CertificateParams::default();
-        params.subject_alt_names = vec![rcgen::SanType::URI(tls::spiffe_uri(ours, tls::Role::Server(1)).try_into().unwrap())];
-        let leaf = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().to_vec();
-        let status = |expected| verdict(expected, Ok(vec![leaf.clone(), b"ca".to_vec()]), None).status;
-        assert_eq!([Expected::Any, Expected::Cluster(ours), Expected::Ca(tls::sha256(b"ca"))].map(status), [Status::Ok; 3]);
-        assert_eq!([Expected::Cluster(theirs), Expected::Ca([0; 32])].map(status), [Status::Failed; 2]);
-        assert_eq!(verdict(Expected::Any, Ok(vec![b"junk".to_vec()]), None).status, Status::Failed);
+        params.subject_alt_names = vec![rcgen::SanType::URI(
+            tls::spiffe_uri(ours, tls::Role::Server(1))
+                .try_into()
+                .unwrap(),
+        )];
+        let leaf = params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap()
+            .der()
+            .to_vec();
+        let status =
+            |expected| verdict(expected, Ok(vec![leaf.clone(), b"ca".to_vec()]), None).status;
+        assert_eq!(
+            [
+                Expected::Any,
+                Expected::Cluster(ours),
+                Expected::Ca(tls::sha256(b"ca"))
+            ]
+            .map(status),
+            [Status::Ok; 3]
+        );
+        assert_eq!(
+            [Expected::Cluster(theirs), Expected::Ca([0; 32])].map(status),
+            [Status::Failed; 2]
+        );
+        assert_eq!(
+            verdict(Expected::Any, Ok(vec![b"junk".to_vec()]), None).status,
+            Status::Failed
+        );
     }
 
     #[test]

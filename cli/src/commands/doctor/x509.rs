@@ -20,7 +20,10 @@ pub fn validity(mut der: &[u8]) -> Option<Validity> {
         take_element(&mut fields)?;
     }
     let (_, mut period) = take_element(&mut fields)?;
-    Some(Validity { not_before: take_time(&mut period)?, not_after: take_time(&mut period)? })
+    Some(Validity {
+        not_before: take_time(&mut period)?,
+        not_after: take_time(&mut period)?,
+    })
 }
 
 /// Removes the first element from `input`, and returns its tag and content.
@@ -30,7 +33,12 @@ fn take_element<'a>(input: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
         0..=0x7f => (usize::from(first), rest),
         0x81..=0x83 => {
             let (digits, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-            (digits.iter().fold(0, |length, digit| length * 256 + usize::from(*digit)), rest)
+            (
+                digits
+                    .iter()
+                    .fold(0, |length, digit| length * 256 + usize::from(*digit)),
+                rest,
+            )
         }
         _ => return None,
     };
@@ -64,8 +72,18 @@ mod tests {
         let mut params = rcgen::CertificateParams::default();
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(2050, 1, 1);
-        let der = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().to_vec();
-        assert_eq!(validity(&der), Some(Validity { not_before: Timestamp(1_577_836_800_000), not_after: Timestamp(2_524_608_000_000) }));
+        let der = params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap()
+            .der()
+            .to_vec();
+        assert_eq!(
+            validity(&der),
+            Some(Validity {
+                not_before: Timestamp(1_577_836_800_000),
+                not_after: Timestamp(2_524_608_000_000)
+            })
+        );
         assert!((0..der.len()).all(|length| validity(&der[..length]).is_none()));
     }
 }

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use optimus_api_types::v1::{Certificate, CertificateSource, Page, RemoveResponse, SetCertificateRequest};
+use optimus_api_types::v1::{
+    Certificate, CertificateSource, Page, RemoveResponse, SetCertificateRequest,
+};
 use optimus_common::Name;
 use zeroize::Zeroize;
 
@@ -24,7 +26,9 @@ pub enum CertCommand {
     #[command(after_help = "Examples:\n  optimus domains cert ls")]
     Ls,
     /// Add or replace a certificate; it is served for the hosts that it names
-    #[command(after_help = "Examples:\n  optimus domains cert add wildcard --cert fullchain.pem --key key.pem")]
+    #[command(
+        after_help = "Examples:\n  optimus domains cert add wildcard --cert fullchain.pem --key key.pem"
+    )]
     Add {
         name: Name,
         /// PEM certificate chain, leaf first
@@ -54,38 +58,62 @@ pub async fn run(session: &Session, command: Option<&CertCommand>) -> Result<(),
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Certificate> = session.client.list("/v1/certificates", &[], "cannot list the certificates").await?;
+    let page: Page<Certificate> = session
+        .client
+        .list("/v1/certificates", &[], "cannot list the certificates")
+        .await?;
     if terminal.json {
         return Ok(terminal.json_document(&page)?);
     }
     if page.items.is_empty() {
-        terminal.note("no certificates\n  hint: optimus domains cert add NAME --cert FILE --key FILE");
+        terminal
+            .note("no certificates\n  hint: optimus domains cert add NAME --cert FILE --key FILE");
         return Ok(());
     }
     let now = now();
     let paint = terminal.stdout_paint();
     let row = |certificate: &Certificate| {
         let hosts = match certificate.hosts.as_slice() {
-            [first, second, rest @ ..] if !rest.is_empty() => format!("{first},{second} +{}", rest.len()),
+            [first, second, rest @ ..] if !rest.is_empty() => {
+                format!("{first},{second} +{}", rest.len())
+            }
             few => few.join(","),
         };
         vec![
             escape_control(&certificate.name),
-            if certificate.expired { paint.bad("expired") } else { paint.good("valid") },
-            if certificate.source == CertificateSource::Acme { "acme" } else { "custom" }.to_owned(),
+            if certificate.expired {
+                paint.bad("expired")
+            } else {
+                paint.good("valid")
+            },
+            if certificate.source == CertificateSource::Acme {
+                "acme"
+            } else {
+                "custom"
+            }
+            .to_owned(),
             ago(certificate.not_after, now),
             escape_control(&hosts),
             escape_control(&certificate.issuer),
         ]
     };
-    Ok(terminal.table(&["NAME", "STATUS", "SOURCE", "EXPIRES", "HOSTS", "ISSUER"], page.items.iter().map(row).collect())?)
+    Ok(terminal.table(
+        &["NAME", "STATUS", "SOURCE", "EXPIRES", "HOSTS", "ISSUER"],
+        page.items.iter().map(row).collect(),
+    )?)
 }
 
 async fn add(session: &Session, name: &Name, cert: &Path, key: &Path) -> Result<(), Failure> {
-    let mut request = SetCertificateRequest { certificate: read_pem(cert)?.as_str().to_owned(), key: read_pem(key)?.as_str().to_owned() };
+    let mut request = SetCertificateRequest {
+        certificate: read_pem(cert)?.as_str().to_owned(),
+        key: read_pem(key)?.as_str().to_owned(),
+    };
     let path = format!("/v1/certificates/{name}");
     let headline = format!("cannot add certificate {name}");
-    let response = session.client.put::<Certificate>(&path, &request, &headline).await;
+    let response = session
+        .client
+        .put::<Certificate>(&path, &request, &headline)
+        .await;
     request.key.zeroize();
     let certificate = response?.value;
     if session.terminal.json {
@@ -101,12 +129,17 @@ async fn add(session: &Session, name: &Name, cert: &Path, key: &Path) -> Result<
 
 async fn remove(session: &Session, name: &Name, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let warning =
-        format!("This will permanently remove certificate {name} and its key. Its hosts will have no HTTPS until they get another one.");
+    let warning = format!(
+        "This will permanently remove certificate {name} and its key. Its hosts will have no HTTPS until they get another one."
+    );
     confirm_if_interactive(&terminal, yes, &warning)?;
     let path = format!("/v1/certificates/{name}");
     let headline = format!("cannot remove certificate {name}");
-    let response = session.client.delete::<RemoveResponse>(&path, &headline).await?.value;
+    let response = session
+        .client
+        .delete::<RemoveResponse>(&path, &headline)
+        .await?
+        .value;
     if terminal.json {
         return Ok(terminal.json_document(&response)?);
     }

@@ -14,7 +14,14 @@ const API_TARGET: &str = "API and console";
 
 pub async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Domain> = session.client.list("/v1/domains", &session.scope.query(), "cannot list the domains").await?;
+    let page: Page<Domain> = session
+        .client
+        .list(
+            "/v1/domains",
+            &session.scope.query(),
+            "cannot list the domains",
+        )
+        .await?;
     if terminal.json {
         return Ok(terminal.json_document(&page)?);
     }
@@ -25,20 +32,38 @@ pub async fn list(session: &Session) -> Result<(), Failure> {
     let now = now();
     let paint = terminal.stdout_paint();
     let mut rows = Vec::new();
-    for Domain { host, routes, certificate, .. } in &page.items {
-        let route_target = |route: &DomainRoute| (format!("{host}{}", route.path.trim_end_matches('/')), route.key.to_string());
-        let api_target = routes.is_empty().then(|| (host.clone(), API_TARGET.to_owned()));
+    for Domain {
+        host,
+        routes,
+        certificate,
+        ..
+    } in &page.items
+    {
+        let route_target = |route: &DomainRoute| {
+            (
+                format!("{host}{}", route.path.trim_end_matches('/')),
+                route.key.to_string(),
+            )
+        };
+        let api_target = routes
+            .is_empty()
+            .then(|| (host.clone(), API_TARGET.to_owned()));
         for (domain, target) in routes.iter().map(route_target).chain(api_target) {
             rows.push(vec![
                 escape_control(&domain),
                 target,
                 format_state(certificate.state, paint),
-                certificate.not_after.map_or_else(|| "-".to_owned(), |at| ago(at, now)),
+                certificate
+                    .not_after
+                    .map_or_else(|| "-".to_owned(), |at| ago(at, now)),
                 escape_control(certificate.reason.as_deref().unwrap_or_default()),
             ]);
         }
     }
-    Ok(terminal.table(&["DOMAIN", "WORKLOAD", "CERTIFICATE", "EXPIRES", "REASON"], rows)?)
+    Ok(terminal.table(
+        &["DOMAIN", "WORKLOAD", "CERTIFICATE", "EXPIRES", "REASON"],
+        rows,
+    )?)
 }
 
 fn format_state(state: CertificateState, paint: Paint) -> String {
@@ -54,27 +79,73 @@ fn format_state(state: CertificateState, paint: Paint) -> String {
 pub async fn show(session: &Session, host: &str) -> Result<(), Failure> {
     let terminal = session.terminal;
     let now = now();
-    let domain = session.client.get::<Domain>(&format!("/v1/domains/{host}"), &[], &format!("cannot read domain {host}")).await?.value;
+    let domain = session
+        .client
+        .get::<Domain>(
+            &format!("/v1/domains/{host}"),
+            &[],
+            &format!("cannot read domain {host}"),
+        )
+        .await?
+        .value;
     if terminal.json {
         return Ok(terminal.json_document(&domain)?);
     }
     let certificate = &domain.certificate;
-    let mut fields = vec![("domain", Some(domain.host.clone())), ("url", domain.url.clone())];
-    fields.extend(domain.routes.iter().map(|route| ("route", Some(format!("{} -> {}", route.path, route.key)))));
-    fields.push(("route", domain.routes.is_empty().then(|| format!("/ -> {API_TARGET}"))));
+    let mut fields = vec![
+        ("domain", Some(domain.host.clone())),
+        ("url", domain.url.clone()),
+    ];
+    fields.extend(
+        domain
+            .routes
+            .iter()
+            .map(|route| ("route", Some(format!("{} -> {}", route.path, route.key)))),
+    );
+    fields.push((
+        "route",
+        domain
+            .routes
+            .is_empty()
+            .then(|| format!("/ -> {API_TARGET}")),
+    ));
     if certificate.state != CertificateState::NotNeeded {
         fields.push(("dns", Some(describe_dns(session).await)));
     }
-    let ordering = if certificate.ordering { " (ordering)" } else { "" };
+    let ordering = if certificate.ordering {
+        " (ordering)"
+    } else {
+        ""
+    };
     fields.extend([
-        ("certificate", Some(format!("{}{ordering}", certificate.state.as_str().replace('_', " ")))),
+        (
+            "certificate",
+            Some(format!(
+                "{}{ordering}",
+                certificate.state.as_str().replace('_', " ")
+            )),
+        ),
         ("name", certificate.name.clone()),
         ("issuer", certificate.issuer.clone()),
-        ("expires", certificate.not_after.map(|at| format!("{} ({})", local_time(at), ago(at, now)))),
+        (
+            "expires",
+            certificate
+                .not_after
+                .map(|at| format!("{} ({})", local_time(at), ago(at, now))),
+        ),
         ("reason", certificate.reason.clone()),
-        ("failures", (certificate.failures > 0).then(|| certificate.failures.to_string())),
-        ("last attempt", certificate.last_attempt.map(|at| ago(at, now))),
-        ("next attempt", certificate.next_attempt.map(|at| ago(at, now))),
+        (
+            "failures",
+            (certificate.failures > 0).then(|| certificate.failures.to_string()),
+        ),
+        (
+            "last attempt",
+            certificate.last_attempt.map(|at| ago(at, now)),
+        ),
+        (
+            "next attempt",
+            certificate.next_attempt.map(|at| ago(at, now)),
+        ),
     ]);
     print_fields(terminal, &fields)?;
     if let Some(step) = next_step(&domain, host) {
@@ -85,28 +156,53 @@ pub async fn show(session: &Session, host: &str) -> Result<(), Failure> {
 
 /// Describes the DNS records that a domain needs. Only administrators can list the ingress nodes.
 async fn describe_dns(session: &Session) -> String {
-    let Ok(ingress) = session.client.get::<IngressView>("/v1/ingress", &[], "cannot list the ingress nodes").await else {
+    let Ok(ingress) = session
+        .client
+        .get::<IngressView>("/v1/ingress", &[], "cannot list the ingress nodes")
+        .await
+    else {
         return "must point to the ingress nodes; an administrator can list them with `optimus domains settings`".into();
     };
-    let addresses: Vec<&str> = ingress.value.nodes.iter().filter(|node| node.up).map(|node| node.address.as_str()).collect();
+    let addresses: Vec<&str> = ingress
+        .value
+        .nodes
+        .iter()
+        .filter(|node| node.up)
+        .map(|node| node.address.as_str())
+        .collect();
     if addresses.is_empty() {
         return "no ingress node is up; see `optimus domains settings`".into();
     }
     let shown = &addresses[..addresses.len().min(DNS_TARGETS_MAX)];
-    let more = if shown.len() < addresses.len() { format!(" and {} more", addresses.len() - shown.len()) } else { String::new() };
-    format!("must point to {}{more} (or to a load balancer or NAT in front)", shown.join(", "))
+    let more = if shown.len() < addresses.len() {
+        format!(" and {} more", addresses.len() - shown.len())
+    } else {
+        String::new()
+    };
+    format!(
+        "must point to {}{more} (or to a load balancer or NAT in front)",
+        shown.join(", ")
+    )
 }
 
 fn next_step(domain: &Domain, host: &str) -> Option<String> {
     const SUPPLY: &str = "`optimus domains cert add NAME --cert FILE --key FILE`";
     match domain.certificate.state {
-        _ if domain.certificate.failures > 0 => {
-            Some(format!("check the DNS records and that ports 80 and 443 are reachable, then run `optimus domains renew {host}`"))
+        _ if domain.certificate.failures > 0 => Some(format!(
+            "check the DNS records and that ports 80 and 443 are reachable, then run `optimus domains renew {host}`"
+        )),
+        CertificateState::Missing if host.starts_with("*.") => {
+            Some(format!("supply a wildcard certificate with {SUPPLY}"))
         }
-        CertificateState::Missing if host.starts_with("*.") => Some(format!("supply a wildcard certificate with {SUPPLY}")),
-        CertificateState::Missing => Some(format!("run `optimus domains set --acme on`, or supply a certificate with {SUPPLY}")),
-        CertificateState::Expired => Some(format!("run `optimus domains renew {host}`, or replace the certificate with {SUPPLY}")),
-        CertificateState::Pending => Some("the certificate is being ordered; run this command again in a minute".into()),
+        CertificateState::Missing => Some(format!(
+            "run `optimus domains set --acme on`, or supply a certificate with {SUPPLY}"
+        )),
+        CertificateState::Expired => Some(format!(
+            "run `optimus domains renew {host}`, or replace the certificate with {SUPPLY}"
+        )),
+        CertificateState::Pending => {
+            Some("the certificate is being ordered; run this command again in a minute".into())
+        }
         _ => None,
     }
 }
@@ -114,10 +210,16 @@ fn next_step(domain: &Domain, host: &str) -> Option<String> {
 pub async fn renew(session: &Session, host: &str) -> Result<(), Failure> {
     let path = format!("/v1/domains/{host}:renew");
     let headline = format!("cannot renew the certificate of {host}");
-    let domain = session.client.post::<Domain>(&path, &serde_json::json!({}), &headline).await?.value;
+    let domain = session
+        .client
+        .post::<Domain>(&path, &serde_json::json!({}), &headline)
+        .await?
+        .value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&domain)?);
     }
-    session.terminal.note(&format!("requested a certificate for {host}\n  hint: optimus domains show {host}"));
+    session.terminal.note(&format!(
+        "requested a certificate for {host}\n  hint: optimus domains show {host}"
+    ));
     Ok(())
 }

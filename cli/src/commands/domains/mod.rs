@@ -65,7 +65,11 @@ enum DomainsCommand {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let scope = if let Some(DomainsCommand::Ls { scope }) = &args.what { scope } else { &args.scope };
+    let scope = if let Some(DomainsCommand::Ls { scope }) = &args.what {
+        scope
+    } else {
+        &args.scope
+    };
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
         None | Some(DomainsCommand::Ls { .. }) => hosts::list(&session).await,
@@ -79,20 +83,32 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim_end_matches('.').to_ascii_lowercase();
-    let is_valid = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.*".contains(&byte));
-    if is_valid { Ok(host) } else { Err("expected a host name such as shop.example.com, without a scheme, port or path".into()) }
+    let is_valid = !host.is_empty()
+        && host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.*".contains(&byte));
+    if is_valid {
+        Ok(host)
+    } else {
+        Err("expected a host name such as shop.example.com, without a scheme, port or path".into())
+    }
 }
 
 /// Reads a PEM file, which may contain a private key.
 fn read_pem(path: &Path) -> Result<Zeroizing<String>, Failure> {
-    let failed = |cause: String| Failure::usage(format!("cannot read {}", path.display())).because(cause);
+    let failed =
+        |cause: String| Failure::usage(format!("cannot read {}", path.display())).because(cause);
     // The buffer never reallocates, so no copy of a key is left in memory.
     let mut text = Zeroizing::new(String::with_capacity(SECRET_MAX + 2));
-    let read = std::fs::File::open(path).and_then(|file| file.take(SECRET_MAX as u64 + 1).read_to_string(&mut text));
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(SECRET_MAX as u64 + 1).read_to_string(&mut text));
     match read.map_err(|error| failed(error.to_string()))? {
         0 => Err(failed("the file is empty".into())),
         1..=SECRET_MAX => Ok(text),
-        _ => Err(failed(format!("the file is larger than {} KiB", SECRET_MAX / 1024))),
+        _ => Err(failed(format!(
+            "the file is larger than {} KiB",
+            SECRET_MAX / 1024
+        ))),
     }
 }
 

@@ -53,15 +53,28 @@ pub struct SetArgs {
 }
 
 fn parse_challenge(text: &str) -> Result<AcmeChallengeType, String> {
-    if text.is_empty() { Ok(AcmeChallengeType::Auto) } else { text.parse() }
+    if text.is_empty() {
+        Ok(AcmeChallengeType::Auto)
+    } else {
+        text.parse()
+    }
 }
 
 impl SetArgs {
     fn request(&self) -> Result<UpdateIngressRequest, Failure> {
         let parse = |text: &String| {
-            text.parse::<Cidr>().map_err(|error| Failure::usage(format!("invalid --trusted-proxy `{text}`")).because(error.to_string()))
+            text.parse::<Cidr>().map_err(|error| {
+                Failure::usage(format!("invalid --trusted-proxy `{text}`"))
+                    .because(error.to_string())
+            })
         };
-        let parse_all = |networks: &Vec<String>| networks.iter().filter(|text| !text.is_empty()).map(parse).collect::<Result<Vec<_>, _>>();
+        let parse_all = |networks: &Vec<String>| {
+            networks
+                .iter()
+                .filter(|text| !text.is_empty())
+                .map(parse)
+                .collect::<Result<Vec<_>, _>>()
+        };
         let acme_ca = match self.acme_ca.as_deref() {
             None => None,
             Some("") => Some(String::new()),
@@ -83,12 +96,24 @@ impl SetArgs {
 }
 
 pub async fn set(session: &Session, args: &SetArgs) -> Result<(), Failure> {
-    let ingress = session.client.patch::<IngressView>("/v1/ingress", &args.request()?, "cannot change the ingress settings").await?.value;
+    let ingress = session
+        .client
+        .patch::<IngressView>(
+            "/v1/ingress",
+            &args.request()?,
+            "cannot change the ingress settings",
+        )
+        .await?
+        .value;
     print(session.terminal, &ingress)
 }
 
 pub async fn show(session: &Session) -> Result<(), Failure> {
-    let ingress = session.client.get::<IngressView>("/v1/ingress", &[], "cannot read the ingress settings").await?.value;
+    let ingress = session
+        .client
+        .get::<IngressView>("/v1/ingress", &[], "cannot read the ingress settings")
+        .await?
+        .value;
     print(session.terminal, &ingress)
 }
 
@@ -96,9 +121,14 @@ fn print(terminal: Terminal, ingress: &IngressView) -> Result<(), Failure> {
     if terminal.json {
         return Ok(terminal.json_document(ingress)?);
     }
-    let or = |value: &Option<String>, unset: &str| Some(value.as_deref().unwrap_or(unset).to_owned());
+    let or =
+        |value: &Option<String>, unset: &str| Some(value.as_deref().unwrap_or(unset).to_owned());
     let switch = |is_on: bool| Some(if is_on { "on" } else { "off" }.to_owned());
-    let proxies: Vec<String> = ingress.trusted_proxies.iter().map(Cidr::to_string).collect();
+    let proxies: Vec<String> = ingress
+        .trusted_proxies
+        .iter()
+        .map(Cidr::to_string)
+        .collect();
     let fields = [
         ("base domain", or(&ingress.base_domain, "-")),
         ("api domain", or(&ingress.api_domain, "-")),
@@ -106,25 +136,55 @@ fn print(terminal: Terminal, ingress: &IngressView) -> Result<(), Failure> {
         ("acme", switch(ingress.acme)),
         ("acme directory", Some(ingress.acme_directory.clone())),
         ("acme email", or(&ingress.acme_email, "-")),
-        ("acme ca", ingress.acme_ca.as_ref().map(|_| "custom".to_owned())),
-        ("acme challenge", Some(ingress.acme_challenge.as_str().to_owned())),
-        ("trusted proxies", Some(if proxies.is_empty() { "-".to_owned() } else { proxies.join(", ") })),
+        (
+            "acme ca",
+            ingress.acme_ca.as_ref().map(|_| "custom".to_owned()),
+        ),
+        (
+            "acme challenge",
+            Some(ingress.acme_challenge.as_str().to_owned()),
+        ),
+        (
+            "trusted proxies",
+            Some(if proxies.is_empty() {
+                "-".to_owned()
+            } else {
+                proxies.join(", ")
+            }),
+        ),
         ("proxy protocol", switch(ingress.proxy_protocol)),
         ("ingress label", or(&ingress.ingress_label, "- (all nodes)")),
     ];
     print_fields(terminal, &fields)?;
     if ingress.nodes.is_empty() {
         let hint = "join a node, or give one the ingress label with `optimus nodes label`";
-        terminal.note(&format!("{} there is no ingress node\n  hint: {hint}", terminal.stderr_paint().busy("warning:")));
+        terminal.note(&format!(
+            "{} there is no ingress node\n  hint: {hint}",
+            terminal.stderr_paint().busy("warning:")
+        ));
         return Ok(());
     }
     let paint = terminal.stdout_paint();
     let port = |port: Option<u16>| port.map_or_else(|| "-".to_owned(), |port| port.to_string());
     let row = |node: &IngressNode| {
-        let status = if node.up { paint.good("up") } else { paint.bad("down") };
+        let status = if node.up {
+            paint.good("up")
+        } else {
+            paint.bad("down")
+        };
         let problems = escape_control(&node.problems.join("; "));
-        vec![escape_control(&node.name), status, escape_control(&node.address), port(node.http_port), port(node.https_port), problems]
+        vec![
+            escape_control(&node.name),
+            status,
+            escape_control(&node.address),
+            port(node.http_port),
+            port(node.https_port),
+            problems,
+        ]
     };
     terminal.line("")?;
-    Ok(terminal.table(&["NODE", "STATUS", "ADDRESS", "HTTP", "HTTPS", "ERROR"], ingress.nodes.iter().map(row).collect())?)
+    Ok(terminal.table(
+        &["NODE", "STATUS", "ADDRESS", "HTTP", "HTTPS", "ERROR"],
+        ingress.nodes.iter().map(row).collect(),
+    )?)
 }

@@ -44,7 +44,9 @@ enum NodesCommand {
         node: NodeArg,
     },
     /// Set labels on a node; they override the agent's labels
-    #[command(after_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-")]
+    #[command(
+        after_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-"
+    )]
     Label {
         /// Name or ID of the node
         node: NodeArg,
@@ -53,7 +55,9 @@ enum NodesCommand {
         labels: Vec<String>,
     },
     /// Move a node to a pool
-    #[command(after_help = "Examples:\n  optimus nodes pool host-1 batch\n  optimus nodes pool host-1 default")]
+    #[command(
+        after_help = "Examples:\n  optimus nodes pool host-1 batch\n  optimus nodes pool host-1 default"
+    )]
     Pool {
         /// Name or ID of the node
         node: NodeArg,
@@ -107,15 +111,34 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     match &args.what {
         None | Some(NodesCommand::Ls) => list(session).await,
         Some(NodesCommand::Show { node }) => node_actions::show(&session, node).await,
-        Some(NodesCommand::Label { node, labels }) => node_actions::label(&session, node, labels).await,
+        Some(NodesCommand::Label { node, labels }) => {
+            node_actions::label(&session, node, labels).await
+        }
         Some(NodesCommand::Pool { node, pool }) => node_actions::pool(&session, node, pool).await,
         Some(NodesCommand::Cordon { node }) => node_actions::cordon(&session, node, true).await,
         Some(NodesCommand::Uncordon { node }) => node_actions::cordon(&session, node, false).await,
         Some(NodesCommand::Drain(args)) => node_actions::drain(&session, args).await,
         Some(NodesCommand::Rm { node, yes }) => remove(&session, node, *yes).await,
-        Some(NodesCommand::JoinToken { what: Some(command), .. }) => join_tokens::run(&session, command).await,
-        Some(NodesCommand::JoinToken { what: None, ttl, uses, reusable }) => {
-            join_tokens::create(&session, JoinTokenRequest { ttl: *ttl, uses: *uses, role: Role::Agent }, *reusable).await
+        Some(NodesCommand::JoinToken {
+            what: Some(command),
+            ..
+        }) => join_tokens::run(&session, command).await,
+        Some(NodesCommand::JoinToken {
+            what: None,
+            ttl,
+            uses,
+            reusable,
+        }) => {
+            join_tokens::create(
+                &session,
+                JoinTokenRequest {
+                    ttl: *ttl,
+                    uses: *uses,
+                    role: Role::Agent,
+                },
+                *reusable,
+            )
+            .await
         }
     }
 }
@@ -130,7 +153,9 @@ async fn list(session: Session) -> Result<(), Failure> {
         return Ok(());
     }
     if nodes.items.is_empty() {
-        terminal.note("no nodes yet\n  hint: `optimus nodes join-token` prints the command that adds one");
+        terminal.note(
+            "no nodes yet\n  hint: `optimus nodes join-token` prints the command that adds one",
+        );
         return Ok(());
     }
     let now = now();
@@ -153,24 +178,66 @@ async fn list(session: Session) -> Result<(), Failure> {
             ]
         })
         .collect();
-    terminal.table(&["NODE", "STATUS", "REPLICAS", "CPU", "MEMORY", "POOL", "ADDRESS", "DRIVERS", "VERSION", "LAST SEEN"], rows)?;
+    terminal.table(
+        &[
+            "NODE",
+            "STATUS",
+            "REPLICAS",
+            "CPU",
+            "MEMORY",
+            "POOL",
+            "ADDRESS",
+            "DRIVERS",
+            "VERSION",
+            "LAST SEEN",
+        ],
+        rows,
+    )?;
     let mut name_counts = BTreeMap::<&str, usize>::new();
     for node in &nodes.items {
         *name_counts.entry(&node.name).or_default() += 1;
     }
-    for node in nodes.items.iter().filter(|node| name_counts[node.name.as_str()] > 1) {
+    for node in nodes
+        .items
+        .iter()
+        .filter(|node| name_counts[node.name.as_str()] > 1)
+    {
         let warning = terminal.stderr_paint().busy("warning:");
         let status = node_actions::format_status(node, terminal.stderr_paint());
-        terminal.note(&format!("{warning} several nodes are named {}; refer to this one as {} ({status})", node.name, node.id));
+        terminal.note(&format!(
+            "{warning} several nodes are named {}; refer to this one as {} ({status})",
+            node.name, node.id
+        ));
     }
-    for (node, skew) in nodes.items.iter().filter_map(|node| Some((node, node.clock_skew_ms?))) {
+    for (node, skew) in nodes
+        .items
+        .iter()
+        .filter_map(|node| Some((node, node.clock_skew_ms?)))
+    {
         let warning = terminal.stderr_paint().busy("warning:");
-        terminal.note(&format!("{warning} the clock of {} is {}", node.name, clock_skew::format_skew(skew)));
+        terminal.note(&format!(
+            "{warning} the clock of {} is {}",
+            node.name,
+            clock_skew::format_skew(skew)
+        ));
     }
-    for (node, condition) in nodes.items.iter().flat_map(|node| node.conditions.iter().map(move |condition| (node, condition))) {
-        terminal.note(&format!("{} {}: {}", terminal.stderr_paint().busy("warning:"), node.name, condition.message));
+    for (node, condition) in nodes.items.iter().flat_map(|node| {
+        node.conditions
+            .iter()
+            .map(move |condition| (node, condition))
+    }) {
+        terminal.note(&format!(
+            "{} {}: {}",
+            terminal.stderr_paint().busy("warning:"),
+            node.name,
+            condition.message
+        ));
     }
-    for node in nodes.items.iter().filter(|node| !node.unenforced.is_empty()) {
+    for node in nodes
+        .items
+        .iter()
+        .filter(|node| !node.unenforced.is_empty())
+    {
         terminal.note(&format!(
             "{} {} cannot enforce: {}",
             terminal.stderr_paint().busy("warning:"),
@@ -191,7 +258,11 @@ async fn remove(session: &Session, node: &NodeArg, yes: bool) -> Result<(), Fail
     );
     confirm_if_interactive(&terminal, yes, &warning)?;
     let path = format!("/v1/nodes/{node}");
-    let response = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
+    let response = session
+        .client
+        .delete::<ActionResponse>(&path, "cannot remove the node")
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&response)?;
         return Ok(());

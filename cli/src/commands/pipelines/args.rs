@@ -26,7 +26,10 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum PipelinesCommand {
     /// List runs, newest first
-    #[command(after_help = "Examples:\n  optimus pipelines list -p shop --all", visible_alias = "ls")]
+    #[command(
+        after_help = "Examples:\n  optimus pipelines list -p shop --all",
+        visible_alias = "ls"
+    )]
     List {
         /// List all retained runs, not only the latest 20
         #[arg(long, short)]
@@ -57,7 +60,9 @@ pub(super) enum PipelinesCommand {
         stage: Option<String>,
     },
     /// Start a run, and wait until it ends or needs approval
-    #[command(after_help = "Examples:\n  optimus pipelines run\n  optimus pipelines run --tag v1.2 --no-wait")]
+    #[command(
+        after_help = "Examples:\n  optimus pipelines run\n  optimus pipelines run --tag v1.2 --no-wait"
+    )]
     Run {
         /// Branch to run [default: the default branch]
         #[arg(long, value_name = "BRANCH")]
@@ -81,7 +86,9 @@ pub(super) enum PipelinesCommand {
         yes: bool,
     },
     /// Retry a failed or cancelled run with the same commit
-    #[command(after_help = "Examples:\n  optimus pipelines retry 12\n  optimus pipelines retry 12 --stage test")]
+    #[command(
+        after_help = "Examples:\n  optimus pipelines retry 12\n  optimus pipelines retry 12 --stage test"
+    )]
     Retry {
         /// `12` or `project/12`
         run: RunArg,
@@ -92,7 +99,9 @@ pub(super) enum PipelinesCommand {
         wait: WaitArgs,
     },
     /// Approve the waiting stage of a run
-    #[command(after_help = "Examples:\n  optimus pipelines approve 12 --reason 'checked on staging'")]
+    #[command(
+        after_help = "Examples:\n  optimus pipelines approve 12 --reason 'checked on staging'"
+    )]
     Approve {
         /// `12` or `project/12`
         run: RunArg,

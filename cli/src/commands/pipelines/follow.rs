@@ -27,7 +27,12 @@ pub(super) enum FollowMode {
 }
 
 /// Reports the progress of a run. Ctrl-C and the time limit stop the wait, not the run.
-pub(super) async fn follow(session: &Session, mut run: PipelineRun, limit: Duration, mode: FollowMode) -> Result<(), Failure> {
+pub(super) async fn follow(
+    session: &Session,
+    mut run: PipelineRun,
+    limit: Duration,
+    mode: FollowMode,
+) -> Result<(), Failure> {
     let terminal = session.terminal;
     let id = RunId::of(&run);
     let resume = format!("resume following with `optimus pipelines follow {id}`");
@@ -48,11 +53,19 @@ pub(super) async fn follow(session: &Session, mut run: PipelineRun, limit: Durat
             }
             shown = Some(run.clone());
         }
-        if run.status.is_final() || (mode == FollowMode::AfterAction && run.status == PipelineStatus::Waiting) {
+        if run.status.is_final()
+            || (mode == FollowMode::AfterAction && run.status == PipelineStatus::Waiting)
+        {
             break Ok(());
         }
-        let stage = current_stage(&run).map(|stage| format!(" at stage {}", escaped_line(&stage.spec.name))).unwrap_or_default();
-        let reason = run.reason.as_ref().map(|reason| format!("; {}", message_text(reason))).unwrap_or_default();
+        let stage = current_stage(&run)
+            .map(|stage| format!(" at stage {}", escaped_line(&stage.spec.name)))
+            .unwrap_or_default();
+        let reason = run
+            .reason
+            .as_ref()
+            .map(|reason| format!("; {}", message_text(reason)))
+            .unwrap_or_default();
         let waiting = format!("run {id} is {}{stage}{reason}", run.status.as_str());
         tokio::select! {
             polled = heartbeat.during(&waiting, poll(session, &id, index)) => match polled {
@@ -80,12 +93,18 @@ async fn poll(session: &Session, id: &RunId, index: u64) -> Result<(PipelineRun,
     let started = Instant::now();
     let headline = format!("cannot follow pipeline run {id}");
     loop {
-        match session.client.long_poll::<PipelineRun>(&id.path(), index, &headline).await {
+        match session
+            .client
+            .long_poll::<PipelineRun>(&id.path(), index, &headline)
+            .await
+        {
             Ok(response) => {
                 let index = response.index.unwrap_or(response.value.revision).max(index);
                 return Ok((response.value, index));
             }
-            Err(failure) if failure.exit == Exit::Unreachable && started.elapsed() < UNREACHABLE_MAX => {
+            Err(failure)
+                if failure.exit == Exit::Unreachable && started.elapsed() < UNREACHABLE_MAX =>
+            {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(failure) => return Err(failure),
@@ -97,23 +116,43 @@ async fn poll(session: &Session, id: &RunId, index: u64) -> Result<(PipelineRun,
 fn progress_lines(shown: Option<&PipelineRun>, run: &PipelineRun, paint: Paint) -> Vec<String> {
     let mut lines = Vec::new();
     if shown.is_none() {
-        lines.push(format!("run {} of {}", RunId::of(run), escaped_line(&run.git_ref.to_string())));
+        lines.push(format!(
+            "run {} of {}",
+            RunId::of(run),
+            escaped_line(&run.git_ref.to_string())
+        ));
     }
     if shown.is_none_or(|shown| shown.commit != run.commit) {
-        lines.extend(run.commit.as_ref().map(|commit| format!("commit {}", commit_text(commit))));
+        lines.extend(
+            run.commit
+                .as_ref()
+                .map(|commit| format!("commit {}", commit_text(commit))),
+        );
     }
     for (position, stage) in run.stages.iter().enumerate() {
         let before = shown.and_then(|shown| shown.stages.get(position));
         let name = escaped_line(&stage.spec.name);
         // Stages that ended before following began get only their status line.
         if shown.is_some() || stage.status.is_active() {
-            let notes = stage.notes.iter().filter(|note| before.is_none_or(|before| !before.notes.contains(note)));
-            lines.extend(notes.map(|note| format!("{name}: {}", paint.dim(&message_text(&note.text)))));
+            let notes = stage
+                .notes
+                .iter()
+                .filter(|note| before.is_none_or(|before| !before.notes.contains(note)));
+            lines.extend(
+                notes.map(|note| format!("{name}: {}", paint.dim(&message_text(&note.text)))),
+            );
         }
-        let changed = before.is_none_or(|before| (before.status, &before.reason) != (stage.status, &stage.reason));
+        let changed = before
+            .is_none_or(|before| (before.status, &before.reason) != (stage.status, &stage.reason));
         if changed && !matches!(stage.status, StageStatus::Pending | StageStatus::Skipped) {
-            let detail = Some(stage_detail(stage)).filter(|detail| !detail.is_empty()).map(|detail| format!(" ({detail})"));
-            lines.push(format!("{name}: {}{}", stage_status(stage.status, paint), detail.unwrap_or_default()));
+            let detail = Some(stage_detail(stage))
+                .filter(|detail| !detail.is_empty())
+                .map(|detail| format!(" ({detail})"));
+            lines.push(format!(
+                "{name}: {}{}",
+                stage_status(stage.status, paint),
+                detail.unwrap_or_default()
+            ));
             if stage.status == StageStatus::Waiting {
                 lines.extend(approval_hint(run).map(|hint| format!("  hint: {hint}")));
             }
@@ -126,17 +165,44 @@ fn report_outcome(run: &PipelineRun, terminal: Terminal) -> Result<(), Failure> 
     let id = RunId::of(run);
     let status = run.status.as_str();
     let reason = run.reason.as_deref().map(message_text);
-    let failure = |exit, summary: String| Failure { causes: Vec::from_iter(reason.clone()), ..Failure::new(exit, summary) };
+    let failure = |exit, summary: String| Failure {
+        causes: Vec::from_iter(reason.clone()),
+        ..Failure::new(exit, summary)
+    };
     let summary = match run.status {
         PipelineStatus::Failed => {
-            let stage = current_stage(run).map(|stage| format!(" --stage {}", stage.spec.name)).unwrap_or_default();
-            return Err(failure(Exit::Failed, format!("pipeline run {id} failed")).hint(format!("optimus pipelines logs {id}{stage}")));
+            let stage = current_stage(run)
+                .map(|stage| format!(" --stage {}", stage.spec.name))
+                .unwrap_or_default();
+            return Err(failure(Exit::Failed, format!("pipeline run {id} failed"))
+                .hint(format!("optimus pipelines logs {id}{stage}")));
         }
-        PipelineStatus::Cancelled => return Err(failure(Exit::Failed, format!("pipeline run {id} was cancelled"))),
-        PipelineStatus::Superseded => return Err(failure(Exit::Conflict, format!("pipeline run {id} was superseded"))),
-        PipelineStatus::Succeeded => format!("succeeded in {}", format_elapsed(run.ended_at.unwrap_or_else(now).since(run.created_at))),
-        PipelineStatus::Skipped => format!("was skipped{}", reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()),
-        PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting => format!("is {status}"),
+        PipelineStatus::Cancelled => {
+            return Err(failure(
+                Exit::Failed,
+                format!("pipeline run {id} was cancelled"),
+            ));
+        }
+        PipelineStatus::Superseded => {
+            return Err(failure(
+                Exit::Conflict,
+                format!("pipeline run {id} was superseded"),
+            ));
+        }
+        PipelineStatus::Succeeded => format!(
+            "succeeded in {}",
+            format_elapsed(run.ended_at.unwrap_or_else(now).since(run.created_at))
+        ),
+        PipelineStatus::Skipped => format!(
+            "was skipped{}",
+            reason
+                .as_ref()
+                .map(|reason| format!(": {reason}"))
+                .unwrap_or_default()
+        ),
+        PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting => {
+            format!("is {status}")
+        }
     };
     terminal.note(&format!("run {id} {summary}"));
     Ok(())

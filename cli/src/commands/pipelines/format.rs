@@ -2,7 +2,9 @@
 
 use std::io;
 
-use optimus_api_types::pipelines::{GitRef, PipelineRun, PipelineStage, PipelineStatus, PipelineTrigger, Preview, StageStatus};
+use optimus_api_types::pipelines::{
+    GitRef, PipelineRun, PipelineStage, PipelineStatus, PipelineTrigger, Preview, StageStatus,
+};
 
 use super::select::RunId;
 use crate::ui::format::{ago, local_time, short_id, with_local_times};
@@ -13,8 +15,12 @@ fn run_status(status: PipelineStatus, paint: Paint) -> String {
     match status {
         PipelineStatus::Succeeded => paint.good(status.as_str()),
         PipelineStatus::Failed => paint.bad(status.as_str()),
-        PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting => paint.busy(status.as_str()),
-        PipelineStatus::Cancelled | PipelineStatus::Superseded | PipelineStatus::Skipped => paint.dim(status.as_str()),
+        PipelineStatus::Queued | PipelineStatus::Running | PipelineStatus::Waiting => {
+            paint.busy(status.as_str())
+        }
+        PipelineStatus::Cancelled | PipelineStatus::Superseded | PipelineStatus::Skipped => {
+            paint.dim(status.as_str())
+        }
     }
 }
 
@@ -23,7 +29,9 @@ pub(super) fn stage_status(status: StageStatus, paint: Paint) -> String {
         StageStatus::Succeeded => paint.good(status.as_str()),
         StageStatus::Failed => paint.bad(status.as_str()),
         StageStatus::Running | StageStatus::Waiting => paint.busy(status.as_str()),
-        StageStatus::Pending | StageStatus::Cancelled | StageStatus::Skipped => paint.dim(status.as_str()),
+        StageStatus::Pending | StageStatus::Cancelled | StageStatus::Skipped => {
+            paint.dim(status.as_str())
+        }
     }
 }
 
@@ -34,19 +42,33 @@ pub(super) fn message_text(message: &str) -> String {
 
 /// Returns the stage that is in progress, or the one at which the run stopped.
 pub(super) fn current_stage(run: &PipelineRun) -> Option<&PipelineStage> {
-    run.stages.iter().find(|stage| !matches!(stage.status, StageStatus::Succeeded | StageStatus::Skipped))
+    run.stages
+        .iter()
+        .find(|stage| !matches!(stage.status, StageStatus::Succeeded | StageStatus::Skipped))
 }
 
 /// Returns the command that lets a waiting run continue.
 pub(super) fn approval_hint(run: &PipelineRun) -> Option<String> {
     if run.pending_approval().is_some() {
-        return Some(format!("continue with `optimus pipelines approve {}`", RunId::of(run)));
+        return Some(format!(
+            "continue with `optimus pipelines approve {}`",
+            RunId::of(run)
+        ));
     }
     let stage = current_stage(run).filter(|stage| stage.status == StageStatus::Waiting)?;
     let environment = stage.spec.environment.as_ref()?;
-    let held = stage.releases.iter().filter(|release| release.deployment.is_some());
-    let commands: Vec<String> =
-        held.map(|release| format!("`optimus approve {}/{environment}/{}`", run.project, release.workload)).collect();
+    let held = stage
+        .releases
+        .iter()
+        .filter(|release| release.deployment.is_some());
+    let commands: Vec<String> = held
+        .map(|release| {
+            format!(
+                "`optimus approve {}/{environment}/{}`",
+                run.project, release.workload
+            )
+        })
+        .collect();
     (!commands.is_empty()).then(|| format!("continue with {}", commands.join(" and ")))
 }
 
@@ -56,18 +78,28 @@ pub(super) fn print_runs(runs: &[PipelineRun], terminal: Terminal) -> io::Result
         vec![
             RunId::of(run).to_string(),
             run_status(run.status, terminal.stdout_paint()),
-            current_stage(run).map_or_else(|| "-".to_owned(), |stage| escaped_line(&stage.spec.name)),
+            current_stage(run)
+                .map_or_else(|| "-".to_owned(), |stage| escaped_line(&stage.spec.name)),
             match &run.git_ref {
                 GitRef::Branch { name } | GitRef::Tag { name } => escaped_line(name),
                 GitRef::PullRequest { number } => format!("#{number}"),
             },
             commit.map_or_else(|| "-".to_owned(), |commit| escaped_line(commit.short())),
             format_age(now().since(run.created_at)),
-            commit.map(|commit| escaped_line(&commit.author)).unwrap_or_default(),
-            commit.map(|commit| escaped_line(&commit.message)).unwrap_or_default(),
+            commit
+                .map(|commit| escaped_line(&commit.author))
+                .unwrap_or_default(),
+            commit
+                .map(|commit| escaped_line(&commit.message))
+                .unwrap_or_default(),
         ]
     };
-    terminal.table(&["ID", "STATUS", "STAGE", "REF", "COMMIT", "AGE", "AUTHOR", "MESSAGE"], runs.iter().map(row).collect())
+    terminal.table(
+        &[
+            "ID", "STATUS", "STAGE", "REF", "COMMIT", "AGE", "AUTHOR", "MESSAGE",
+        ],
+        runs.iter().map(row).collect(),
+    )
 }
 
 pub(super) fn print_run(run: &PipelineRun, terminal: Terminal) -> io::Result<()> {
@@ -78,20 +110,45 @@ pub(super) fn print_run(run: &PipelineRun, terminal: Terminal) -> io::Result<()>
         PipelineTrigger::Poll => "a poll",
         PipelineTrigger::Manual => run.started_by.as_deref().unwrap_or("a user"),
     };
-    let pull_request = run
-        .pull_request
-        .as_ref()
-        .map(|request| format!(" by {}{}: {}", request.author, if request.fork { " from a fork" } else { "" }, request.title));
+    let pull_request = run.pull_request.as_ref().map(|request| {
+        format!(
+            " by {}{}: {}",
+            request.author,
+            if request.fork { " from a fork" } else { "" },
+            request.title
+        )
+    });
     let deadline = current_stage(run).and_then(|stage| stage.deadline_at);
     let fields = [
         ("run", Some(RunId::of(run).to_string())),
-        ("attempt", (run.attempt > 1).then(|| run.attempt.to_string())),
+        (
+            "attempt",
+            (run.attempt > 1).then(|| run.attempt.to_string()),
+        ),
         ("status", Some(run_status(run.status, paint))),
         ("reason", run.reason.as_deref().map(message_text)),
-        ("ref", Some(escaped_line(&format!("{}{}", run.git_ref, pull_request.unwrap_or_default())))),
+        (
+            "ref",
+            Some(escaped_line(&format!(
+                "{}{}",
+                run.git_ref,
+                pull_request.unwrap_or_default()
+            ))),
+        ),
         ("commit", run.commit.as_ref().map(commit_text)),
-        ("started", Some(format!("{} ({}) by {}", local_time(run.created_at), ago(run.created_at, now), escaped_line(trigger)))),
-        ("deadline", deadline.map(|at| format!("{} ({})", local_time(at), ago(at, now)))),
+        (
+            "started",
+            Some(format!(
+                "{} ({}) by {}",
+                local_time(run.created_at),
+                ago(run.created_at, now),
+                escaped_line(trigger)
+            )),
+        ),
+        (
+            "deadline",
+            deadline.map(|at| format!("{} ({})", local_time(at), ago(at, now))),
+        ),
         ("preview", run.preview_url.as_deref().map(escaped_line)),
     ];
     for (key, value) in fields {
@@ -103,13 +160,23 @@ pub(super) fn print_run(run: &PipelineRun, terminal: Terminal) -> io::Result<()>
         vec![
             escaped_line(&stage.spec.name),
             stage_status(stage.status, paint),
-            stage.spec.environment.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
-            stage.started_at.map_or_else(|| "-".to_owned(), |at| format_elapsed(stage.ended_at.unwrap_or(now).since(at))),
+            stage
+                .spec
+                .environment
+                .as_ref()
+                .map_or_else(|| "-".to_owned(), ToString::to_string),
+            stage.started_at.map_or_else(
+                || "-".to_owned(),
+                |at| format_elapsed(stage.ended_at.unwrap_or(now).since(at)),
+            ),
             stage_detail(stage),
         ]
     };
     terminal.line("")?;
-    terminal.table(&["STAGE", "STATUS", "ENVIRONMENT", "DURATION", "DETAIL"], run.stages.iter().map(row).collect())?;
+    terminal.table(
+        &["STAGE", "STATUS", "ENVIRONMENT", "DURATION", "DETAIL"],
+        run.stages.iter().map(row).collect(),
+    )?;
     if let Some(hint) = approval_hint(run) {
         terminal.note(&format!("  hint: {hint}"));
     }
@@ -121,22 +188,55 @@ pub(super) fn stage_detail(stage: &PipelineStage) -> String {
     if let Some(reason) = &stage.reason {
         return message_text(reason);
     }
-    let builds = stage.builds.iter().map(|build| format!("{} build {}", build.workload, short_id(build.id)));
-    let releases = stage.releases.iter().map(|release| format!("{} release {}", release.workload, release.release));
-    let approver = stage.approved_by.as_ref().map(|user| format!("approved by {user}"));
-    escaped_line(&builds.chain(releases).chain(approver).chain(stage.url.clone()).collect::<Vec<_>>().join(", "))
+    let builds = stage
+        .builds
+        .iter()
+        .map(|build| format!("{} build {}", build.workload, short_id(build.id)));
+    let releases = stage
+        .releases
+        .iter()
+        .map(|release| format!("{} release {}", release.workload, release.release));
+    let approver = stage
+        .approved_by
+        .as_ref()
+        .map(|user| format!("approved by {user}"));
+    escaped_line(
+        &builds
+            .chain(releases)
+            .chain(approver)
+            .chain(stage.url.clone())
+            .collect::<Vec<_>>()
+            .join(", "),
+    )
 }
 
 pub(super) fn print_previews(previews: &[Preview], terminal: Terminal) -> io::Result<()> {
     let row = |preview: &Preview| {
         vec![
             format!("{}/{}", preview.project, preview.environment),
-            preview.url.as_deref().map_or_else(|| "-".to_owned(), escaped_line),
-            if preview.removing.is_some() { "removing".to_owned() } else { ago(preview.expires_at, now()) },
+            preview
+                .url
+                .as_deref()
+                .map_or_else(|| "-".to_owned(), escaped_line),
+            if preview.removing.is_some() {
+                "removing".to_owned()
+            } else {
+                ago(preview.expires_at, now())
+            },
             preview.run.to_string(),
             escaped_line(&preview.pull_request.author),
             escaped_line(&preview.pull_request.title),
         ]
     };
-    terminal.table(&["ENVIRONMENT", "URL", "EXPIRES", "RUN", "AUTHOR", "DESCRIPTION"], previews.iter().map(row).collect())
+    terminal.table(
+        &[
+            "ENVIRONMENT",
+            "URL",
+            "EXPIRES",
+            "RUN",
+            "AUTHOR",
+            "DESCRIPTION",
+        ],
+        previews.iter().map(row).collect(),
+    )
 }

@@ -26,31 +26,69 @@ impl StageLogLine<'_> {
             return Ok(terminal.json_line(self)?);
         }
         let paint = terminal.stdout_paint();
-        Ok(terminal.line(&format!("{} {}", paint.dim(&format!("{} |", escaped_line(self.stage))), clean_line(self.text, paint)))?)
+        Ok(terminal.line(&format!(
+            "{} {}",
+            paint.dim(&format!("{} |", escaped_line(self.stage))),
+            clean_line(self.text, paint)
+        ))?)
     }
 }
 
-pub(super) async fn print_logs(session: &Session, run: &PipelineRun, only: Option<&str>) -> Result<(), Failure> {
-    let stages: Vec<&PipelineStage> = run.stages.iter().filter(|stage| only.is_none_or(|name| stage.spec.name == name)).collect();
+pub(super) async fn print_logs(
+    session: &Session,
+    run: &PipelineRun,
+    only: Option<&str>,
+) -> Result<(), Failure> {
+    let stages: Vec<&PipelineStage> = run
+        .stages
+        .iter()
+        .filter(|stage| only.is_none_or(|name| stage.spec.name == name))
+        .collect();
     if let (Some(name), true) = (only, stages.is_empty()) {
-        let names: Vec<&str> = run.stages.iter().map(|stage| stage.spec.name.as_str()).collect();
-        let failure = Failure::new(Exit::NotFound, format!("pipeline run {} has no stage `{name}`", RunId::of(run)));
+        let names: Vec<&str> = run
+            .stages
+            .iter()
+            .map(|stage| stage.spec.name.as_str())
+            .collect();
+        let failure = Failure::new(
+            Exit::NotFound,
+            format!("pipeline run {} has no stage `{name}`", RunId::of(run)),
+        );
         return Err(failure.hint(format!("its stages are {}", names.join(", "))));
     }
     let mut outcome = Ok(());
     for stage in stages {
         let name = stage.spec.name.as_str();
         for note in &stage.notes {
-            StageLogLine { stage: name, source: "pipeline", at: note.at, text: &note.text }.print(session.terminal)?;
+            StageLogLine {
+                stage: name,
+                source: "pipeline",
+                at: note.at,
+                text: &note.text,
+            }
+            .print(session.terminal)?;
         }
-        let builds = stage.builds.iter().map(|build| (format!("build/{}", build.workload), format!("/v1/builds/{}/logs", build.id)));
-        let jobs = stage.jobs.iter().map(|job| (format!("job/{}", job.key.workload), format!("{}/logs", target::path(&job.key))));
+        let builds = stage.builds.iter().map(|build| {
+            (
+                format!("build/{}", build.workload),
+                format!("/v1/builds/{}/logs", build.id),
+            )
+        });
+        let jobs = stage.jobs.iter().map(|job| {
+            (
+                format!("job/{}", job.key.workload),
+                format!("{}/logs", target::path(&job.key)),
+            )
+        });
         for (source, path) in builds.chain(jobs) {
             match print_stream(session, name, &source, &path).await {
                 Ok(()) => {}
                 // A run outlives its jobs and builds, and a cached build may have no log.
                 Err(failure) if failure.exit == Exit::NotFound => {
-                    session.terminal.note(&format!("{}: the log of {source} is not available", escaped_line(name)));
+                    session.terminal.note(&format!(
+                        "{}: the log of {source} is not available",
+                        escaped_line(name)
+                    ));
                 }
                 // A node that is down must not hide the logs of the other stages.
                 Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Conflict) => {
@@ -64,10 +102,24 @@ pub(super) async fn print_logs(session: &Session, run: &PipelineRun, only: Optio
     outcome
 }
 
-async fn print_stream(session: &Session, stage: &str, source: &str, path: &str) -> Result<(), Failure> {
-    let mut lines = session.client.stream(path, &[], &format!("cannot read the log of {source}")).await?;
+async fn print_stream(
+    session: &Session,
+    stage: &str,
+    source: &str,
+    path: &str,
+) -> Result<(), Failure> {
+    let mut lines = session
+        .client
+        .stream(path, &[], &format!("cannot read the log of {source}"))
+        .await?;
     while let Some(record) = lines.next::<LogRecord>().await? {
-        StageLogLine { stage, source, at: record.at, text: &record.text }.print(session.terminal)?;
+        StageLogLine {
+            stage,
+            source,
+            at: record.at,
+            text: &record.text,
+        }
+        .print(session.terminal)?;
     }
     Ok(())
 }

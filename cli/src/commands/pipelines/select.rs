@@ -21,10 +21,17 @@ impl FromStr for RunArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (project, number) = text.split_once('/').map_or((None, text), |(project, number)| (Some(project), number));
+        let (project, number) = text
+            .split_once('/')
+            .map_or((None, text), |(project, number)| (Some(project), number));
         Ok(RunArg {
-            project: project.map(Name::new).transpose().map_err(|error| format!("invalid project name: {error}"))?,
-            number: number.parse().map_err(|_| "expected a run number, such as 12 or shop/12")?,
+            project: project
+                .map(Name::new)
+                .transpose()
+                .map_err(|error| format!("invalid project name: {error}"))?,
+            number: number
+                .parse()
+                .map_err(|_| "expected a run number, such as 12 or shop/12")?,
         })
     }
 }
@@ -33,12 +40,18 @@ impl RunArg {
     pub async fn resolve(&self, session: &Session) -> Result<RunId, Failure> {
         let project = match (&self.project, &session.scope.project) {
             (Some(named), Some(flag)) if named != flag => {
-                return Err(Failure::usage(format!("run {named}/{} conflicts with --project {flag}", self.number)));
+                return Err(Failure::usage(format!(
+                    "run {named}/{} conflicts with --project {flag}",
+                    self.number
+                )));
             }
             (Some(named), _) => named.clone(),
             (None, _) => select_project(session).await?,
         };
-        Ok(RunId { project, number: self.number })
+        Ok(RunId {
+            project,
+            number: self.number,
+        })
     }
 }
 
@@ -50,11 +63,17 @@ pub(super) struct RunId {
 
 impl RunId {
     pub fn of(run: &PipelineRun) -> Self {
-        RunId { project: run.project.clone(), number: run.number }
+        RunId {
+            project: run.project.clone(),
+            number: run.number,
+        }
     }
 
     pub fn path(&self) -> String {
-        format!("/v1/projects/{}/pipeline-runs/{}", self.project, self.number)
+        format!(
+            "/v1/projects/{}/pipeline-runs/{}",
+            self.project, self.number
+        )
     }
 }
 
@@ -65,15 +84,32 @@ impl fmt::Display for RunId {
 }
 
 /// Fetches the named run, or else the project's latest run that was not skipped.
-pub(super) async fn fetch_run(session: &Session, named: Option<&RunArg>) -> Result<PipelineRun, Failure> {
+pub(super) async fn fetch_run(
+    session: &Session,
+    named: Option<&RunArg>,
+) -> Result<PipelineRun, Failure> {
     if let Some(named) = named {
         let id = named.resolve(session).await?;
-        return Ok(session.client.get(&id.path(), &[], &format!("cannot read pipeline run {id}")).await?.value);
+        return Ok(session
+            .client
+            .get(&id.path(), &[], &format!("cannot read pipeline run {id}"))
+            .await?
+            .value);
     }
     let project = select_project(session).await?;
     let query = [("project", project.to_string())];
-    let runs = session.client.list::<PipelineRun>("/v1/pipeline-runs", &query, "cannot list the pipeline runs").await?.items;
-    runs.into_iter().min_by_key(|run| run.status == PipelineStatus::Skipped).ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("project {project} has no pipeline runs")).hint(format!("optimus pipelines run -p {project}"))
-    })
+    let runs = session
+        .client
+        .list::<PipelineRun>("/v1/pipeline-runs", &query, "cannot list the pipeline runs")
+        .await?
+        .items;
+    runs.into_iter()
+        .min_by_key(|run| run.status == PipelineStatus::Skipped)
+        .ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                format!("project {project} has no pipeline runs"),
+            )
+            .hint(format!("optimus pipelines run -p {project}"))
+        })
 }

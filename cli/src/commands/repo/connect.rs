@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use optimus_api_types::pipelines::{ConnectRepositoryRequest, ConnectRepositoryResponse, GitHostKind, PreviewSettings};
+use optimus_api_types::pipelines::{
+    ConnectRepositoryRequest, ConnectRepositoryResponse, GitHostKind, PreviewSettings,
+};
 use optimus_api_types::v1::QuotaLimits;
 use optimus_common::{Bytes, Millicores, Name, Span};
 use optimus_host::files::read_bounded;
@@ -19,7 +21,12 @@ pub const EXAMPLES: &str = "Examples:
   optimus repo connect git@git.example:acme/shop.git --poll 1m
   optimus repo connect https://git.example/acme/mono --host gitea --dir api -p api";
 
-const HOSTS: [GitHostKind; 4] = [GitHostKind::Github, GitHostKind::Gitea, GitHostKind::Gitlab, GitHostKind::Git];
+const HOSTS: [GitHostKind; 4] = [
+    GitHostKind::Github,
+    GitHostKind::Gitea,
+    GitHostKind::Gitlab,
+    GitHostKind::Git,
+];
 /// Maximum size of the file given with `--known-hosts`.
 const KNOWN_HOSTS_MAX: usize = 8 << 10;
 
@@ -81,12 +88,20 @@ pub struct Args {
 }
 
 fn host_kind(name: String) -> GitHostKind {
-    HOSTS.into_iter().find(|kind| kind.as_str() == name).unwrap_or(GitHostKind::Git)
+    HOSTS
+        .into_iter()
+        .find(|kind| kind.as_str() == name)
+        .unwrap_or(GitHostKind::Git)
 }
 
 impl Args {
     fn preview_settings(&self) -> PreviewSettings {
-        let PreviewSettings { enabled: _, expiry, max, quota } = PreviewSettings::default();
+        let PreviewSettings {
+            enabled: _,
+            expiry,
+            max,
+            quota,
+        } = PreviewSettings::default();
         PreviewSettings {
             enabled: true,
             expiry: self.preview_expiry.unwrap_or(expiry),
@@ -103,10 +118,19 @@ impl Args {
 
 pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let project = session.scope.or(&session.defaults).project.or_else(|| project_name_from_url(&args.url));
-    let project = project.ok_or_else(|| Failure::usage("cannot derive a project name from the URL").hint("pass --project NAME"))?;
+    let project = session
+        .scope
+        .or(&session.defaults)
+        .project
+        .or_else(|| project_name_from_url(&args.url));
+    let project = project.ok_or_else(|| {
+        Failure::usage("cannot derive a project name from the URL").hint("pass --project NAME")
+    })?;
     let read_token = || {
-        read_password("Access token: ", &terminal).map_err(|failure| Failure { summary: "cannot read an access token".into(), ..failure })
+        read_password("Access token: ", &terminal).map_err(|failure| Failure {
+            summary: "cannot read an access token".into(),
+            ..failure
+        })
     };
     let request = ConnectRepositoryRequest {
         url: args.url.clone(),
@@ -115,7 +139,11 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         directory: args.directory.clone(),
         default_branch: args.branch.clone(),
         environment: args.environment.clone(),
-        known_hosts: args.known_hosts.as_deref().map(read_known_hosts).transpose()?,
+        known_hosts: args
+            .known_hosts
+            .as_deref()
+            .map(read_known_hosts)
+            .transpose()?,
         token: args.token_stdin.then(read_token).transpose()?,
         poll_interval: args.poll,
         role: args.role.clone(),
@@ -124,13 +152,21 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         webhook_url: args.webhook_url.clone(),
     };
     let headline = format!("cannot connect a repository to project {project}");
-    let response = session.client.post::<ConnectRepositoryResponse>(&super::path(&project), &request, &headline).await?.value;
+    let response = session
+        .client
+        .post::<ConnectRepositoryResponse>(&super::path(&project), &request, &headline)
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&response)?;
     } else {
         super::print(&response.repository, terminal)?;
     }
-    if let (Some(url), Some(secret), false) = (&response.webhook_url, &response.webhook_secret, terminal.json) {
+    if let (Some(url), Some(secret), false) = (
+        &response.webhook_url,
+        &response.webhook_secret,
+        terminal.json,
+    ) {
         terminal.note_paragraph(
             "\nAdd this webhook at the git host, with JSON payloads for pushes and pull requests. No other command shows the secret.",
         );
@@ -138,19 +174,29 @@ pub async fn run(session: &Session, args: &Args) -> Result<(), Failure> {
         terminal.line(&format!("webhook secret  {}", escaped_line(secret)))?;
     }
     for warning in &response.warnings {
-        terminal.note_paragraph(&format!("{} {}", terminal.stderr_paint().busy("warning:"), escaped_line(warning)));
+        terminal.note_paragraph(&format!(
+            "{} {}",
+            terminal.stderr_paint().busy("warning:"),
+            escaped_line(warning)
+        ));
     }
     // The first poll runs the default branch, so a manual run would deploy the same commit twice.
     let hint = match response.repository.settings.poll_interval {
-        Some(_) => format!("runs start automatically; list them with `optimus pipelines -p {project}`"),
+        Some(_) => {
+            format!("runs start automatically; list them with `optimus pipelines -p {project}`")
+        }
         None => format!("push a commit, or run `optimus pipelines run -p {project}`"),
     };
-    terminal.note(&format!("connected the repository to project {project}\n  hint: {hint}"));
+    terminal.note(&format!(
+        "connected the repository to project {project}\n  hint: {hint}"
+    ));
     Ok(())
 }
 
 fn read_known_hosts(path: &Path) -> Result<String, Failure> {
-    let failed = |cause: String| Failure::usage(format!("cannot read the host keys in {}", path.display())).because(cause);
+    let failed = |cause: String| {
+        Failure::usage(format!("cannot read the host keys in {}", path.display())).because(cause)
+    };
     let bytes = read_bounded(path, KNOWN_HOSTS_MAX).map_err(|error| failed(error.to_string()))?;
     String::from_utf8(bytes).map_err(|_| failed("it is not UTF-8 text".into()))
 }

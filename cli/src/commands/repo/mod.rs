@@ -54,7 +54,14 @@ enum RepoCommand {
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let session = Session::open(global, &ScopeArgs { project: args.project.clone(), environment: None }, terminal)?;
+    let session = Session::open(
+        global,
+        &ScopeArgs {
+            project: args.project.clone(),
+            environment: None,
+        },
+        terminal,
+    )?;
     match args.what.as_ref().unwrap_or(&RepoCommand::Ls) {
         RepoCommand::Ls => list(&session).await,
         RepoCommand::Connect(args) => connect::run(&session, args).await,
@@ -68,7 +75,14 @@ fn path(project: &Name) -> String {
 }
 
 async fn fetch_repositories(session: &Session) -> Result<Page<Repository>, Failure> {
-    session.client.list("/v1/repositories", &session.scope.query(), "cannot list the repositories").await
+    session
+        .client
+        .list(
+            "/v1/repositories",
+            &session.scope.query(),
+            "cannot list the repositories",
+        )
+        .await
 }
 
 /// Returns the project from `--project`, the project file or the context, or else the only one with a repository.
@@ -79,7 +93,8 @@ pub(super) async fn select_project(session: &Session) -> Result<Name, Failure> {
     match fetch_repositories(session).await?.items.as_slice() {
         [only] => Ok(only.project.clone()),
         [] => Err(Failure::new(Exit::NotFound, "no repository is connected").hint(CONNECT_HINT)),
-        _ => Err(Failure::usage("several projects have a repository").hint("pass --project NAME; `optimus repo` lists the projects")),
+        _ => Err(Failure::usage("several projects have a repository")
+            .hint("pass --project NAME; `optimus repo` lists the projects")),
     }
 }
 
@@ -90,7 +105,9 @@ async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(terminal.json_document(&page)?);
     }
     if page.items.is_empty() {
-        terminal.note(&format!("no connected repositories\n  hint: {CONNECT_HINT}"));
+        terminal.note(&format!(
+            "no connected repositories\n  hint: {CONNECT_HINT}"
+        ));
         return Ok(());
     }
     let row = |repository: &Repository| {
@@ -100,26 +117,52 @@ async fn list(session: &Session) -> Result<(), Failure> {
             escaped_line(&settings.url),
             escaped_line(&settings.default_branch),
             settings.host.as_str().to_owned(),
-            if settings.previews.enabled { "on" } else { "off" }.to_owned(),
+            if settings.previews.enabled {
+                "on"
+            } else {
+                "off"
+            }
+            .to_owned(),
             errors(repository).join("; "),
         ]
     };
-    Ok(terminal.table(&["PROJECT", "URL", "BRANCH", "HOST", "PREVIEWS", "ERROR"], page.items.iter().map(row).collect())?)
+    Ok(terminal.table(
+        &["PROJECT", "URL", "BRANCH", "HOST", "PREVIEWS", "ERROR"],
+        page.items.iter().map(row).collect(),
+    )?)
 }
 
 fn errors(repository: &Repository) -> Vec<String> {
     let describe = |(action, failure): (&str, &Option<RepositoryFailure>)| {
         let RepositoryFailure { since, error } = failure.as_ref()?;
-        Some(format!("{action} has failed for {}: {}", format_age(now().since(*since)), escaped_line(error)))
+        Some(format!(
+            "{action} has failed for {}: {}",
+            format_age(now().since(*since)),
+            escaped_line(error)
+        ))
     };
-    [("polling", &repository.poll_failure), ("sending statuses", &repository.report_failure)].into_iter().filter_map(describe).collect()
+    [
+        ("polling", &repository.poll_failure),
+        ("sending statuses", &repository.report_failure),
+    ]
+    .into_iter()
+    .filter_map(describe)
+    .collect()
 }
 
 async fn show(session: &Session) -> Result<(), Failure> {
     let project = select_project(session).await?;
     let headline = format!("cannot show the repository of project {project}");
-    let repository = session.client.get::<Repository>(&path(&project), &[], &headline).await?.value;
-    if session.terminal.json { Ok(session.terminal.json_document(&repository)?) } else { print(&repository, session.terminal) }
+    let repository = session
+        .client
+        .get::<Repository>(&path(&project), &[], &headline)
+        .await?
+        .value;
+    if session.terminal.json {
+        Ok(session.terminal.json_document(&repository)?)
+    } else {
+        print(&repository, session.terminal)
+    }
 }
 
 fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
@@ -127,25 +170,81 @@ fn print(repository: &Repository, terminal: Terminal) -> Result<(), Failure> {
     let previews = &repository.settings.previews;
     let allowed = match settings.environments.as_slice() {
         [] => "all environments".to_owned(),
-        names => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+        names => names
+            .iter()
+            .map(Name::as_str)
+            .collect::<Vec<_>>()
+            .join(", "),
     };
-    let previews =
-        if previews.enabled { format!("at most {}; each expires after {}", previews.max, previews.expiry) } else { "off".to_owned() };
+    let previews = if previews.enabled {
+        format!(
+            "at most {}; each expires after {}",
+            previews.max, previews.expiry
+        )
+    } else {
+        "off".to_owned()
+    };
     let fields = [
         ("project", Some(repository.project.to_string())),
-        ("repository", Some(format!("{} ({})", settings.url, settings.host.as_str()))),
+        (
+            "repository",
+            Some(format!("{} ({})", settings.url, settings.host.as_str())),
+        ),
         ("directory", settings.directory.clone()),
         ("branch", Some(settings.default_branch.clone())),
         ("environment", Some(settings.environment.to_string())),
-        ("identity", Some(format!("{}, with role {} in {allowed}", repository.identity, settings.role))),
-        ("token", Some(if repository.has_token { "stored" } else { "none" }.to_owned())),
-        ("deploy key", repository.deploy_key.as_ref().map(|key| key.trim().to_owned())),
-        ("webhook", repository.webhook_registered.then(|| "registered".to_owned())),
-        ("polling", settings.poll_interval.map(|interval| format!("every {interval}"))),
+        (
+            "identity",
+            Some(format!(
+                "{}, with role {} in {allowed}",
+                repository.identity, settings.role
+            )),
+        ),
+        (
+            "token",
+            Some(
+                if repository.has_token {
+                    "stored"
+                } else {
+                    "none"
+                }
+                .to_owned(),
+            ),
+        ),
+        (
+            "deploy key",
+            repository
+                .deploy_key
+                .as_ref()
+                .map(|key| key.trim().to_owned()),
+        ),
+        (
+            "webhook",
+            repository
+                .webhook_registered
+                .then(|| "registered".to_owned()),
+        ),
+        (
+            "polling",
+            settings
+                .poll_interval
+                .map(|interval| format!("every {interval}")),
+        ),
         ("previews", Some(previews)),
-        ("connected", Some(format!("{} by {}", local_time(repository.changed_at), repository.connected_by))),
+        (
+            "connected",
+            Some(format!(
+                "{} by {}",
+                local_time(repository.changed_at),
+                repository.connected_by
+            )),
+        ),
     ];
-    for (key, value) in fields.into_iter().chain(errors(repository).into_iter().map(|error| ("error", Some(error)))) {
+    for (key, value) in fields.into_iter().chain(
+        errors(repository)
+            .into_iter()
+            .map(|error| ("error", Some(error))),
+    ) {
         if let Some(value) = value {
             terminal.line(&format!("{key:<12} {}", escaped_line(&value)))?;
         }
@@ -163,7 +262,11 @@ async fn disconnect(session: &Session, force: bool, yes: bool) -> Result<(), Fai
     confirm_if_interactive(&terminal, yes, &warning)?;
     let headline = format!("cannot disconnect the repository of project {project}");
     let query = Vec::from_iter(force.then(|| ("force", "true".to_owned())));
-    let response = session.client.delete_query::<RemoveResponse>(&path(&project), &query, &headline).await?.value;
+    let response = session
+        .client
+        .delete_query::<RemoveResponse>(&path(&project), &query, &headline)
+        .await?
+        .value;
     if terminal.json {
         terminal.json_document(&response)?;
     }

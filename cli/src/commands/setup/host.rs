@@ -24,9 +24,13 @@ const INSTALL_HINT: &str = "install the optimus package, or the release tarball 
 /// Checks for root, systemd and the package. The returned lock keeps a second setup from running.
 pub fn check_and_lock() -> Result<File, Failure> {
     if !rustix::process::geteuid().is_root() {
-        return Err(Failure::new(Exit::Denied, "`optimus setup` must run as root")
-            .because(format!("it writes to {SYSTEM_DIR} and starts system services"))
-            .hint("run it again with sudo, or try Optimus without root with `optimus dev`"));
+        return Err(
+            Failure::new(Exit::Denied, "`optimus setup` must run as root")
+                .because(format!(
+                    "it writes to {SYSTEM_DIR} and starts system services"
+                ))
+                .hint("run it again with sudo, or try Optimus without root with `optimus dev`"),
+        );
     }
     if !Path::new("/run/systemd/system").is_dir() {
         return Err(Failure::new(Exit::Failed, "`optimus setup` requires systemd")
@@ -37,17 +41,27 @@ pub fn check_and_lock() -> Result<File, Failure> {
         let unit = Unit::new(role);
         let file = config_file::system_file(role);
         if unit.status()?.get("LoadState") == "not-found" {
-            return Err(Failure::new(Exit::Failed, format!("{} is not installed", unit.name)).hint(INSTALL_HINT));
+            return Err(
+                Failure::new(Exit::Failed, format!("{} is not installed", unit.name))
+                    .hint(INSTALL_HINT),
+            );
         }
         if !file.exists() {
             let hint = "reinstall the package, or create the file; it may be empty";
-            return Err(Failure::new(Exit::Failed, format!("{} does not exist", file.display())).hint(hint));
+            return Err(
+                Failure::new(Exit::Failed, format!("{} does not exist", file.display())).hint(hint),
+            );
         }
     }
-    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot lock {SYSTEM_DIR}")).because(error.to_string());
+    let failed = |error: std::io::Error| {
+        Failure::new(Exit::Failed, format!("cannot lock {SYSTEM_DIR}")).because(error.to_string())
+    };
     let dir = File::open(SYSTEM_DIR).map_err(failed)?;
     if !files::lock(&dir).map_err(failed)? {
-        return Err(Failure::new(Exit::Conflict, "another `optimus setup` is running").hint("wait until it has finished"));
+        return Err(
+            Failure::new(Exit::Conflict, "another `optimus setup` is running")
+                .hint("wait until it has finished"),
+        );
     }
     Ok(dir)
 }
@@ -73,12 +87,19 @@ pub fn check_unit(role: Role) -> Result<(), Failure> {
 pub fn service_uid(role: Role) -> Result<u32, Failure> {
     let unit = Unit::new(role);
     let status = unit.status()?;
-    let user = Some(status.get("User")).filter(|user| !user.is_empty()).unwrap_or("root");
-    systemd::run("id", &["-u", user]).ok().and_then(|uid| uid.trim().parse().ok()).ok_or_else(|| {
-        Failure::new(Exit::Failed, format!("the user `{user}` does not exist"))
-            .because(format!("{} runs as this user", unit.name))
-            .hint("create the user; `systemd-sysusers` creates the one that the package declares")
-    })
+    let user = Some(status.get("User"))
+        .filter(|user| !user.is_empty())
+        .unwrap_or("root");
+    systemd::run("id", &["-u", user])
+        .ok()
+        .and_then(|uid| uid.trim().parse().ok())
+        .ok_or_else(|| {
+            Failure::new(Exit::Failed, format!("the user `{user}` does not exist"))
+                .because(format!("{} runs as this user", unit.name))
+                .hint(
+                    "create the user; `systemd-sysusers` creates the one that the package declares",
+                )
+        })
 }
 
 pub async fn inspect(request: &Request) -> Result<Host, Failure> {
@@ -89,26 +110,60 @@ pub async fn inspect(request: &Request) -> Result<Host, Failure> {
     server.membership = match &record {
         Some(record) => Some(Membership {
             cluster: Some(record.cluster.id.to_string()),
-            matches_token: token.is_some_and(|token| record.cluster.roots().iter().any(|root| tls::sha256(root) == token.ca_sha256)),
+            matches_token: token.is_some_and(|token| {
+                record
+                    .cluster
+                    .roots()
+                    .iter()
+                    .any(|root| tls::sha256(root) == token.ca_sha256)
+            }),
         }),
         // A restored server has a Raft log, but gets its identity only when it starts.
-        None => server.data_dir.join("raft").exists().then_some(Membership { cluster: None, matches_token: false }),
+        None => server.data_dir.join("raft").exists().then_some(Membership {
+            cluster: None,
+            matches_token: false,
+        }),
     };
-    server.known_servers = record.iter().flat_map(|record| &record.servers).map(|row| row.address.clone()).collect();
+    server.known_servers = record
+        .iter()
+        .flat_map(|record| &record.servers)
+        .map(|row| row.address.clone())
+        .collect();
     if let Some(identity) = agent_identity(&agent.data_dir)? {
         agent.known_servers = identity.server_order();
         // For an agent that has joined, this only compares the token's CA with the known ones.
         let text = token.map(JoinToken::encode);
         let env = HostEnv::new();
-        let matches_token = Box::pin(link::join_or_open(text.as_deref(), "", &agent.data_dir, &env)).await.is_ok();
-        agent.membership = Some(Membership { cluster: Some(identity.cluster.to_string()), matches_token });
+        let matches_token = Box::pin(link::join_or_open(
+            text.as_deref(),
+            "",
+            &agent.data_dir,
+            &env,
+        ))
+        .await
+        .is_ok();
+        agent.membership = Some(Membership {
+            cluster: Some(identity.cluster.to_string()),
+            matches_token,
+        });
     }
-    let address = record.as_ref().and_then(registered_address).or_else(|| route_address(request).map(Address::from));
-    Ok(Host { server, agent, address })
+    let address = record
+        .as_ref()
+        .and_then(registered_address)
+        .or_else(|| route_address(request).map(Address::from));
+    Ok(Host {
+        server,
+        agent,
+        address,
+    })
 }
 
 fn read_configuration(role: Role, data_dir: PathBuf) -> Result<RoleState, Failure> {
-    let mut state = RoleState { data_dir, has_token_file: Path::new(&paths::token(role)).exists(), ..RoleState::default() };
+    let mut state = RoleState {
+        data_dir,
+        has_token_file: Path::new(&paths::token(role)).exists(),
+        ..RoleState::default()
+    };
     for (path, table) in config_file::read_all(&config_file::system_file(role))? {
         if path == paths::drop_in(role) {
             state.drop_in = Some(table);
@@ -120,30 +175,55 @@ fn read_configuration(role: Role, data_dir: PathBuf) -> Result<RoleState, Failur
 }
 
 pub fn server_record(data_dir: &Path) -> Result<Option<IdentityRecord>, Failure> {
-    IdentityRecord::load(data_dir).map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot read the server's identity"))
+    IdentityRecord::load(data_dir).map_err(|error| {
+        Failure::from(anyhow::Error::from(error)).context("cannot read the server's identity")
+    })
 }
 
 pub fn agent_identity(data_dir: &Path) -> Result<Option<AgentIdentity>, Failure> {
-    AgentIdentity::open(data_dir).map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot read the agent's identity"))
+    AgentIdentity::open(data_dir).map_err(|error| {
+        Failure::from(anyhow::Error::from(error)).context("cannot read the agent's identity")
+    })
 }
 
 /// Returns the address under which the cluster knows this server, unless other hosts cannot use it.
 fn registered_address(record: &IdentityRecord) -> Option<Address> {
-    let address: Address = record.servers.iter().find(|row| row.id == record.server)?.address.parse().ok()?;
+    let address: Address = record
+        .servers
+        .iter()
+        .find(|row| row.id == record.server)?
+        .address
+        .parse()
+        .ok()?;
     Some(address).filter(|address| !address.ip().is_some_and(|ip| ip.is_loopback()))
 }
 
 /// Returns this host's address on the route to the cluster that it joins, or else on the default route.
 fn route_address(request: &Request) -> Option<IpAddr> {
-    let servers = request.token.iter().flat_map(|token| &token.servers).chain(&request.join_via);
+    let servers = request
+        .token
+        .iter()
+        .flat_map(|token| &token.servers)
+        .chain(&request.join_via);
     // The port does not affect the route.
-    let targets = servers.filter_map(|text| text.parse::<Address>().ok()).map(|address| address.with_default_port(9));
-    targets.chain(OUTSIDE.map(str::to_owned)).filter_map(|target| target.to_socket_addrs().ok()).flatten().find_map(source_address)
+    let targets = servers
+        .filter_map(|text| text.parse::<Address>().ok())
+        .map(|address| address.with_default_port(9));
+    targets
+        .chain(OUTSIDE.map(str::to_owned))
+        .filter_map(|target| target.to_socket_addrs().ok())
+        .flatten()
+        .find_map(source_address)
 }
 
 /// Connecting a UDP socket sends nothing; it only selects the local address.
 fn source_address(target: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(if target.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
+    let socket = UdpSocket::bind(if target.is_ipv6() {
+        "[::]:0"
+    } else {
+        "0.0.0.0:0"
+    })
+    .ok()?;
     socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback())
 }

@@ -93,8 +93,17 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     {
         terminal.note(&format!("the {} on this host has already joined, so only the addresses in the join token are used", token.role));
     }
-    let uses_secrets = services.iter().any(|service| service.join == Join::SharedSecret);
-    let timeout = args.timeout.map_or(if uses_secrets { TIMEOUT_SHARED_SECRETS } else { TIMEOUT_DEFAULT }, Span::as_duration);
+    let uses_secrets = services
+        .iter()
+        .any(|service| service.join == Join::SharedSecret);
+    let timeout = args.timeout.map_or(
+        if uses_secrets {
+            TIMEOUT_SHARED_SECRETS
+        } else {
+            TIMEOUT_DEFAULT
+        },
+        Span::as_duration,
+    );
     let summary = Box::pin(apply::apply(&request, &host, &services, timeout, terminal)).await?;
     summary.print(&terminal)
 }
@@ -102,7 +111,12 @@ pub async fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
 impl Args {
     /// Reads and validates the token and the secrets, before anything on the host changes.
     fn request(&self) -> Result<Request, Failure> {
-        let token = self.join_file.as_deref().map(token_file::read).transpose()?.or_else(|| self.join.clone());
+        let token = self
+            .join_file
+            .as_deref()
+            .map(token_file::read)
+            .transpose()?
+            .or_else(|| self.join.clone());
         let token = token.map(|text| JoinToken::decode(text.trim())).transpose().map_err(|error| {
             Failure::usage("cannot use the join token")
                 .because(error.to_string())
@@ -117,14 +131,28 @@ impl Args {
             allow_hosts: self.allow_hosts.clone(),
             base_domain: self.base_domain.clone(),
             join_via: self.join_via.clone(),
-            server_secret: self.server_secret_file.as_deref().map(read_secret).transpose()?,
-            agent_secret: self.agent_secret_file.as_deref().map(read_secret).transpose()?,
+            server_secret: self
+                .server_secret_file
+                .as_deref()
+                .map(read_secret)
+                .transpose()?,
+            agent_secret: self
+                .agent_secret_file
+                .as_deref()
+                .map(read_secret)
+                .transpose()?,
         })
     }
 }
 
 fn read_secret(file: &Path) -> Result<String, Failure> {
-    let fail = |cause: String| Failure::usage(format!("cannot use the shared secret in {}", file.display())).because(cause);
+    let fail = |cause: String| {
+        Failure::usage(format!(
+            "cannot use the shared secret in {}",
+            file.display()
+        ))
+        .because(cause)
+    };
     let bytes = read_bounded(file, SECRET_FILE_MAX).map_err(|error| fail(error.to_string()))?;
     let text = String::from_utf8(bytes).map_err(|_| fail("the file is not UTF-8 text".into()))?;
     JoinSecret::new(&text).map_err(|error| fail(error.to_string()))?;

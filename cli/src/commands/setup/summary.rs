@@ -34,14 +34,24 @@ pub struct Server {
 
 impl Summary {
     pub fn set_server(&mut self, config: &ServerConfig, status: &ClusterStatus) {
-        let advertise = config.advertise.clone().unwrap_or_else(|| config.agent_listen.to_string());
+        let advertise = config
+            .advertise
+            .clone()
+            .unwrap_or_else(|| config.agent_listen.to_string());
         let api = match advertise.parse::<Address>() {
-            Ok(address) if config.api_listen.ip().is_unspecified() => format!("{}:{}", address.host, config.api_listen.port()),
+            Ok(address) if config.api_listen.ip().is_unspecified() => {
+                format!("{}:{}", address.host, config.api_listen.port())
+            }
             _ => config.api_listen.to_string(),
         };
         let ports = (config.api_listen.port(), config.agent_listen.port());
         self.cluster = status.cluster.to_string();
-        self.server = Some(Server { api_url: format!("https://{api}"), advertise, ports, cluster_size: status.servers });
+        self.server = Some(Server {
+            api_url: format!("https://{api}"),
+            advertise,
+            ports,
+            cluster_size: status.servers,
+        });
     }
 
     pub fn print(&self, terminal: &Terminal) -> Result<(), Failure> {
@@ -53,11 +63,23 @@ impl Summary {
             (Some(_), None) => "a server",
             (None, _) => "a node",
         };
-        let headline = format!("This host is {} {role} of cluster {}.", if self.changed { "now" } else { "already" }, self.cluster);
+        let headline = format!(
+            "This host is {} {role} of cluster {}.",
+            if self.changed { "now" } else { "already" },
+            self.cluster
+        );
         terminal.line(&format!("\n{}", terminal.stdout_paint().good(&headline)))?;
         let fields = [
-            ("API and console", self.server.as_ref().map(|server| server.api_url.clone())),
-            ("Cluster address", self.server.as_ref().map(|server| format!("{} (UDP)", server.advertise))),
+            (
+                "API and console",
+                self.server.as_ref().map(|server| server.api_url.clone()),
+            ),
+            (
+                "Cluster address",
+                self.server
+                    .as_ref()
+                    .map(|server| format!("{} (UDP)", server.advertise)),
+            ),
             ("Node", self.node.clone().or_else(|| self.node_id.clone())),
             ("Base domain", self.base_domain.clone()),
             ("Ports to open", Some(self.ports())),
@@ -76,9 +98,19 @@ impl Summary {
     }
 
     fn ports(&self) -> String {
-        let server = self.server.as_ref().map(|server| format!("{}/TCP, {}/UDP", server.ports.0, server.ports.1));
-        let node = self.node_id.as_ref().map(|_| "80/TCP, 443/TCP, 7602/TCP between nodes".to_owned());
-        server.into_iter().chain(node).collect::<Vec<_>>().join(", ")
+        let server = self
+            .server
+            .as_ref()
+            .map(|server| format!("{}/TCP, {}/UDP", server.ports.0, server.ports.1));
+        let node = self
+            .node_id
+            .as_ref()
+            .map(|_| "80/TCP, 443/TCP, 7602/TCP between nodes".to_owned());
+        server
+            .into_iter()
+            .chain(node)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     fn next_steps(&self) -> Vec<(&'static str, &'static str)> {
@@ -86,14 +118,30 @@ impl Summary {
         let steps = [
             (!is_server, "optimus nodes", "On a server: list the nodes"),
             (is_server, "optimus status", "Show the cluster"),
-            (is_server, "optimus access users add NAME --role admin", "Create a login for yourself"),
-            (is_server && self.base_domain.is_none(), "optimus domains set --base-domain DOMAIN", "Give web services a URL"),
-            (is_server, "optimus init && optimus deploy", "Deploy the current directory"),
+            (
+                is_server,
+                "optimus access users add NAME --role admin",
+                "Create a login for yourself",
+            ),
+            (
+                is_server && self.base_domain.is_none(),
+                "optimus domains set --base-domain DOMAIN",
+                "Give web services a URL",
+            ),
+            (
+                is_server,
+                "optimus init && optimus deploy",
+                "Deploy the current directory",
+            ),
             (is_server, "optimus nodes join-token", "Add a node"),
             (is_server, "optimus cluster join-token", "Add a server"),
             (true, "optimus doctor", "Check this host"),
         ];
-        steps.into_iter().filter(|(applies, ..)| *applies).map(|(_, command, purpose)| (command, purpose)).collect()
+        steps
+            .into_iter()
+            .filter(|(applies, ..)| *applies)
+            .map(|(_, command, purpose)| (command, purpose))
+            .collect()
     }
 
     fn warn(&self, terminal: &Terminal) {

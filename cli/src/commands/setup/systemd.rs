@@ -8,12 +8,23 @@ use optimus_common::join_token::Role;
 
 use crate::ui::error::{Exit, Failure, escape_control};
 
-const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,NRestarts,Job,ExecStart,FragmentPath,User";
+const PROPERTIES: &str =
+    "--property=LoadState,ActiveState,SubState,NRestarts,Job,ExecStart,FragmentPath,User";
 
 /// Runs a program and returns its output.
 pub fn run(program: &str, args: &[&str]) -> Result<String, Failure> {
-    let failed = |cause: &str| Failure::new(Exit::Failed, format!("`{program} {}` failed", args.join(" "))).because(cause.trim());
-    let output = Command::new(program).args(args).stdin(Stdio::null()).output().map_err(|error| failed(&error.to_string()))?;
+    let failed = |cause: &str| {
+        Failure::new(
+            Exit::Failed,
+            format!("`{program} {}` failed", args.join(" ")),
+        )
+        .because(cause.trim())
+    };
+    let output = Command::new(program)
+        .args(args)
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| failed(&error.to_string()))?;
     if !output.status.success() {
         return Err(failed(&String::from_utf8_lossy(&output.stderr)));
     }
@@ -29,8 +40,14 @@ pub struct Unit {
 
 impl Unit {
     pub fn new(role: Role) -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Unit { name: format!("optimus-{role}.service"), since }
+        let since = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
+        Unit {
+            name: format!("optimus-{role}.service"),
+            since,
+        }
     }
 
     fn systemctl(&self, args: &[&str]) -> Result<String, Failure> {
@@ -38,7 +55,8 @@ impl Unit {
     }
 
     pub fn status(&self) -> Result<Status, Failure> {
-        self.systemctl(&["show", PROPERTIES]).map(|text| Status::parse(&text))
+        self.systemctl(&["show", PROPERTIES])
+            .map(|text| Status::parse(&text))
     }
 
     pub fn stop(&self) -> Result<(), Failure> {
@@ -62,8 +80,22 @@ impl Unit {
         let lines = format!("--lines={lines}");
         let since = format!("--since=@{}", self.since);
         // With --since, some versions apply --lines from the start unless the order is reversed.
-        let args = ["--unit", &self.name, &lines, &since, "--reverse", "--output=cat", "--no-pager", "--quiet"];
-        run("journalctl", &args).unwrap_or_default().lines().rev().map(escape_control).collect()
+        let args = [
+            "--unit",
+            &self.name,
+            &lines,
+            &since,
+            "--reverse",
+            "--output=cat",
+            "--no-pager",
+            "--quiet",
+        ];
+        run("journalctl", &args)
+            .unwrap_or_default()
+            .lines()
+            .rev()
+            .map(escape_control)
+            .collect()
     }
 }
 
@@ -79,7 +111,12 @@ pub enum Progress {
 
 impl Status {
     pub fn parse(text: &str) -> Self {
-        Status(text.lines().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+        Status(
+            text.lines()
+                .filter_map(|line| line.split_once('='))
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect(),
+        )
     }
 
     pub fn get(&self, property: &str) -> &str {

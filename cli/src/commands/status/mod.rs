@@ -43,14 +43,26 @@ pub struct Args {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let headline = "cannot read the status";
-    let (session, status) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(headline).await?;
+    let (session, status) = Session::open(global, &args.scope, terminal)?
+        .with_stale_fallback(headline)
+        .await?;
     let mut query = session.scope.query();
     let workloads: Page<Workload> = if args.all || terminal.json {
-        session.client.list("/v1/workloads", &query, headline).await?
+        session
+            .client
+            .list("/v1/workloads", &query, headline)
+            .await?
     } else {
         // Phases sort by name, which puts `degraded` and `deploying` first.
-        query.extend([("page_size", SHOWN_MAX.to_string()), ("order_by", "phase".to_owned())]);
-        let mut first: Page<Workload> = session.client.get("/v1/workloads", &query, headline).await?.value;
+        query.extend([
+            ("page_size", SHOWN_MAX.to_string()),
+            ("order_by", "phase".to_owned()),
+        ]);
+        let mut first: Page<Workload> = session
+            .client
+            .get("/v1/workloads", &query, headline)
+            .await?
+            .value;
         if first.next_page_token.is_none() {
             first.items.sort_by(|a, b| a.key.cmp(&b.key));
         }
@@ -62,58 +74,121 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     let failed = rollouts::list(&session, &session.scope, r#"phase = "failed""#).await?;
-    let shown = workloads.items.iter().filter(|workload| args.all || !is_pipeline_job(&workload.spec));
-    let mut diagnosed: Vec<(&Workload, Option<Problem>)> = shown.map(|workload| (workload, diagnose(workload, &failed))).collect();
+    let shown = workloads
+        .items
+        .iter()
+        .filter(|workload| args.all || !is_pipeline_job(&workload.spec));
+    let mut diagnosed: Vec<(&Workload, Option<Problem>)> = shown
+        .map(|workload| (workload, diagnose(workload, &failed)))
+        .collect();
     diagnosed.sort_by_key(|(workload, problem)| {
         let missing = workload.copies_wanted.saturating_sub(workload.copies_ready);
-        (problem.is_none(), problem.as_ref().map(|problem| (problem.severity, Reverse(missing))))
+        (
+            problem.is_none(),
+            problem
+                .as_ref()
+                .map(|problem| (problem.severity, Reverse(missing))),
+        )
     });
     print_problems(&terminal, &diagnosed)?;
     alerts::print(&session, PROBLEMS_MAX).await?;
     ingress::print_problems(&session, &workloads.items, PROBLEMS_MAX).await?;
     let paint = terminal.stdout_paint();
-    let ClusterStatus { servers, nodes_up, nodes_down, leader, summary, .. } = &status;
-    let summary = if session.scope == Scope::default() { summary.clone() } else { scoped_summary(&workloads, summary) };
+    let ClusterStatus {
+        servers,
+        nodes_up,
+        nodes_down,
+        leader,
+        summary,
+        ..
+    } = &status;
+    let summary = if session.scope == Scope::default() {
+        summary.clone()
+    } else {
+        scoped_summary(&workloads, summary)
+    };
     terminal.paragraph(&paint.bold(&escape_control(&summary)))?;
-    let down = if *nodes_down > 0 { paint.bad(&format!("{nodes_down} down")) } else { "0 down".to_owned() };
-    let leader = leader.map_or_else(|| paint.bad("no leader"), |leader| format!("leader {leader}"));
-    terminal.line(&format!("servers {servers} ({leader})   nodes {nodes_up} up, {down}   {}", paint.dim(session.client.url())))?;
+    let down = if *nodes_down > 0 {
+        paint.bad(&format!("{nodes_down} down"))
+    } else {
+        "0 down".to_owned()
+    };
+    let leader = leader.map_or_else(
+        || paint.bad("no leader"),
+        |leader| format!("leader {leader}"),
+    );
+    terminal.line(&format!(
+        "servers {servers} ({leader})   nodes {nodes_up} up, {down}   {}",
+        paint.dim(session.client.url())
+    ))?;
     if workloads.items.is_empty() {
         terminal.note("no workloads yet: create a project file with `optimus init`, then run `optimus deploy`");
         return Ok(());
     }
     terminal.line("")?;
     let now = now();
-    let rows = diagnosed.iter().map(|(workload, problem)| row(workload, problem.as_ref(), now, paint)).collect();
-    terminal.table(&["WORKLOAD", "STATUS", "READY", "RELEASE", "RESTARTS", "UPDATED", "ENDPOINT", "REASON"], rows)?;
-    for canary in workloads.items.iter().filter_map(|workload| describe_canary(workload.deployment.as_ref()?)) {
+    let rows = diagnosed
+        .iter()
+        .map(|(workload, problem)| row(workload, problem.as_ref(), now, paint))
+        .collect();
+    terminal.table(
+        &[
+            "WORKLOAD", "STATUS", "READY", "RELEASE", "RESTARTS", "UPDATED", "ENDPOINT", "REASON",
+        ],
+        rows,
+    )?;
+    for canary in workloads
+        .items
+        .iter()
+        .filter_map(|workload| describe_canary(workload.deployment.as_ref()?))
+    {
         terminal.line(&format!("\n{canary}"))?;
     }
-    unschedulable::print(&session.client, diagnosed.iter().map(|(workload, _)| *workload), terminal).await?;
+    unschedulable::print(
+        &session.client,
+        diagnosed.iter().map(|(workload, _)| *workload),
+        terminal,
+    )
+    .await?;
     if workloads.next_page_token.is_some() {
-        let more = workloads.total_size_estimate.saturating_sub(workloads.items.len() as u64);
+        let more = workloads
+            .total_size_estimate
+            .saturating_sub(workloads.items.len() as u64);
         terminal.note(&format!("and about {more} more\n  hint: use `optimus status --all`, or filter with --project and --env"));
     }
     Ok(())
 }
 
 /// Prints the first problems with their full reasons, which the table may have to truncate.
-fn print_problems(terminal: &Terminal, diagnosed: &[(&Workload, Option<Problem>)]) -> Result<(), Failure> {
+fn print_problems(
+    terminal: &Terminal,
+    diagnosed: &[(&Workload, Option<Problem>)],
+) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
-    let problems: Vec<(&Workload, &Problem)> =
-        diagnosed.iter().filter_map(|(workload, problem)| Some((*workload, problem.as_ref()?))).collect();
+    let problems: Vec<(&Workload, &Problem)> = diagnosed
+        .iter()
+        .filter_map(|(workload, problem)| Some((*workload, problem.as_ref()?)))
+        .collect();
     for (workload, problem) in problems.iter().take(PROBLEMS_MAX) {
         let replicas = match workload.copies_wanted {
             0 => String::new(),
             wanted => format!(", {}/{wanted} replicas ready", workload.copies_ready),
         };
-        terminal.line(&format!("{}: {}{replicas}", paint.bold(&workload.key.to_string()), colored_status(problem, paint)))?;
+        terminal.line(&format!(
+            "{}: {}{replicas}",
+            paint.bold(&workload.key.to_string()),
+            colored_status(problem, paint)
+        ))?;
         for reason in &problem.reasons {
             terminal.paragraph(&format!("  {reason}"))?;
         }
     }
     if problems.len() > PROBLEMS_MAX {
-        let more = pluralize((problems.len() - PROBLEMS_MAX) as u64, "more workload has a problem", "more workloads have problems");
+        let more = pluralize(
+            (problems.len() - PROBLEMS_MAX) as u64,
+            "more workload has a problem",
+            "more workloads have problems",
+        );
         terminal.line(&more)?;
     }
     if !problems.is_empty() {
@@ -124,24 +199,55 @@ fn print_problems(terminal: &Terminal, diagnosed: &[(&Workload, Option<Problem>)
 
 /// Summarizes the listed workloads, because the server's summary also covers other projects and environments.
 fn scoped_summary(workloads: &Page<Workload>, cluster_summary: &str) -> String {
-    let wanted: u32 = workloads.items.iter().map(|workload| workload.copies_wanted).sum();
-    let ready: u32 = workloads.items.iter().map(|workload| workload.copies_ready.min(workload.copies_wanted)).sum();
-    let first = if workloads.next_page_token.is_some() { "first " } else { "" };
-    let counts = format!("{first}{}, {ready}/{wanted} replicas ready", pluralize(workloads.items.len() as u64, "workload", "workloads"));
+    let wanted: u32 = workloads
+        .items
+        .iter()
+        .map(|workload| workload.copies_wanted)
+        .sum();
+    let ready: u32 = workloads
+        .items
+        .iter()
+        .map(|workload| workload.copies_ready.min(workload.copies_wanted))
+        .sum();
+    let first = if workloads.next_page_token.is_some() {
+        "first "
+    } else {
+        ""
+    };
+    let counts = format!(
+        "{first}{}, {ready}/{wanted} replicas ready",
+        pluralize(workloads.items.len() as u64, "workload", "workloads")
+    );
     // The hold after a restore affects every project, and only the summary reports it.
-    match cluster_summary.split("; ").find(|part| part.contains("optimus cluster resume")) {
+    match cluster_summary
+        .split("; ")
+        .find(|part| part.contains("optimus cluster resume"))
+    {
         Some(hold) => format!("{counts}; {hold}"),
         None => counts,
     }
 }
 
 fn colored_status(problem: &Problem, paint: Paint) -> String {
-    if problem.severity <= Severity::Degraded { paint.bad(problem.status) } else { paint.busy(problem.status) }
+    if problem.severity <= Severity::Degraded {
+        paint.bad(problem.status)
+    } else {
+        paint.busy(problem.status)
+    }
 }
 
-fn row(workload: &Workload, problem: Option<&Problem>, now: Timestamp, paint: Paint) -> Vec<String> {
+fn row(
+    workload: &Workload,
+    problem: Option<&Problem>,
+    now: Timestamp,
+    paint: Paint,
+) -> Vec<String> {
     let idle_job = workload.spec.kind == Kind::Job && workload.copies_wanted == 0;
-    let is_idle = idle_job || workload.autoscaling.as_ref().is_some_and(|status| status.idle);
+    let is_idle = idle_job
+        || workload
+            .autoscaling
+            .as_ref()
+            .is_some_and(|status| status.idle);
     let status = match (problem, workload.phase) {
         (Some(problem), _) => colored_status(problem, paint),
         (None, WorkloadPhase::Ready) => paint.good(if is_idle { "idle" } else { "ready" }),
@@ -149,12 +255,19 @@ fn row(workload: &Workload, problem: Option<&Problem>, now: Timestamp, paint: Pa
         (None, WorkloadPhase::Degraded) => paint.bad("degraded"),
         (None, WorkloadPhase::Stopped) => paint.dim("stopped"),
     };
-    let endpoint = match [endpoints::public(workload), endpoints::private(workload)].concat().as_slice() {
+    let endpoint = match [endpoints::public(workload), endpoints::private(workload)]
+        .concat()
+        .as_slice()
+    {
         [] => "-".to_owned(),
         [one] => one.clone(),
         [first, rest @ ..] => format!("{first} +{}", rest.len()),
     };
-    let waiting = workload.deployment.as_ref().filter(|deployment| deployment.phase.is_forward()).and_then(|d| d.reason.as_ref());
+    let waiting = workload
+        .deployment
+        .as_ref()
+        .filter(|deployment| deployment.phase.is_forward())
+        .and_then(|d| d.reason.as_ref());
     let reason = match problem {
         Some(problem) => problem.reasons.first().cloned(),
         None => workload.reason.as_ref().or(waiting).map(format_reason),
@@ -162,20 +275,45 @@ fn row(workload: &Workload, problem: Option<&Problem>, now: Timestamp, paint: Pa
     vec![
         workload.key.to_string(),
         status,
-        if idle_job { "-".to_owned() } else { format!("{}/{}", workload.copies_ready, workload.copies_wanted) },
-        rollouts::with_role(workload.release.to_string(), workload.deployment.as_slice(), &workload.key, workload.release),
+        if idle_job {
+            "-".to_owned()
+        } else {
+            format!("{}/{}", workload.copies_ready, workload.copies_wanted)
+        },
+        rollouts::with_role(
+            workload.release.to_string(),
+            workload.deployment.as_slice(),
+            &workload.key,
+            workload.release,
+        ),
         workload.restarts.to_string(),
         ago(workload.updated_at, now),
         endpoint,
-        reason.or_else(|| Some(escape_control(&workload.autoscaling.as_ref()?.summary))).unwrap_or_default(),
+        reason
+            .or_else(|| Some(escape_control(&workload.autoscaling.as_ref()?.summary)))
+            .unwrap_or_default(),
     ]
 }
 
 /// Describes both sides of a canary deployment, which the workload's row adds up.
 fn describe_canary(deployment: &Deployment) -> Option<String> {
-    let Deployment { key, release, ready, wanted, weight, phase, from_release, .. } = deployment;
-    let stable = from_release.filter(|_| phase.is_forward() && rollouts::role(deployment, *release) == Some("canary"))?;
-    let traffic = |percent: Option<u32>| percent.map(|percent| format!(", {percent}% of traffic")).unwrap_or_default();
+    let Deployment {
+        key,
+        release,
+        ready,
+        wanted,
+        weight,
+        phase,
+        from_release,
+        ..
+    } = deployment;
+    let stable = from_release
+        .filter(|_| phase.is_forward() && rollouts::role(deployment, *release) == Some("canary"))?;
+    let traffic = |percent: Option<u32>| {
+        percent
+            .map(|percent| format!(", {percent}% of traffic"))
+            .unwrap_or_default()
+    };
     Some(format!(
         "{key}\n  stable: release {stable}{}\n  canary: release {release}{}, {ready}/{wanted} ready",
         traffic(weight.map(|weight| 100u32.saturating_sub(weight))),

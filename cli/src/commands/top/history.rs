@@ -12,7 +12,15 @@ const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']
 /// Shows the history of the workload or node whose API path is `path`.
 pub async fn show(session: &Session, path: &str, since: Span) -> Result<(), Failure> {
     let query = [("from", since.to_string())];
-    let history: GaugeHistory = session.client.get(&format!("{path}/history"), &query, "cannot read the history").await?.value;
+    let history: GaugeHistory = session
+        .client
+        .get(
+            &format!("{path}/history"),
+            &query,
+            "cannot read the history",
+        )
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&history)?;
@@ -31,7 +39,12 @@ pub async fn show(session: &Session, path: &str, since: Span) -> Result<(), Fail
 fn format_row(series: &GaugeSeries) -> Option<Vec<String>> {
     let gauge = series.metric;
     let peak = series.max.iter().flatten().copied().reduce(f64::max)?;
-    Some(vec![gauge.to_string(), gauge.format(mean(&series.mean)?), gauge.format(peak), sparkline(&series.mean)])
+    Some(vec![
+        gauge.to_string(),
+        gauge.format(mean(&series.mean)?),
+        gauge.format(peak),
+        sparkline(&series.mean),
+    ])
 }
 
 fn mean(values: &[Option<f64>]) -> Option<f64> {
@@ -41,10 +54,20 @@ fn mean(values: &[Option<f64>]) -> Option<f64> {
 
 /// Draws the values from zero to their maximum. A dot marks a time without data.
 fn sparkline(values: &[Option<f64>]) -> String {
-    let columns: Vec<_> = values.chunks(values.len().div_ceil(SPARKLINE_WIDTH).max(1)).map(mean).collect();
-    let top = columns.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
+    let columns: Vec<_> = values
+        .chunks(values.len().div_ceil(SPARKLINE_WIDTH).max(1))
+        .map(mean)
+        .collect();
+    let top = columns
+        .iter()
+        .flatten()
+        .copied()
+        .fold(f64::MIN_POSITIVE, f64::max);
     let bar = |value: f64| BARS[(value / top * (BARS.len() - 1) as f64).round() as usize];
-    columns.into_iter().map(|value| value.map_or('·', bar)).collect()
+    columns
+        .into_iter()
+        .map(|value| value.map_or('·', bar))
+        .collect()
 }
 
 #[cfg(test)]
@@ -56,11 +79,22 @@ mod tests {
     #[test]
     fn row_has_mean_peak_and_trend() {
         let series = |mean: Vec<Option<f64>>| {
-            let max = mean.iter().map(|value| value.map(|value| value + 5.0)).collect();
-            GaugeSeries { metric: Gauge::CpuPercent, unit: Gauge::CpuPercent.unit(), mean, max }
+            let max = mean
+                .iter()
+                .map(|value| value.map(|value| value + 5.0))
+                .collect();
+            GaugeSeries {
+                metric: Gauge::CpuPercent,
+                unit: Gauge::CpuPercent.unit(),
+                mean,
+                max,
+            }
         };
         let row = format_row(&series(vec![None, Some(0.0), Some(20.0), Some(70.0)]));
-        assert_eq!(row.unwrap_or_default(), ["cpu_percent", "30%", "75%", "·▁▃█"]);
+        assert_eq!(
+            row.unwrap_or_default(),
+            ["cpu_percent", "30%", "75%", "·▁▃█"]
+        );
         assert_eq!(format_row(&series(vec![None])), None);
         assert_eq!(sparkline(&[Some(0.0); 721]), "▁".repeat(29));
     }

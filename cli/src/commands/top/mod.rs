@@ -61,12 +61,18 @@ enum SortBy {
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     if args.since.is_some() && args.workload.is_none() && args.node.is_none() {
-        return Err(Failure::usage("--since needs a workload or a node").hint("for example, `optimus top web --since 7d`"));
+        return Err(Failure::usage("--since needs a workload or a node")
+            .hint("for example, `optimus top web --since 7d`"));
     }
     let session = Session::open(global, &args.scope, terminal)?;
     if let Some(workload) = &args.workload {
         let key = super::scale::resolve_workload(&session, workload, "top").await?;
-        return history::show(&session, &target::path(&key), args.since.unwrap_or(SINCE_DEFAULT)).await;
+        return history::show(
+            &session,
+            &target::path(&key),
+            args.since.unwrap_or(SINCE_DEFAULT),
+        )
+        .await;
     }
     if let (Some(node), Some(since)) = (&args.node, args.since) {
         return history::show(&session, &format!("/v1/nodes/{node}"), since).await;
@@ -82,12 +88,39 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 
 async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
     let mut query = vec![("limit", args.number.to_string())];
-    query.push(("of", if args.nodes { "nodes" } else { "allocations" }.into()));
-    query.push(("by", if matches!(args.by, SortBy::Memory) { "memory" } else { "cpu" }.into()));
-    query.extend(session.scope.project.iter().map(|name| ("project", name.to_string())));
-    query.extend(session.scope.environment.iter().map(|name| ("environment", name.to_string())));
+    query.push((
+        "of",
+        if args.nodes { "nodes" } else { "allocations" }.into(),
+    ));
+    query.push((
+        "by",
+        if matches!(args.by, SortBy::Memory) {
+            "memory"
+        } else {
+            "cpu"
+        }
+        .into(),
+    ));
+    query.extend(
+        session
+            .scope
+            .project
+            .iter()
+            .map(|name| ("project", name.to_string())),
+    );
+    query.extend(
+        session
+            .scope
+            .environment
+            .iter()
+            .map(|name| ("environment", name.to_string())),
+    );
     query.extend(args.node.iter().map(|name| ("node", name.to_string())));
-    let usage: UsageList = session.client.get("/v1/usage", &query, "cannot read resource usage").await?.value;
+    let usage: UsageList = session
+        .client
+        .get("/v1/usage", &query, "cannot read resource usage")
+        .await?
+        .value;
     let terminal = session.terminal;
     if terminal.json {
         match args.watch {
@@ -100,10 +133,31 @@ async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
     if args.watch {
         clear_screen(&terminal)?;
     }
-    let rows = usage.items.iter().map(|row| format_row(row, args.nodes, &labels)).collect();
+    let rows = usage
+        .items
+        .iter()
+        .map(|row| format_row(row, args.nodes, &labels))
+        .collect();
     let header: &[&str] = match args.nodes {
-        true => &["NODE", "CPU", "CPU TOTAL", "MEMORY", "MEM TOTAL", "PIDS", "AGE"],
-        false => &["REPLICA", "NODE", "CPU", "CPU LIMIT", "MEMORY", "MEM LIMIT", "PIDS", "AGE"],
+        true => &[
+            "NODE",
+            "CPU",
+            "CPU TOTAL",
+            "MEMORY",
+            "MEM TOTAL",
+            "PIDS",
+            "AGE",
+        ],
+        false => &[
+            "REPLICA",
+            "NODE",
+            "CPU",
+            "CPU LIMIT",
+            "MEMORY",
+            "MEM LIMIT",
+            "PIDS",
+            "AGE",
+        ],
     };
     terminal.table(header, rows)?;
     let more = usage.total - usage.items.len() as u64;
@@ -112,23 +166,41 @@ async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
     }
     if !usage.missing.is_empty() {
         let nodes = pluralize(usage.missing.len() as u64, "node", "nodes");
-        terminal.note(&format!("no metrics from {nodes}: {}", usage.missing.join(", ")));
+        terminal.note(&format!(
+            "no metrics from {nodes}: {}",
+            usage.missing.join(", ")
+        ));
     }
     Ok(())
 }
 
 /// Returns labels such as ` (canary)` for the replicas of listed workloads that are being deployed. A usage row does not
 /// include the release, so the replicas are fetched.
-async fn role_labels(session: &Session, rows: &[UsageRow]) -> Result<BTreeMap<AllocId, String>, Failure> {
+async fn role_labels(
+    session: &Session,
+    rows: &[UsageRow],
+) -> Result<BTreeMap<AllocId, String>, Failure> {
     let mut labels = BTreeMap::new();
     if rows.iter().all(|row| row.allocation.is_none()) {
         return Ok(labels);
     }
     for deployment in rollouts::in_progress(session, &session.scope).await? {
-        if rows.iter().filter_map(|row| row.allocation.as_ref()).any(|replica| replica.key == deployment.key) {
+        if rows
+            .iter()
+            .filter_map(|row| row.allocation.as_ref())
+            .any(|replica| replica.key == deployment.key)
+        {
             let path = format!("{}/allocations", target::path(&deployment.key));
-            for replica in session.client.list::<Allocation>(&path, &[], "cannot list the replicas").await?.items {
-                labels.extend(rollouts::role(&deployment, replica.release).map(|role| (replica.id, format!(" ({role})"))));
+            for replica in session
+                .client
+                .list::<Allocation>(&path, &[], "cannot list the replicas")
+                .await?
+                .items
+            {
+                labels.extend(
+                    rollouts::role(&deployment, replica.release)
+                        .map(|role| (replica.id, format!(" ({role})"))),
+                );
             }
         }
     }
@@ -140,7 +212,13 @@ fn format_row(row: &UsageRow, nodes: bool, labels: &BTreeMap<AllocId, String>) -
     let mut cells = match &row.allocation {
         Some(replica) if !nodes => {
             let label = labels.get(&replica.id).map_or("", String::as_str);
-            vec![format!("{}/{}/{}{label}", replica.key.project, replica.key.environment, replica.name), row.node_name.clone()]
+            vec![
+                format!(
+                    "{}/{}/{}{label}",
+                    replica.key.project, replica.key.environment, replica.name
+                ),
+                row.node_name.clone(),
+            ]
         }
         _ => vec![row.node_name.clone()],
     };

@@ -29,7 +29,11 @@ pub struct Heartbeat {
 impl Heartbeat {
     pub fn new(terminal: Terminal) -> Self {
         let started = Instant::now();
-        Heartbeat { terminal, started, due: started + SILENCE_MAX }
+        Heartbeat {
+            terminal,
+            started,
+            due: started + SILENCE_MAX,
+        }
     }
 
     /// Records that the command has printed something.
@@ -44,7 +48,10 @@ impl Heartbeat {
             if let Ok(result) = tokio::time::timeout_at(self.due, &mut work).await {
                 return result;
             }
-            self.terminal.note(&still_waiting(Span(self.started.elapsed().as_secs() * 1000), message));
+            self.terminal.note(&still_waiting(
+                Span(self.started.elapsed().as_secs() * 1000),
+                message,
+            ));
             self.reset();
         }
     }

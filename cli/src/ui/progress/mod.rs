@@ -27,7 +27,9 @@ pub struct Progress {
 impl Progress {
     /// Returns the replicas of the release being deployed, in order.
     pub fn new_replicas(&self) -> impl Iterator<Item = &Allocation> {
-        self.replicas.iter().filter(|replica| replica.release == self.deployment.release)
+        self.replicas
+            .iter()
+            .filter(|replica| replica.release == self.deployment.release)
     }
 
     /// Returns the replicas to display: those of the new release, or of the rollback target.
@@ -36,8 +38,11 @@ impl Progress {
             (DeploymentPhase::RollingBack | DeploymentPhase::RolledBack, Some(from)) => from,
             _ => self.deployment.release,
         };
-        let mut shown: Vec<&Allocation> =
-            self.replicas.iter().filter(|replica| replica.release == release && replica.desired_run).collect();
+        let mut shown: Vec<&Allocation> = self
+            .replicas
+            .iter()
+            .filter(|replica| replica.release == release && replica.desired_run)
+            .collect();
         shown.sort_by_key(|replica| (replica.index, replica.created_at));
         shown
     }
@@ -45,9 +50,14 @@ impl Progress {
     /// Formats the deployment's status and the replica that it is waiting for, preferring one with a problem.
     pub fn status_line(&self) -> String {
         let headline = headline(&self.deployment);
-        let unready = self.visible_replicas().into_iter().filter(|replica| !replica.ready && !self.deployment.phase.is_final());
+        let unready = self
+            .visible_replicas()
+            .into_iter()
+            .filter(|replica| !replica.ready && !self.deployment.phase.is_final());
         // Once the new replicas are ready, a deployment waits for the replaced ones to exit.
-        let stopping = self.replicas.iter().filter(|replica| replica.phase == Phase::Stopping && !self.deployment.phase.is_final());
+        let stopping = self.replicas.iter().filter(|replica| {
+            replica.phase == Phase::Stopping && !self.deployment.phase.is_final()
+        });
         match blocking_replica(unready).or_else(|| blocking_replica(stopping)) {
             Some(blocker) => format!("{headline}; {blocker}"),
             None => headline,
@@ -59,7 +69,9 @@ impl Progress {
 pub fn blocking_replica<'a>(awaited: impl Iterator<Item = &'a Allocation>) -> Option<String> {
     let replica = awaited.min_by_key(|replica| problem(replica).is_none())?;
     let state = match &replica.reason {
-        _ if !replica.desired_run && problem(replica).is_none() => format!("release {} is stopping", replica.release),
+        _ if !replica.desired_run && problem(replica).is_none() => {
+            format!("release {} is stopping", replica.release)
+        }
         Some(reason) => reason_text(reason),
         None => stage(replica).to_owned(),
     };
@@ -101,7 +113,17 @@ fn problem(replica: &Allocation) -> Option<String> {
 
 /// Formats the status line of a deployment.
 pub fn headline(deployment: &Deployment) -> String {
-    let Deployment { key, release, ready, wanted, phase, from_release, reason, weight, .. } = deployment;
+    let Deployment {
+        key,
+        release,
+        ready,
+        wanted,
+        phase,
+        from_release,
+        reason,
+        weight,
+        ..
+    } = deployment;
     let progress_text = match phase {
         // The API reports the workload's present replica counts, which say nothing about a finished deployment.
         DeploymentPhase::Succeeded => "succeeded".to_owned(),
@@ -116,16 +138,25 @@ pub fn headline(deployment: &Deployment) -> String {
         },
         DeploymentPhase::Superseded => "superseded by a newer deployment".to_owned(),
         DeploymentPhase::Cancelled => "cancelled".to_owned(),
-        DeploymentPhase::Building => reason.as_ref().map_or_else(|| "building".to_owned(), reason_text),
+        DeploymentPhase::Building => reason
+            .as_ref()
+            .map_or_else(|| "building".to_owned(), reason_text),
         forward => {
             // A job has no replicas. While replicas are placed, started and checked, their own status says more.
             let status = match forward {
                 _ if *wanted == 0 => forward.as_str().to_owned(),
-                DeploymentPhase::Placing | DeploymentPhase::Starting | DeploymentPhase::Health => format!("{ready}/{wanted} ready"),
+                DeploymentPhase::Placing | DeploymentPhase::Starting | DeploymentPhase::Health => {
+                    format!("{ready}/{wanted} ready")
+                }
                 other => format!("{}, {ready}/{wanted} ready", other.as_str()),
             };
-            let share = weight.map(|weight| format!(", {weight}% of traffic")).unwrap_or_default();
-            let wait_reason = reason.as_ref().map(|reason| format!("; {}", reason_text(reason))).unwrap_or_default();
+            let share = weight
+                .map(|weight| format!(", {weight}% of traffic"))
+                .unwrap_or_default();
+            let wait_reason = reason
+                .as_ref()
+                .map(|reason| format!("; {}", reason_text(reason)))
+                .unwrap_or_default();
             format!("{status}{share}{wait_reason}")
         }
     };
@@ -162,17 +193,26 @@ impl ProgressView {
     pub fn print(&mut self, text: &str) {
         match self {
             ProgressView::Lines(lines) => {
-                lines.terminal.note(&format!("  | {}", clean_line(text, lines.terminal.stderr_paint())));
+                lines.terminal.note(&format!(
+                    "  | {}",
+                    clean_line(text, lines.terminal.stderr_paint())
+                ));
                 lines.last_output = now();
             }
-            ProgressView::Redrawn(redrawn) => drop(redrawn.multi_progress.println(format!("  | {}", clean_line(text, redrawn.paint)))),
+            ProgressView::Redrawn(redrawn) => drop(
+                redrawn
+                    .multi_progress
+                    .println(format!("  | {}", clean_line(text, redrawn.paint))),
+            ),
         }
     }
 
     /// Prints a message alongside the progress.
     pub fn note(&self, text: &str) {
         match self {
-            ProgressView::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(now()))),
+            ProgressView::Lines(lines) => lines
+                .terminal
+                .note(&format!("{} {text}", clock_time(now()))),
             // Fails only if stderr is closed.
             ProgressView::Redrawn(redrawn) => drop(redrawn.multi_progress.println(text)),
         }
@@ -189,10 +229,19 @@ pub struct PlainRenderer {
 
 impl PlainRenderer {
     fn new(terminal: Terminal) -> Self {
-        PlainRenderer { terminal, deployments: BTreeMap::new(), replicas: BTreeMap::new(), last_output: now() }
+        PlainRenderer {
+            terminal,
+            deployments: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            last_output: now(),
+        }
     }
 
-    fn changes(&mut self, states: &BTreeMap<DeploymentId, Progress>, now: Timestamp) -> Vec<String> {
+    fn changes(
+        &mut self,
+        states: &BTreeMap<DeploymentId, Progress>,
+        now: Timestamp,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
         let time = clock_time(now);
         for (id, progress) in states {
@@ -202,18 +251,40 @@ impl PlainRenderer {
                 self.deployments.insert(*id, headline);
             }
             for replica in progress.visible_replicas() {
-                let node = replica.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
-                let code = replica.reason.as_ref().map_or("", |reason| reason.code.as_str());
+                let node = replica
+                    .node_name
+                    .as_deref()
+                    .map(|node| format!(" on {node}"))
+                    .unwrap_or_default();
+                let code = replica
+                    .reason
+                    .as_ref()
+                    .map_or("", |reason| reason.code.as_str());
                 let state = format!("{}{node} {} {code}", stage(replica), replica.restarts);
                 if self.replicas.insert(replica.id, state.clone()).as_ref() != Some(&state) {
-                    let cause = problem(replica).map(|cause| format!(": {cause}")).unwrap_or_default();
-                    lines.push(format!("{time}   {} {}{node}{cause}", replica.name, stage(replica)));
+                    let cause = problem(replica)
+                        .map(|cause| format!(": {cause}"))
+                        .unwrap_or_default();
+                    lines.push(format!(
+                        "{time}   {} {}{node}{cause}",
+                        replica.name,
+                        stage(replica)
+                    ));
                 }
             }
         }
         if lines.is_empty() && now.since(self.last_output).as_duration() >= SILENCE_MAX {
-            for progress in states.values().filter(|progress| !progress.deployment.is_settled()) {
-                lines.push(format!("{time} {}", still_waiting(now.since(progress.deployment.created_at), &progress.status_line())));
+            for progress in states
+                .values()
+                .filter(|progress| !progress.deployment.is_settled())
+            {
+                lines.push(format!(
+                    "{time} {}",
+                    still_waiting(
+                        now.since(progress.deployment.created_at),
+                        &progress.status_line()
+                    )
+                ));
             }
         }
         if !lines.is_empty() {
@@ -233,14 +304,22 @@ pub struct TtyRenderer {
 
 impl TtyRenderer {
     fn new(terminal: Terminal) -> Self {
-        let style = ProgressStyle::with_template("{prefix} {wide_msg}").expect("a constant template");
-        TtyRenderer { paint: terminal.stderr_paint(), multi_progress: MultiProgress::new(), bars: BTreeMap::new(), style }
+        let style =
+            ProgressStyle::with_template("{prefix} {wide_msg}").expect("a constant template");
+        TtyRenderer {
+            paint: terminal.stderr_paint(),
+            multi_progress: MultiProgress::new(),
+            bars: BTreeMap::new(),
+            style,
+        }
     }
 
     fn draw(&mut self, states: &BTreeMap<DeploymentId, Progress>, now: Timestamp) {
         for (id, progress) in states {
-            let bar =
-                self.bars.entry(*id).or_insert_with(|| self.multi_progress.add(ProgressBar::new_spinner().with_style(self.style.clone())));
+            let bar = self.bars.entry(*id).or_insert_with(|| {
+                self.multi_progress
+                    .add(ProgressBar::new_spinner().with_style(self.style.clone()))
+            });
             // Only the prefix is coloured, because the message is cut to the width of the terminal.
             let prefix = elapsed(&progress.deployment, now, self.paint);
             let message = progress.status_line();
@@ -262,7 +341,16 @@ impl Drop for TtyRenderer {
 
 /// Formats the duration of a deployment, coloured by its state. It counts seconds to show that the command is alive.
 fn elapsed(deployment: &Deployment, now: Timestamp, paint: Paint) -> String {
-    let text = format!("{:>6}", whole_seconds(deployment.ended_at.unwrap_or(now).since(deployment.created_at)).to_string());
+    let text = format!(
+        "{:>6}",
+        whole_seconds(
+            deployment
+                .ended_at
+                .unwrap_or(now)
+                .since(deployment.created_at)
+        )
+        .to_string()
+    );
     match deployment.phase {
         DeploymentPhase::Succeeded => paint.good(&text),
         phase if phase.is_forward() => paint.busy(&text),
@@ -278,7 +366,11 @@ mod tests {
     use uuid::Uuid;
 
     fn key() -> WorkloadKey {
-        WorkloadKey { project: Name::new("shop").unwrap(), environment: Name::new("dev").unwrap(), workload: Name::new("web").unwrap() }
+        WorkloadKey {
+            project: Name::new("shop").unwrap(),
+            environment: Name::new("dev").unwrap(),
+            workload: Name::new("web").unwrap(),
+        }
     }
 
     fn deployment(phase: DeploymentPhase, ready: u32) -> Deployment {
@@ -314,7 +406,9 @@ mod tests {
 
     fn allocation(index: u32, release: u64, phase: Phase, ready: bool) -> Allocation {
         Allocation {
-            id: AllocId(Uuid::from_u128(u128::from(index) + 10 * u128::from(release))),
+            id: AllocId(Uuid::from_u128(
+                u128::from(index) + 10 * u128::from(release),
+            )),
             key: key(),
             name: format!("web-{index}"),
             index,
@@ -351,47 +445,91 @@ mod tests {
                 allocation(1, 1, Phase::Running, true),
             ],
         };
-        assert_eq!(progress.status_line(), "shop/dev/web release 2: 1/2 ready; web-1: starting");
-        assert_eq!(elapsed(&progress.deployment, Timestamp(5_400), Paint(false)), "    4s");
+        assert_eq!(
+            progress.status_line(),
+            "shop/dev/web release 2: 1/2 ready; web-1: starting"
+        );
+        assert_eq!(
+            elapsed(&progress.deployment, Timestamp(5_400), Paint(false)),
+            "    4s"
+        );
     }
 
     #[test]
     fn status_line_names_an_old_replica_that_is_slow_to_stop() {
-        let old = Allocation { desired_run: false, ..allocation(0, 1, Phase::Stopping, false) };
-        let progress =
-            Progress { deployment: deployment(DeploymentPhase::Health, 2), replicas: vec![allocation(0, 2, Phase::Running, true), old] };
-        assert_eq!(progress.status_line(), "shop/dev/web release 2: 2/2 ready; web-0: release 1 is stopping");
+        let old = Allocation {
+            desired_run: false,
+            ..allocation(0, 1, Phase::Stopping, false)
+        };
+        let progress = Progress {
+            deployment: deployment(DeploymentPhase::Health, 2),
+            replicas: vec![allocation(0, 2, Phase::Running, true), old],
+        };
+        assert_eq!(
+            progress.status_line(),
+            "shop/dev/web release 2: 2/2 ready; web-0: release 1 is stopping"
+        );
     }
 
     #[test]
     fn status_line_prefers_a_replica_with_a_problem() {
-        let mut replicas: Vec<Allocation> = (0..30).map(|index| allocation(index, 2, Phase::Starting, false)).collect();
-        replicas[29].reason = Some((&optimus_common::Reason::CommandNotFound { command: "pyhton".into() }).into());
-        let line = Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas }.status_line();
-        assert!(line.contains("; web-29: ") && line.contains("pyhton"), "{line}");
+        let mut replicas: Vec<Allocation> = (0..30)
+            .map(|index| allocation(index, 2, Phase::Starting, false))
+            .collect();
+        replicas[29].reason = Some(
+            (&optimus_common::Reason::CommandNotFound {
+                command: "pyhton".into(),
+            })
+                .into(),
+        );
+        let line = Progress {
+            deployment: deployment(DeploymentPhase::Starting, 0),
+            replicas,
+        }
+        .status_line();
+        assert!(
+            line.contains("; web-29: ") && line.contains("pyhton"),
+            "{line}"
+        );
     }
 
     #[test]
     fn plain_output_repeats_the_status_after_a_silence() {
-        let mut plain = PlainRenderer::new(Terminal::detect(crate::ui::output::ColorChoice::Never, false));
-        let progress =
-            Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas: vec![allocation(0, 2, Phase::Starting, false)] };
+        let mut plain = PlainRenderer::new(Terminal::detect(
+            crate::ui::output::ColorChoice::Never,
+            false,
+        ));
+        let progress = Progress {
+            deployment: deployment(DeploymentPhase::Starting, 0),
+            replicas: vec![allocation(0, 2, Phase::Starting, false)],
+        };
         let states = BTreeMap::from([(progress.deployment.id, progress)]);
         plain.changes(&states, Timestamp(1_000));
         assert!(plain.changes(&states, Timestamp(8_000)).is_empty());
         let lines = plain.changes(&states, Timestamp(10_000));
-        assert!(lines[0].ends_with("still waiting (9s): shop/dev/web release 2: 0/2 ready; web-0: starting"), "{lines:?}");
+        assert!(
+            lines[0].ends_with(
+                "still waiting (9s): shop/dev/web release 2: 0/2 ready; web-0: starting"
+            ),
+            "{lines:?}"
+        );
         assert!(plain.changes(&states, Timestamp(11_000)).is_empty());
         assert_eq!(plain.changes(&states, Timestamp(19_000)).len(), 1);
     }
 
     #[test]
     fn plain_lines_appear_once_for_each_change() {
-        let mut plain = PlainRenderer::new(Terminal::detect(crate::ui::output::ColorChoice::Never, false));
+        let mut plain = PlainRenderer::new(Terminal::detect(
+            crate::ui::output::ColorChoice::Never,
+            false,
+        ));
         let id = DeploymentId(Uuid::from_u128(1));
         let mut states = BTreeMap::from([(
             id,
-            Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas: vec![allocation(0, 2, Phase::Starting, false)] },
+            Progress {
+                deployment: deployment(DeploymentPhase::Starting, 0),
+                replicas: vec![allocation(0, 2, Phase::Starting, false)],
+            },
         )]);
         assert_eq!(plain.changes(&states, Timestamp(0)).len(), 2);
         assert!(plain.changes(&states, Timestamp(1)).is_empty());
@@ -400,6 +538,9 @@ mod tests {
             progress.replicas[0].ready = true;
         }
         let lines = plain.changes(&states, Timestamp(2));
-        assert!(lines.len() == 1 && lines[0].ends_with("web-0 ready on host-1"), "{lines:?}");
+        assert!(
+            lines.len() == 1 && lines[0].ends_with("web-0 ready on host-1"),
+            "{lines:?}"
+        );
     }
 }

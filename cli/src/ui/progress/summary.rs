@@ -11,38 +11,91 @@ use crate::ui::output::{Paint, format_elapsed, now, pluralize};
 type Style = fn(Paint, &str) -> String;
 
 /// Returns the lines of the summary, ordered by workload.
-pub fn summary_lines(deployments: &[Deployment], unchanged: &[WorkloadKey], paint: Paint) -> Vec<String> {
-    let mut rows: Vec<(&WorkloadKey, (&str, Style), String)> =
-        deployments.iter().map(|deployment| (&deployment.key, outcome(deployment), describe(deployment))).collect();
-    rows.extend(unchanged.iter().map(|key| (key, ("unchanged", Paint::dim as Style), format!("{key}: already up to date"))));
+pub fn summary_lines(
+    deployments: &[Deployment],
+    unchanged: &[WorkloadKey],
+    paint: Paint,
+) -> Vec<String> {
+    let mut rows: Vec<(&WorkloadKey, (&str, Style), String)> = deployments
+        .iter()
+        .map(|deployment| (&deployment.key, outcome(deployment), describe(deployment)))
+        .collect();
+    rows.extend(unchanged.iter().map(|key| {
+        (
+            key,
+            ("unchanged", Paint::dim as Style),
+            format!("{key}: already up to date"),
+        )
+    }));
     rows.sort_by_key(|(key, ..)| *key);
-    let width = rows.iter().map(|(_, (label, _), _)| label.len()).max().unwrap_or(0);
-    rows.into_iter().map(|(_, (label, style), text)| format!("{} {text}", style(paint, &format!("{label:<width$}")))).collect()
+    let width = rows
+        .iter()
+        .map(|(_, (label, _), _)| label.len())
+        .max()
+        .unwrap_or(0);
+    rows.into_iter()
+        .map(|(_, (label, style), text)| {
+            format!("{} {text}", style(paint, &format!("{label:<width$}")))
+        })
+        .collect()
 }
 
 fn outcome(deployment: &Deployment) -> (&'static str, Style) {
     match deployment.phase {
         DeploymentPhase::Succeeded => ("deployed", Paint::good),
-        DeploymentPhase::Failed | DeploymentPhase::RolledBack | DeploymentPhase::RollingBack => (deployment.phase.as_str(), Paint::bad),
-        DeploymentPhase::Superseded | DeploymentPhase::Cancelled => (deployment.phase.as_str(), Paint::dim),
+        DeploymentPhase::Failed | DeploymentPhase::RolledBack | DeploymentPhase::RollingBack => {
+            (deployment.phase.as_str(), Paint::bad)
+        }
+        DeploymentPhase::Superseded | DeploymentPhase::Cancelled => {
+            (deployment.phase.as_str(), Paint::dim)
+        }
         _ if deployment.is_settled() => ("waiting", Paint::busy),
         _ => ("in progress", Paint::busy),
     }
 }
 
 fn describe(deployment: &Deployment) -> String {
-    let Deployment { key, release, phase, ready, wanted, from_release, reason, .. } = deployment;
+    let Deployment {
+        key,
+        release,
+        phase,
+        ready,
+        wanted,
+        from_release,
+        reason,
+        ..
+    } = deployment;
     if phase.is_forward() {
         return headline(deployment);
     }
     if *phase == DeploymentPhase::Succeeded {
-        let time = format_elapsed(deployment.ended_at.unwrap_or_else(now).since(deployment.created_at));
+        let time = format_elapsed(
+            deployment
+                .ended_at
+                .unwrap_or_else(now)
+                .since(deployment.created_at),
+        );
         // A job has no replicas to count.
-        let replicas = if *wanted == 0 { String::new() } else { format!(": {} ready", pluralize((*ready).into(), "replica", "replicas")) };
+        let replicas = if *wanted == 0 {
+            String::new()
+        } else {
+            format!(
+                ": {} ready",
+                pluralize((*ready).into(), "replica", "replicas")
+            )
+        };
         return format!("{key} release {release}{replicas} in {time}");
     }
     // The error above the summary has the full reason.
-    let cause = reason.as_ref().map(|reason| format!(": {}", escape_control(&reason.title))).unwrap_or_default();
-    let restored = from_release.filter(|_| *phase == DeploymentPhase::RolledBack).map(|from| format!("; release {from} is running"));
-    format!("{key} release {release}{cause}{}", restored.unwrap_or_default())
+    let cause = reason
+        .as_ref()
+        .map(|reason| format!(": {}", escape_control(&reason.title)))
+        .unwrap_or_default();
+    let restored = from_release
+        .filter(|_| *phase == DeploymentPhase::RolledBack)
+        .map(|from| format!("; release {from} is running"));
+    format!(
+        "{key} release {release}{cause}{}",
+        restored.unwrap_or_default()
+    )
 }

@@ -164,7 +164,10 @@ pub enum BackupPhase {
 
 impl BackupPhase {
     pub fn is_final(self) -> bool {
-        matches!(self, BackupPhase::Succeeded | BackupPhase::Failed | BackupPhase::Cancelled)
+        matches!(
+            self,
+            BackupPhase::Succeeded | BackupPhase::Failed | BackupPhase::Cancelled
+        )
     }
 }
 
@@ -277,7 +280,11 @@ pub struct CheckBackupsRequest {
     pub read_data: bool,
     /// Check the copies at this destination from `secondary_destinations` instead of the originals. A bucket's options can be
     /// omitted.
-    #[serde(default, alias = "secondary_destination", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        alias = "secondary_destination",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub copies_in: Option<String>,
 }
 
@@ -287,7 +294,11 @@ pub struct CheckBackupsRequest {
 pub struct DrillBackupRequest {
     /// Use the newest copy at this destination from `secondary_destinations` instead of the newest original. A bucket's options can
     /// be omitted.
-    #[serde(default, alias = "secondary_destination", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        alias = "secondary_destination",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub copies_in: Option<String>,
 }
 

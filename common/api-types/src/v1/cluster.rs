@@ -190,6 +190,8 @@ pub struct SnapshotRequest {
 impl std::fmt::Debug for SnapshotRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Keep the passphrase out of logs.
-        f.debug_struct("SnapshotRequest").field("recipients", &self.recipients).finish_non_exhaustive()
+        f.debug_struct("SnapshotRequest")
+            .field("recipients", &self.recipients)
+            .finish_non_exhaustive()
     }
 }

@@ -25,7 +25,11 @@ pub struct DeployRequest {
     pub if_plan: Option<String>,
     /// The fields that the file omits, by workload. For these, the environment's defaults override the values in
     /// `spec`.
-    #[serde(default, alias = "inherited", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        alias = "inherited",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub unsaid: BTreeMap<Name, InheritedFields>,
     /// Identifies the project file, for example by its repository and path. At most 1024 bytes. Workloads that were
     /// last deployed with the same value and are missing from this request are reported as `dropped`.

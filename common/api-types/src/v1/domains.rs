@@ -128,7 +128,8 @@ pub struct SetCertificateRequest {
 
 impl fmt::Debug for SetCertificateRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SetCertificateRequest").finish_non_exhaustive()
+        f.debug_struct("SetCertificateRequest")
+            .finish_non_exhaustive()
     }
 }
 

@@ -38,7 +38,13 @@ pub struct PlacementFailure {
 impl Workload {
     /// Returns whether the workload or its running deployment reports a replica that the scheduler cannot place.
     pub fn is_unschedulable(&self) -> bool {
-        let running = self.deployment.as_ref().filter(|deployment| !deployment.phase.is_final());
-        self.reason.iter().chain(running.and_then(|deployment| deployment.reason.as_ref())).any(|reason| reason.detail.is_unschedulable())
+        let running = self
+            .deployment
+            .as_ref()
+            .filter(|deployment| !deployment.phase.is_final());
+        self.reason
+            .iter()
+            .chain(running.and_then(|deployment| deployment.reason.as_ref()))
+            .any(|reason| reason.detail.is_unschedulable())
     }
 }

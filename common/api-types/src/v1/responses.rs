@@ -54,7 +54,11 @@ pub struct Problem {
     #[serde(default)]
     pub docs_url: String,
     /// The rate limits that were exceeded, by their names in `RateLimit-Policy`.
-    #[serde(default, rename = "violated-policies", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        rename = "violated-policies",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub violated_policies: Vec<String>,
     /// The individual validation errors in the request body.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

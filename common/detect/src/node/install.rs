@@ -27,7 +27,13 @@ static MANAGERS: [Manager; 4] = [
     Manager {
         name: "pnpm",
         locks: &["pnpm-lock.yaml"],
-        locked: &["pnpm", "install", "--frozen-lockfile", "--prefer-offline", "--prod=false"],
+        locked: &[
+            "pnpm",
+            "install",
+            "--frozen-lockfile",
+            "--prefer-offline",
+            "--prod=false",
+        ],
         unlocked: &["pnpm", "install", "--prod=false"],
         cache: ".local/share/pnpm/store",
     },
@@ -52,8 +58,14 @@ const BERRY: [&str; 3] = ["yarn", "install", "--immutable"];
 const BERRY_UNLOCKED: [&str; 3] = ["yarn", "install", "--no-immutable"];
 
 /// Node.js major versions by the names that nvm accepts after `lts/`.
-const LTS_NAMES: [(&str, &str); 6] =
-    [("fermium", "14"), ("gallium", "16"), ("hydrogen", "18"), ("iron", "20"), ("jod", "22"), ("krypton", "24")];
+const LTS_NAMES: [(&str, &str); 6] = [
+    ("fermium", "14"),
+    ("gallium", "16"),
+    ("hydrogen", "18"),
+    ("iron", "20"),
+    ("jod", "22"),
+    ("krypton", "24"),
+];
 
 /// How the dependencies were installed.
 #[derive(Clone, Copy)]
@@ -64,56 +76,108 @@ pub(super) struct Installed {
 }
 
 pub(super) fn lock_file(tree: &SourceTree<'_>) -> Option<&'static str> {
-    MANAGERS.iter().find_map(|manager| tree.first(manager.locks))
+    MANAGERS
+        .iter()
+        .find_map(|manager| tree.first(manager.locks))
 }
 
 /// Returns the package manager, whether its lock file exists, and the evidence.
-fn manager(tree: &SourceTree<'_>, package: &Package) -> Result<(&'static Manager, bool, String), DetectError> {
+fn manager(
+    tree: &SourceTree<'_>,
+    package: &Package,
+) -> Result<(&'static Manager, bool, String), DetectError> {
     let locked = |manager: &Manager| manager.locks.iter().copied().find(|lock| tree.has(lock));
     if let Some(named) = package.text("/packageManager") {
         let name = named.split('@').next().unwrap_or("");
         let Some(manager) = MANAGERS.iter().find(|m| m.name == name) else {
             return Err(DetectError::new(
-                format!("package.json specifies an unsupported package manager `{}`", named.escape_debug()),
+                format!(
+                    "package.json specifies an unsupported package manager `{}`",
+                    named.escape_debug()
+                ),
                 "supported package managers: npm, pnpm, yarn, bun",
             ));
         };
-        return Ok((manager, locked(manager).is_some(), format!("packageManager in package.json: {named}")));
+        return Ok((
+            manager,
+            locked(manager).is_some(),
+            format!("packageManager in package.json: {named}"),
+        ));
     }
-    let found: Vec<(&Manager, &str)> = MANAGERS.iter().filter_map(|m| Some((m, locked(m)?))).collect();
+    let found: Vec<(&Manager, &str)> = MANAGERS
+        .iter()
+        .filter_map(|m| Some((m, locked(m)?)))
+        .collect();
     match found.as_slice() {
         [(manager, lock)] => Ok((manager, true, (*lock).to_owned())),
         [] => {
-            let by_engine = MANAGERS.iter().skip(1).find(|m| package.text(&format!("/engines/{}", m.name)).is_some());
+            let by_engine = MANAGERS
+                .iter()
+                .skip(1)
+                .find(|m| package.text(&format!("/engines/{}", m.name)).is_some());
             let yarn = || tree.has(".yarnrc.yml").then(|| &MANAGERS[2]);
-            Ok((by_engine.or_else(yarn).unwrap_or(&MANAGERS[0]), false, "no lock file".into()))
+            Ok((
+                by_engine.or_else(yarn).unwrap_or(&MANAGERS[0]),
+                false,
+                "no lock file".into(),
+            ))
         }
         [(first, _), ..] => {
             let all: Vec<&str> = found.iter().map(|(_, lock)| *lock).collect();
             Err(DetectError::new(
-                format!("found lock files of multiple package managers: {}", all.join(", ")),
-                format!("delete the unused ones, or choose one in package.json: \"packageManager\": \"{}@VERSION\"", first.name),
+                format!(
+                    "found lock files of multiple package managers: {}",
+                    all.join(", ")
+                ),
+                format!(
+                    "delete the unused ones, or choose one in package.json: \"packageManager\": \"{}@VERSION\"",
+                    first.name
+                ),
             ))
         }
     }
 }
 
 /// Returns the requested Node.js version and its source.
-pub(super) fn node_version(tree: &SourceTree<'_>, package: Option<&Package>) -> (Option<String>, String) {
-    if let Some((text, file)) = versions::from_files(tree, &[".nvmrc", ".node-version"], &["nodejs", "node"]) {
+pub(super) fn node_version(
+    tree: &SourceTree<'_>,
+    package: Option<&Package>,
+) -> (Option<String>, String) {
+    if let Some((text, file)) =
+        versions::from_files(tree, &[".nvmrc", ".node-version"], &["nodejs", "node"])
+    {
         let text = text.to_lowercase();
-        let named = LTS_NAMES.iter().find(|(name, _)| text.strip_prefix("lts/") == Some(*name));
-        return (versions::pin(named.map_or(&text, |(_, number)| number), 1), file.to_owned());
+        let named = LTS_NAMES
+            .iter()
+            .find(|(name, _)| text.strip_prefix("lts/") == Some(*name));
+        return (
+            versions::pin(named.map_or(&text, |(_, number)| number), 1),
+            file.to_owned(),
+        );
     }
     if let Some(text) = package.and_then(|p| p.text("/volta/node")) {
         return (versions::pin(text, 1), "volta in package.json".to_owned());
     }
     let requested = package.and_then(|p| p.text("/engines/node"));
-    (requested.and_then(versions::range), if requested.is_some() { "engines in package.json" } else { "package.json" }.to_owned())
+    (
+        requested.and_then(versions::range),
+        if requested.is_some() {
+            "engines in package.json"
+        } else {
+            "package.json"
+        }
+        .to_owned(),
+    )
 }
 
 /// Requires Bun on the node, unless the plan already does.
-pub(super) fn require_bun(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft, because: &str, at_run: AtRun) {
+pub(super) fn require_bun(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    draft: &mut Draft,
+    because: &str,
+    at_run: AtRun,
+) {
     if let Some(bun) = draft.build.tools.iter_mut().find(|tool| tool.name == "bun") {
         bun.at_run = at_run;
         return;
@@ -122,7 +186,10 @@ pub(super) fn require_bun(tree: &SourceTree<'_>, package: &Package, draft: &mut 
         Some((text, file)) => (versions::pin(&text, 2), file),
         None => {
             let pinned = pinned_version(package, "bun").and_then(|text| versions::pin(text, 1));
-            (pinned.or_else(|| package.text("/engines/bun").and_then(versions::range)), because)
+            (
+                pinned.or_else(|| package.text("/engines/bun").and_then(versions::range)),
+                because,
+            )
         }
     };
     draft.tool("bun", version, because, at_run);
@@ -130,26 +197,54 @@ pub(super) fn require_bun(tree: &SourceTree<'_>, package: &Package, draft: &mut 
 
 /// Returns the version in `packageManager`, without its checksum.
 fn pinned_version<'p>(package: &'p Package, manager: &str) -> Option<&'p str> {
-    package.text("/packageManager")?.strip_prefix(manager)?.strip_prefix('@')?.split('+').next()
+    package
+        .text("/packageManager")?
+        .strip_prefix(manager)?
+        .strip_prefix('@')?
+        .split('+')
+        .next()
 }
 
 /// Returns the version or range that the project requests for a package manager, in npm's syntax.
 fn requested_version(tree: &SourceTree<'_>, package: &Package, manager: &str) -> Option<String> {
     let is_version = |text: &String| versions::range(text).is_some();
-    let pinned = pinned_version(package, manager).or_else(|| package.text(&format!("/volta/{manager}"))).map(str::to_owned);
+    let pinned = pinned_version(package, manager)
+        .or_else(|| package.text(&format!("/volta/{manager}")))
+        .map(str::to_owned);
     let managed = || Some(versions::from_version_manager(tree, &[manager])?.0).filter(is_version);
-    let engine = || package.text(&format!("/engines/{manager}")).map(str::to_owned).filter(is_version);
+    let engine = || {
+        package
+            .text(&format!("/engines/{manager}"))
+            .map(str::to_owned)
+            .filter(is_version)
+    };
     // A range without an upper bound would select a release that rejects the lock file.
-    pinned.filter(is_version).or_else(managed).or_else(|| engine().filter(|range| !range.contains('>') || range.contains('<')))
+    pinned
+        .filter(is_version)
+        .or_else(managed)
+        .or_else(|| engine().filter(|range| !range.contains('>') || range.contains('<')))
 }
 
 /// Returns the pnpm major version that reads the lock file.
 fn pnpm_major(tree: &SourceTree<'_>, package: &Package) -> String {
     let text = tree.peek("pnpm-lock.yaml").unwrap_or_default();
-    let format = text.lines().find_map(|line| line.strip_prefix("lockfileVersion:")).unwrap_or("").trim().trim_matches(['\'', '"']);
+    let format = text
+        .lines()
+        .find_map(|line| line.strip_prefix("lockfileVersion:"))
+        .unwrap_or("")
+        .trim()
+        .trim_matches(['\'', '"']);
     // Versions 9 and 10 share a format. Version 10 runs only the install scripts that the project's settings allow.
-    let has_settings = tree.has("pnpm-workspace.yaml") || package.json.pointer("/pnpm/onlyBuiltDependencies").is_some();
-    let oldest = package.text("/engines/pnpm").and_then(|range| versions::numbers(range.strip_prefix(">=")?)?.first().copied());
+    let has_settings = tree.has("pnpm-workspace.yaml")
+        || package
+            .json
+            .pointer("/pnpm/onlyBuiltDependencies")
+            .is_some();
+    let oldest = package.text("/engines/pnpm").and_then(|range| {
+        versions::numbers(range.strip_prefix(">=")?)?
+            .first()
+            .copied()
+    });
     let major = match format {
         "5.3" => 6,
         "5.4" => 7,
@@ -162,7 +257,8 @@ fn pnpm_major(tree: &SourceTree<'_>, package: &Package) -> String {
 
 /// Returns the version to install if the project uses Yarn 2 or later.
 fn berry_version(tree: &SourceTree<'_>, requested: Option<&str>) -> Option<String> {
-    let major_minor = requested.and_then(|text| versions::numbers(text.trim_start_matches(['^', '~', '>', '=', ' '])));
+    let major_minor = requested
+        .and_then(|text| versions::numbers(text.trim_start_matches(['^', '~', '>', '=', ' '])));
     match major_minor.as_deref() {
         Some([0 | 1, ..]) => return None,
         // Some patch releases, and most of version 2, are not in the npm registry.
@@ -170,8 +266,12 @@ fn berry_version(tree: &SourceTree<'_>, requested: Option<&str>) -> Option<Strin
         Some([major, ..]) => return Some(major.to_string()),
         _ => {}
     }
-    let Some(lock) = tree.peek("yarn.lock") else { return tree.has(".yarnrc.yml").then(|| "4".into()) };
-    let format = lock.split_once("__metadata:").and_then(|(_, rest)| versions::numbers(rest.split_once("version:")?.1));
+    let Some(lock) = tree.peek("yarn.lock") else {
+        return tree.has(".yarnrc.yml").then(|| "4".into());
+    };
+    let format = lock
+        .split_once("__metadata:")
+        .and_then(|(_, rest)| versions::numbers(rest.split_once("version:")?.1));
     match format.as_deref() {
         Some([..=4]) => Some("2".into()),
         Some([5 | 6]) => Some("3".into()),
@@ -182,31 +282,65 @@ fn berry_version(tree: &SourceTree<'_>, requested: Option<&str>) -> Option<Strin
 
 fn uses_plug_and_play(tree: &SourceTree<'_>) -> bool {
     let settings = tree.text(".yarnrc.yml").unwrap_or_default();
-    let linker = settings.lines().find_map(|line| line.strip_prefix("nodeLinker:"));
+    let linker = settings
+        .lines()
+        .find_map(|line| line.strip_prefix("nodeLinker:"));
     !linker.is_some_and(|name| name.contains("node-modules") || name.contains("pnpm"))
 }
 
 /// Adds the steps that fetch the package manager and install the dependencies.
-pub(super) fn install(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft, at_run: AtRun) -> Result<Installed, DetectError> {
+pub(super) fn install(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    draft: &mut Draft,
+    at_run: AtRun,
+) -> Result<Installed, DetectError> {
     let (manager, is_locked, because) = manager(tree, package)?;
     let (node, node_because) = node_version(tree, Some(package));
     draft.tool("node", node, &node_because, at_run);
     let requested = requested_version(tree, package, manager.name);
-    let berry = if manager.name == "yarn" { berry_version(tree, requested.as_deref()) } else { None };
+    let berry = if manager.name == "yarn" {
+        berry_version(tree, requested.as_deref())
+    } else {
+        None
+    };
     let spec = match (manager.name, &berry) {
-        ("pnpm", _) => Some(format!("pnpm@{}", requested.unwrap_or_else(|| pnpm_major(tree, package)))),
+        ("pnpm", _) => Some(format!(
+            "pnpm@{}",
+            requested.unwrap_or_else(|| pnpm_major(tree, package))
+        )),
         ("yarn", Some(version)) => Some(format!("@yarnpkg/cli-dist@{version}")),
         ("yarn", None) => Some(format!("yarn@{}", requested.as_deref().unwrap_or("1"))),
         _ => None,
     };
     if let Some(spec) = spec {
-        fetch::with_npm(tree, draft, manager.name, &spec, &because, at_run != AtRun::No);
+        fetch::with_npm(
+            tree,
+            draft,
+            manager.name,
+            &spec,
+            &because,
+            at_run != AtRun::No,
+        );
     } else if manager.name == "bun" {
         require_bun(tree, package, draft, &because, AtRun::No);
     }
     let berry = berry.is_some();
-    let has = |kind: &str| package.json.get(kind).and_then(Value::as_object).is_some_and(|all| !all.is_empty());
-    let has_dependencies = ["dependencies", "devDependencies", "optionalDependencies", "workspaces"].iter().any(|k| has(k))
+    let has = |kind: &str| {
+        package
+            .json
+            .get(kind)
+            .and_then(Value::as_object)
+            .is_some_and(|all| !all.is_empty())
+    };
+    let has_dependencies = [
+        "dependencies",
+        "devDependencies",
+        "optionalDependencies",
+        "workspaces",
+    ]
+    .iter()
+    .any(|k| has(k))
         || package.json.get("workspaces").is_some()
         || (berry && package.script("build").is_some()); // Yarn runs no script before an installation.
     let plug_and_play = berry && has_dependencies && uses_plug_and_play(tree);
@@ -223,17 +357,34 @@ pub(super) fn install(tree: &SourceTree<'_>, package: &Package, draft: &mut Draf
             (false, false) => manager.unlocked,
         };
         // Plug'n'Play has no node_modules, and workspace packages have their own.
-        let cacheable = is_locked && !berry && !package.installs_own_files() && !tree.has("pnpm-workspace.yaml");
+        let cacheable = is_locked
+            && !berry
+            && !package.installs_own_files()
+            && !tree.has("pnpm-workspace.yaml");
         let fills = if cacheable {
             let config = [".npmrc", ".yarnrc"].iter().filter(|file| tree.has(file));
-            let key = ["package.json"].iter().chain(manager.locks.iter().filter(|lock| tree.has(lock))).chain(config);
-            draft.keyed_cache("node_modules", "node_modules", key.map(|file| (*file).to_owned()).collect());
+            let key = ["package.json"]
+                .iter()
+                .chain(manager.locks.iter().filter(|lock| tree.has(lock)))
+                .chain(config);
+            draft.keyed_cache(
+                "node_modules",
+                "node_modules",
+                key.map(|file| (*file).to_owned()).collect(),
+            );
             Some("node_modules")
         } else {
             None
         };
         draft.cached_step(fills, "install", &because, command);
-        draft.cache(&format!("packages of {}", manager.name), if berry { ".yarn/berry/cache" } else { manager.cache });
+        draft.cache(
+            &format!("packages of {}", manager.name),
+            if berry {
+                ".yarn/berry/cache"
+            } else {
+                manager.cache
+            },
+        );
         if !is_locked {
             let name = manager.name;
             draft.notes.push(format!(
@@ -242,12 +393,17 @@ pub(super) fn install(tree: &SourceTree<'_>, package: &Package, draft: &mut Draf
         }
     }
     draft.build.path.push("node_modules/.bin".into());
-    Ok(Installed { manager: manager.name, plug_and_play })
+    Ok(Installed {
+        manager: manager.name,
+        plug_and_play,
+    })
 }
 
 /// Adds the step that runs the `build` script of the package in `dir`, if it has one.
 pub(super) fn build(package: &Package, dir: &str, installed: Installed, draft: &mut Draft) {
-    let Some(script) = package.script("build") else { return };
+    let Some(script) = package.script("build") else {
+        return;
+    };
     let argv = match (installed.manager, dir) {
         (manager, "") => vec![manager, "run", "build"],
         ("npm", _) => vec!["npm", "--prefix", dir, "run", "build"],
@@ -256,5 +412,9 @@ pub(super) fn build(package: &Package, dir: &str, installed: Installed, draft: &
         (manager, _) => vec![manager, "--cwd", dir, "run", "build"],
     };
     let separator = if dir.is_empty() { "" } else { "/" };
-    draft.step("build", &format!("the `build` script in {dir}{separator}package.json: {script}"), &argv);
+    draft.step(
+        "build",
+        &format!("the `build` script in {dir}{separator}package.json: {script}"),
+        &argv,
+    );
 }

@@ -16,26 +16,41 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     if tree.has("package.json") {
         return Some("package.json".to_owned());
     }
-    tree.first(&["server.js", "index.js", "app.js", "main.js", "server.mjs", "index.mjs"])
-        .filter(|_| !tree.has("index.html"))
-        .or_else(|| tree.first(&["index.ts", "server.ts"]).filter(|file| tree.peek(file).is_some_and(|source| source.contains("Bun."))))
-        .map(str::to_owned)
+    tree.first(&[
+        "server.js",
+        "index.js",
+        "app.js",
+        "main.js",
+        "server.mjs",
+        "index.mjs",
+    ])
+    .filter(|_| !tree.has("index.html"))
+    .or_else(|| {
+        tree.first(&["index.ts", "server.ts"]).filter(|file| {
+            tree.peek(file)
+                .is_some_and(|source| source.contains("Bun."))
+        })
+    })
+    .map(str::to_owned)
 }
 
 pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     let lock = install::lock_file(tree);
-    let similar = tree
-        .files("")
-        .into_iter()
-        .find(|name| matches!(name.to_lowercase().as_str(), "package.json" | "packages.json" | "package.jsn" | "pacakge.json"));
+    let similar = tree.files("").into_iter().find(|name| {
+        matches!(
+            name.to_lowercase().as_str(),
+            "package.json" | "packages.json" | "package.jsn" | "pacakge.json"
+        )
+    });
     match (similar, lock) {
         (Some(similar), _) => Some(DetectError::new(
             format!("`{similar}` is ignored; the manifest must be named package.json"),
             format!("rename it: mv {similar} package.json"),
         )),
-        (None, Some(lock)) => {
-            Some(DetectError::new(format!("found {lock}, but package.json is missing"), "add package.json to the source"))
-        }
+        (None, Some(lock)) => Some(DetectError::new(
+            format!("found {lock}, but package.json is missing"),
+            "add package.json to the source",
+        )),
         (None, None) => None,
     }
 }
@@ -46,23 +61,38 @@ pub(super) fn has_lock_file(tree: &SourceTree<'_>) -> bool {
 
 /// Whether `package.json` starts a server of its own, as opposed to building another language's assets.
 pub(super) fn has_server(tree: &SourceTree<'_>) -> bool {
-    let has_start = |package: Package| start::start_script(&package).is_some() || start::framework(&package).is_some();
+    let has_start = |package: Package| {
+        start::start_script(&package).is_some() || start::framework(&package).is_some()
+    };
     Package::read(tree).ok().flatten().is_some_and(has_start)
 }
 
 /// Handles `package.json` beside another language's manifest. It may build pages or styles, but is never started.
-pub(super) fn plan_asset_build(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
-    let Some(package) = Package::read(tree)? else { return Ok(()) };
+pub(super) fn plan_asset_build(
+    tree: &SourceTree<'_>,
+    draft: &mut Draft,
+) -> Result<(), DetectError> {
+    let Some(package) = Package::read(tree)? else {
+        return Ok(());
+    };
     // Laravel Mix names its script `production`.
-    let is_mix = package.depends("laravel-mix") && package.script("build").is_none() && package.script("production").is_some();
+    let is_mix = package.depends("laravel-mix")
+        && package.script("build").is_none()
+        && package.script("production").is_some();
     if package.script("build").is_none() && !is_mix {
-        draft.notes.push("package.json has no `build` script, so it is ignored".into());
+        draft
+            .notes
+            .push("package.json has no `build` script, so it is ignored".into());
         return Ok(());
     }
     let installed = install(tree, &package, draft, AtRun::No)?;
     install::build(&package, "", installed, draft);
     if is_mix {
-        draft.step("build", "the `production` script in package.json", &[installed.manager, "run", "production"]);
+        draft.step(
+            "build",
+            "the `production` script in package.json",
+            &[installed.manager, "run", "production"],
+        );
     }
     draft.build.exclude.push("node_modules".into());
     draft.notes.push("package.json is only used for the build; to run it as the application, set build = { language = \"node\" }".into());
@@ -70,7 +100,10 @@ pub(super) fn plan_asset_build(tree: &SourceTree<'_>, draft: &mut Draft) -> Resu
 }
 
 /// Installs the dependencies of `package.json` for a framework that runs the bundler itself.
-pub(super) fn plan_asset_dependencies(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
+pub(super) fn plan_asset_dependencies(
+    tree: &SourceTree<'_>,
+    draft: &mut Draft,
+) -> Result<(), DetectError> {
     if let Some(package) = Package::read(tree)? {
         install(tree, &package, draft, AtRun::No)?;
         draft.build.exclude.push("node_modules".into());
@@ -79,12 +112,20 @@ pub(super) fn plan_asset_dependencies(tree: &SourceTree<'_>, draft: &mut Draft) 
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
-    let Some(package) = Package::read(tree)? else { return plan_single_file(tree, draft) };
+    let Some(package) = Package::read(tree)? else {
+        return plan_single_file(tree, draft);
+    };
     if let Some((name, dir)) = static_site::detect(tree, &package) {
         if package.script("build").is_none() {
-            let command = if name == "Expo" { "expo export --platform web" } else { "vite build" };
+            let command = if name == "Expo" {
+                "expo export --platform web"
+            } else {
+                "vite build"
+            };
             return Err(DetectError::new(
-                format!("package.json depends on {name}, but has no `build` script to generate the site"),
+                format!(
+                    "package.json depends on {name}, but has no `build` script to generate the site"
+                ),
                 format!("add one to \"scripts\", such as \"build\": \"{command}\""),
             ));
         }
@@ -92,7 +133,11 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         install::build(&package, "", installed, draft);
         draft.title = format!("a site built with {name}");
         draft.build.exclude.push("node_modules".into());
-        site::serve_app(draft, &dir, &format!("{name} builds a static site into {dir}/, and there is no server to start"));
+        site::serve_app(
+            draft,
+            &dir,
+            &format!("{name} builds a static site into {dir}/, and there is no server to start"),
+        );
         return Ok(());
     }
     let installed = install(tree, &package, draft, AtRun::SameMajor)?;
@@ -105,18 +150,42 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
 /// Plans a program that has no `package.json`.
 fn plan_single_file(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(file) = tree.first(&start::MAINS) else {
-        return Err(DetectError::new("no package.json found", "add one: `npm init`"));
+        return Err(DetectError::new(
+            "no package.json found",
+            "add one: `npm init`",
+        ));
     };
     if let Some(manifest) = tree.first(&["package.json5", "package.yaml"]) {
-        draft.notes.push(format!("{manifest} is not read, so no dependencies are installed: convert it to package.json"));
+        draft.notes.push(format!(
+            "{manifest} is not read, so no dependencies are installed: convert it to package.json"
+        ));
     }
     let (node, because) = install::node_version(tree, None);
-    draft.tool("node", node, if because == "package.json" { file } else { &because }, AtRun::SameMajor);
+    draft.tool(
+        "node",
+        node,
+        if because == "package.json" {
+            file
+        } else {
+            &because
+        },
+        AtRun::SameMajor,
+    );
     draft.run_env(&[("NODE_ENV", "production")]);
-    let package = Package { json: serde_json::Value::Null };
+    let package = Package {
+        json: serde_json::Value::Null,
+    };
     let run = start::file_command(tree, file, false, draft);
     let (port, port_because) = start::port(tree, &package, "", &run);
     draft.set_start(run, file, port, port_because);
-    start::choose_runtime(tree, &package, Installed { manager: "npm", plug_and_play: false }, draft);
+    start::choose_runtime(
+        tree,
+        &package,
+        Installed {
+            manager: "npm",
+            plug_and_play: false,
+        },
+        draft,
+    );
     Ok(())
 }

@@ -45,9 +45,21 @@ static SERVERS: [(&str, &str, &str); 12] = [
     ("nuxt", "Nuxt", NITRO),
     ("next", "Next.js", "next start"),
     ("@sveltejs/adapter-node", "SvelteKit", "node build"),
-    ("@remix-run/serve", "Remix", "remix-serve build/server/index.js"),
-    ("@react-router/serve", "React Router", "react-router-serve build/server/index.js"),
-    ("@astrojs/node", "Astro", "HOST=0.0.0.0 exec node dist/server/entry.mjs"),
+    (
+        "@remix-run/serve",
+        "Remix",
+        "remix-serve build/server/index.js",
+    ),
+    (
+        "@react-router/serve",
+        "React Router",
+        "react-router-serve build/server/index.js",
+    ),
+    (
+        "@astrojs/node",
+        "Astro",
+        "HOST=0.0.0.0 exec node dist/server/entry.mjs",
+    ),
     ("@solidjs/start", "SolidStart", NITRO),
     ("nitro", "Nitro", NITRO),
     ("@tanstack/nitro-v2-vite-plugin", "TanStack Start", NITRO),
@@ -58,27 +70,41 @@ static SERVERS: [(&str, &str, &str); 12] = [
 
 pub(super) fn is_dev_server(script: &str) -> bool {
     let has_dev_args = |rest: &str| rest.starts_with(' ') && !rest.starts_with(" preview");
-    DEV_SERVERS.iter().any(|known| script.strip_prefix(known).is_some_and(|rest| rest.is_empty() || has_dev_args(rest)))
+    DEV_SERVERS.iter().any(|known| {
+        script
+            .strip_prefix(known)
+            .is_some_and(|rest| rest.is_empty() || has_dev_args(rest))
+    })
 }
 
 /// Returns the name and command of the script that starts the package in production.
 pub(super) fn start_script(package: &Package) -> Option<(&'static str, &str)> {
     // Nest's `start` compiles first, and `start:prod` is meant for production.
-    ["start:prod", "start"].into_iter().find_map(|name| Some((name, package.script(name)?))).filter(|(_, script)| !is_dev_server(script))
+    ["start:prod", "start"]
+        .into_iter()
+        .find_map(|name| Some((name, package.script(name)?)))
+        .filter(|(_, script)| !is_dev_server(script))
 }
 
 /// Returns the name and start command of the package's server framework.
 pub(super) fn framework(package: &Package) -> Option<(&'static str, &'static str)> {
-    SERVERS.iter().find(|(dependency, ..)| package.depends(dependency)).map(|(_, name, run)| (*name, *run))
+    SERVERS
+        .iter()
+        .find(|(dependency, ..)| package.depends(dependency))
+        .map(|(_, name, run)| (*name, *run))
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, root: &Package, installed: Installed, draft: &mut Draft) {
     // In a workspace, the root's dependencies do not tell which package to start.
     let members = workspace::members(tree, root);
-    let is_workspace_root = !members.is_empty() && start_script(root).is_none() && main_file(tree, root).is_none();
+    let is_workspace_root =
+        !members.is_empty() && start_script(root).is_none() && main_file(tree, root).is_none();
     let is_nx_root = tree.has("nx.json") && tree.has_dir("apps");
     if !is_workspace_root || (!is_nx_root && framework(root).is_some()) {
-        if is_nx_root && draft.procfile.is_none() && start_script(root).is_none_or(|(_, script)| script.starts_with("nx serve")) {
+        if is_nx_root
+            && draft.procfile.is_none()
+            && start_script(root).is_none_or(|(_, script)| script.starts_with("nx serve"))
+        {
             draft
                 .notes
                 .push("this Nx workspace has no production start command: set `build` and `run` for one of apps/ in optimus.toml".into());
@@ -90,25 +116,45 @@ pub(super) fn plan(tree: &SourceTree<'_>, root: &Package, installed: Installed, 
                 if root.script("build").is_none() {
                     install::build(member, dir, installed, draft);
                     if member.script("build").is_none() && member.depends("next") {
-                        draft.step("build", &format!("{dir}/package.json depends on next"), &["next", "build", dir]);
+                        draft.step(
+                            "build",
+                            &format!("{dir}/package.json depends on next"),
+                            &["next", "build", dir],
+                        );
                     }
                 }
                 if members.len() > 1 {
                     draft.notes.push(format!("only {dir} of the workspace is started: add a Procfile to start other packages"));
                 }
-                draft.build.path.insert(0, format!("{dir}/node_modules/.bin"));
+                draft
+                    .build
+                    .path
+                    .insert(0, format!("{dir}/node_modules/.bin"));
                 plan_package(tree, member, dir, installed, draft);
             }
             Err(error) => draft.no_start = Some(error),
         }
     }
     // A root script such as `cd apps/web && npm start` delegates to a member.
-    if let Some(start) = draft.start.as_mut().filter(|start| start.process.port == Port::None) {
+    if let Some(start) = draft
+        .start
+        .as_mut()
+        .filter(|start| start.process.port == Port::None)
+    {
         let run = start.process.run.clone().unwrap_or_default();
-        let named =
-            members.iter().find(|(dir, member)| mentions(&run, dir) || member.text("/name").is_some_and(|name| mentions(&run, name)));
+        let named = members.iter().find(|(dir, member)| {
+            mentions(&run, dir)
+                || member
+                    .text("/name")
+                    .is_some_and(|name| mentions(&run, name))
+        });
         if let Some((dir, member)) = named {
-            (start.process.port, start.port_because) = port(tree, member, dir, start_script(member).map_or("", |(_, script)| script));
+            (start.process.port, start.port_because) = port(
+                tree,
+                member,
+                dir,
+                start_script(member).map_or("", |(_, script)| script),
+            );
             draft.memory = framework(member).map(|_| FRAMEWORK_MEMORY);
         }
     }
@@ -121,9 +167,19 @@ pub(super) fn plan(tree: &SourceTree<'_>, root: &Package, installed: Installed, 
 }
 
 /// Sets the start command of the package in `dir`.
-fn plan_package(tree: &SourceTree<'_>, package: &Package, dir: &str, installed: Installed, draft: &mut Draft) {
+fn plan_package(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    dir: &str,
+    installed: Installed,
+    draft: &mut Draft,
+) {
     let framework = framework(package);
-    let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+    let prefix = if dir.is_empty() {
+        String::new()
+    } else {
+        format!("{dir}/")
+    };
     if let Some((name, _)) = framework {
         draft.title = format!("Node.js with {name}");
         draft.memory = Some(FRAMEWORK_MEMORY);
@@ -136,14 +192,30 @@ fn plan_package(tree: &SourceTree<'_>, package: &Package, dir: &str, installed: 
         draft.run_env(&[("HOST", "0.0.0.0")]); // Astro listens on localhost by default.
     }
     let (command, run, because) = if let Some((name, script)) = start_script(package) {
-        let has_hooks = package.script(&format!("pre{name}")).or_else(|| package.script(&format!("post{name}"))).is_some();
+        let has_hooks = package
+            .script(&format!("pre{name}"))
+            .or_else(|| package.script(&format!("post{name}")))
+            .is_some();
         // Run the command directly if possible, because a package manager may not forward signals.
-        let run = if has_hooks || installed.plug_and_play { format!("{} run {name}", installed.manager) } else { script.to_owned() };
-        (script.to_owned(), run, format!("the `{name}` script in {prefix}package.json"))
+        let run = if has_hooks || installed.plug_and_play {
+            format!("{} run {name}", installed.manager)
+        } else {
+            script.to_owned()
+        };
+        (
+            script.to_owned(),
+            run,
+            format!("the `{name}` script in {prefix}package.json"),
+        )
     } else {
         let (command, because) = match (framework, main_file(tree, package)) {
-            (Some((name, run)), _) if !run.is_empty() => (run.to_owned(), format!("the {name} build output")),
-            (_, Some((file, because))) => (file_command(tree, &file, installed.manager == "bun", draft), because),
+            (Some((name, run)), _) if !run.is_empty() => {
+                (run.to_owned(), format!("the {name} build output"))
+            }
+            (_, Some((file, because))) => (
+                file_command(tree, &file, installed.manager == "bun", draft),
+                because,
+            ),
             (framework, None) => {
                 draft.no_start = Some(no_start_error(package, framework.map(|(name, _)| name)));
                 return;
@@ -157,8 +229,16 @@ fn plan_package(tree: &SourceTree<'_>, package: &Package, dir: &str, installed: 
         (command, run, because)
     };
     let (port, port_because) = port(tree, package, dir, &command);
-    let exec = if run.contains(['=', '&', ';', '|']) { "" } else { "exec " };
-    let run = if dir.is_empty() { run } else { format!("cd {} && {exec}{run}", shell_words::quote(dir)) };
+    let exec = if run.contains(['=', '&', ';', '|']) {
+        ""
+    } else {
+        "exec "
+    };
+    let run = if dir.is_empty() {
+        run
+    } else {
+        format!("cd {} && {exec}{run}", shell_words::quote(dir))
+    };
     draft.set_start(run, because, port, port_because);
 }
 
@@ -176,44 +256,82 @@ fn no_start_error(package: &Package, framework: Option<&str>) -> DetectError {
             format!("the `start` script in package.json runs a development server: {script}"),
             "add a production command as \"start:prod\" to its \"scripts\"",
         ),
-        (None, None) => DetectError::new("package.json defines no start command", "add \"start\": \"node FILE\" to its \"scripts\""),
+        (None, None) => DetectError::new(
+            "package.json defines no start command",
+            "add \"start\": \"node FILE\" to its \"scripts\"",
+        ),
     }
 }
 
 /// Returns the entry point of the root package, and the evidence for it.
 fn main_file(tree: &SourceTree<'_>, package: &Package) -> Option<(String, String)> {
     // The file that `main` names may exist only after the build.
-    let is_placeholder = package.json.get("workspaces").is_some() && package.text("/main") == Some("index.js");
+    let is_placeholder =
+        package.json.get("workspaces").is_some() && package.text("/main") == Some("index.js");
     let is_built = package.script("build").is_some() && !is_placeholder;
-    let main = package.text("/main").map(|main| main.trim_start_matches("./")).filter(|main| tree.has(main) || is_built);
+    let main = package
+        .text("/main")
+        .map(|main| main.trim_start_matches("./"))
+        .filter(|main| tree.has(main) || is_built);
     let main = main.map(|main| (main.to_owned(), "main in package.json".to_owned()));
-    main.or_else(|| tree.first(&MAINS).map(|file| (file.to_owned(), file.to_owned())))
+    main.or_else(|| {
+        tree.first(&MAINS)
+            .map(|file| (file.to_owned(), file.to_owned()))
+    })
 }
 
 /// Returns the command that runs a source file.
-pub(super) fn file_command(tree: &SourceTree<'_>, file: &str, installed_with_bun: bool, draft: &mut Draft) -> String {
+pub(super) fn file_command(
+    tree: &SourceTree<'_>,
+    file: &str,
+    installed_with_bun: bool,
+    draft: &mut Draft,
+) -> String {
     let is_typescript = file.ends_with(".ts") || file.ends_with(".tsx");
-    let uses_bun =
-        tree.peek(file).is_some_and(|source| ["Bun.", "\"bun:", "'bun:", "from \"bun\""].iter().any(|sign| source.contains(sign)));
+    let uses_bun = tree.peek(file).is_some_and(|source| {
+        ["Bun.", "\"bun:", "'bun:", "from \"bun\""]
+            .iter()
+            .any(|sign| source.contains(sign))
+    });
     if uses_bun || (is_typescript && (installed_with_bun || tree.has("bunfig.toml"))) {
         return format!("bun {file}");
     }
-    if is_typescript && let Some(node) = draft.build.tools.iter_mut().find(|tool| tool.name == "node") {
+    if is_typescript
+        && let Some(node) = draft
+            .build
+            .tools
+            .iter_mut()
+            .find(|tool| tool.name == "node")
+    {
         node.version.get_or_insert_with(|| RUNS_TYPES.into());
     }
     format!("node {file}")
 }
 
 /// Requires Bun at runtime if a start command uses it. Node.js is then required only if something else needs it.
-pub(super) fn choose_runtime(tree: &SourceTree<'_>, package: &Package, installed: Installed, draft: &mut Draft) {
+pub(super) fn choose_runtime(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    installed: Installed,
+    draft: &mut Draft,
+) {
     let commands = draft.commands();
-    let scripts = ["prestart", "start", "start:prod"].into_iter().filter_map(|name| package.script(name));
-    let all = commands.iter().map(String::as_str).chain(scripts).collect::<Vec<_>>().join("\n");
+    let scripts = ["prestart", "start", "start:prod"]
+        .into_iter()
+        .filter_map(|name| package.script(name));
+    let all = commands
+        .iter()
+        .map(String::as_str)
+        .chain(scripts)
+        .collect::<Vec<_>>()
+        .join("\n");
     if !mentions(&all, "bun") && !mentions(&all, "bunx") {
         return;
     }
     install::require_bun(tree, package, draft, "the start command", AtRun::SameMajor);
-    let runs_only_bun = commands.iter().all(|run| run.starts_with("bun ") || run.starts_with("bunx "));
+    let runs_only_bun = commands
+        .iter()
+        .all(|run| run.starts_with("bun ") || run.starts_with("bunx "));
     if !runs_only_bun || mentions(&all, "node") {
         return;
     }
@@ -224,31 +342,62 @@ pub(super) fn choose_runtime(tree: &SourceTree<'_>, package: &Package, installed
 }
 
 /// Infers the port from the framework, the start command, the file that it runs, or the dependencies.
-pub(super) fn port(tree: &SourceTree<'_>, package: &Package, dir: &str, command: &str) -> (Port, String) {
-    let words: Vec<&str> = command.split([' ', '=']).map(|word| word.trim_start_matches("./")).collect();
+pub(super) fn port(
+    tree: &SourceTree<'_>,
+    package: &Package,
+    dir: &str,
+    command: &str,
+) -> (Port, String) {
+    let words: Vec<&str> = command
+        .split([' ', '='])
+        .map(|word| word.trim_start_matches("./"))
+        .collect();
     if command.contains("$PORT") || command.contains("${PORT") {
         return (Port::Given, "the command line uses $PORT".into());
     }
     // Earlier commands, such as one that waits for a database, may name other ports.
-    let server = words.rsplit(|word| *word == "&&").next().unwrap_or_default();
-    let flag = server.windows(2).filter(|pair| matches!(pair[0], "-p" | "--port" | "PORT")).find_map(|pair| pair[1].parse::<u16>().ok());
+    let server = words
+        .rsplit(|word| *word == "&&")
+        .next()
+        .unwrap_or_default();
+    let flag = server
+        .windows(2)
+        .filter(|pair| matches!(pair[0], "-p" | "--port" | "PORT"))
+        .find_map(|pair| pair[1].parse::<u16>().ok());
     if let Some(port) = flag.filter(|port| *port > 0) {
-        return (Port::Fixed(port), format!("the command line sets port {port}, so only one replica fits on a node"));
+        return (
+            Port::Fixed(port),
+            format!("the command line sets port {port}, so only one replica fits on a node"),
+        );
     }
     if let Some((name, _)) = framework(package) {
         return (Port::Given, format!("{name} reads $PORT"));
     }
-    let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+    let prefix = if dir.is_empty() {
+        String::new()
+    } else {
+        format!("{dir}/")
+    };
     // A compiled file does not exist yet, but its source does.
     let candidates = words.iter().flat_map(|word| {
-        let stem = ["dist/", "build/"].iter().find_map(|output| word.strip_prefix(output)).map(|file| file.trim_end_matches(".js"));
-        let sources = stem.into_iter().flat_map(|stem| [format!("src/{stem}.ts"), format!("{stem}.ts")]);
+        let stem = ["dist/", "build/"]
+            .iter()
+            .find_map(|output| word.strip_prefix(output))
+            .map(|file| file.trim_end_matches(".js"));
+        let sources = stem
+            .into_iter()
+            .flat_map(|stem| [format!("src/{stem}.ts"), format!("{stem}.ts")]);
         std::iter::once((*word).to_owned()).chain(sources)
     });
-    if let Some(file) = candidates.map(|file| format!("{prefix}{file}")).find(|file| tree.has(file)) {
+    if let Some(file) = candidates
+        .map(|file| format!("{prefix}{file}"))
+        .find(|file| tree.has(file))
+    {
         let source = tree.peek(&file).unwrap_or_default();
         match port_of(&file, &source) {
-            (Port::None, _) if source.contains("Bun.serve(") => return (Port::Given, "Bun.serve reads $PORT".into()),
+            (Port::None, _) if source.contains("Bun.serve(") => {
+                return (Port::Given, "Bun.serve reads $PORT".into());
+            }
             (Port::None, _) => {}
             found => return found,
         }
@@ -257,8 +406,20 @@ pub(super) fn port(tree: &SourceTree<'_>, package: &Package, dir: &str, command:
 }
 
 fn port_from_dependencies(package: &Package) -> (Port, String) {
-    let other_servers = ["@hapi/hapi", "restify", "socket.io", "ws", "polka", "serve", "http-server"];
-    match WEB_FRAMEWORKS.into_iter().chain(other_servers).find(|name| package.depends(name)) {
+    let other_servers = [
+        "@hapi/hapi",
+        "restify",
+        "socket.io",
+        "ws",
+        "polka",
+        "serve",
+        "http-server",
+    ];
+    match WEB_FRAMEWORKS
+        .into_iter()
+        .chain(other_servers)
+        .find(|name| package.depends(name))
+    {
         Some(name) => (Port::Given, format!("package.json depends on {name}")),
         None => (Port::None, "no listening port detected".into()),
     }

@@ -15,16 +15,26 @@ fn pattern(text: &str) -> Regex {
 }
 
 /// `app = FastAPI(`, `api: Starlette = Starlette(`
-static ASGI: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML)\("));
-static WSGI: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(Flask|Bottle)\("));
+static ASGI: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML)\(",
+    )
+});
+static WSGI: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?m)^(\w+)\s*(?::[^=\n]+)?=\s*(?:\w+\.)*(Flask|Bottle)\("));
 /// Matches a factory such as `def create_app():`. It counts only in a file that also creates an application object.
-static FACTORY: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^def\s+((?:create|make|build|get)_app\w*|create_application)\("));
-static CONSTRUCTOR_CALL: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"(?m)=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML|Flask|Bottle)\("));
-static SETTINGS: LazyLock<Regex> = LazyLock::new(|| pattern(r#"DJANGO_SETTINGS_MODULE["']\s*,\s*["']([\w.]+)["']"#));
-static WSGI_APPLICATION: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(?m)^WSGI_APPLICATION\s*=\s*["']([\w.]+)\.(\w+)["']"#));
-static ASGI_APPLICATION: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(?m)^ASGI_APPLICATION\s*=\s*["']([\w.]+)\.(\w+)["']"#));
+static FACTORY: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"(?m)^def\s+((?:create|make|build|get)_app\w*|create_application)\(")
+});
+static CONSTRUCTOR_CALL: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"(?m)=\s*(?:\w+\.)*(FastAPI|Starlette|Litestar|Quart|FastHTML|Flask|Bottle)\(")
+});
+static SETTINGS: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"DJANGO_SETTINGS_MODULE["']\s*,\s*["']([\w.]+)["']"#));
+static WSGI_APPLICATION: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"(?m)^WSGI_APPLICATION\s*=\s*["']([\w.]+)\.(\w+)["']"#));
+static ASGI_APPLICATION: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"(?m)^ASGI_APPLICATION\s*=\s*["']([\w.]+)\.(\w+)["']"#));
 
 /// An application object in the source.
 struct App {
@@ -52,9 +62,16 @@ fn candidates(tree: &SourceTree<'_>) -> Vec<(String, String, Option<&'static str
     let mut add = |dir: &str, package: &str, from: Option<&'static str>| {
         let mut files = tree.files(dir);
         files.retain(|name| {
-            name.ends_with(".py") && !matches!(name.as_str(), "setup.py" | "conftest.py" | "manage.py") && !name.starts_with("test_")
+            name.ends_with(".py")
+                && !matches!(name.as_str(), "setup.py" | "conftest.py" | "manage.py")
+                && !name.starts_with("test_")
         });
-        files.sort_by_key(|name| MAINS.iter().position(|main| main == name).unwrap_or(MAINS.len()));
+        files.sort_by_key(|name| {
+            MAINS
+                .iter()
+                .position(|main| main == name)
+                .unwrap_or(MAINS.len())
+        });
         for name in files {
             let stem = name.trim_end_matches(".py");
             let module = match (package, stem) {
@@ -62,11 +79,24 @@ fn candidates(tree: &SourceTree<'_>) -> Vec<(String, String, Option<&'static str
                 (package, "__init__") => package.to_owned(),
                 (package, stem) => format!("{package}.{stem}"),
             };
-            found.push((if dir.is_empty() { name.clone() } else { format!("{dir}/{name}") }, module, from));
+            found.push((
+                if dir.is_empty() {
+                    name.clone()
+                } else {
+                    format!("{dir}/{name}")
+                },
+                module,
+                from,
+            ));
         }
     };
     add("", "", None);
-    let usual = |dir: &String| !matches!(dir.as_str(), "src" | "tests" | "test" | "docs" | "examples" | "scripts" | "migrations");
+    let usual = |dir: &String| {
+        !matches!(
+            dir.as_str(),
+            "src" | "tests" | "test" | "docs" | "examples" | "scripts" | "migrations"
+        )
+    };
     for dir in tree.dirs("").iter().filter(|dir| usual(dir)).take(20) {
         add(dir, dir, None);
     }
@@ -84,14 +114,33 @@ fn candidates(tree: &SourceTree<'_>) -> Vec<(String, String, Option<&'static str
 fn find_app(tree: &SourceTree<'_>) -> Option<App> {
     let mut factory = None;
     for (file, module, dir) in candidates(tree) {
-        let Some(source) = tree.peek(&file) else { continue };
+        let Some(source) = tree.peek(&file) else {
+            continue;
+        };
         if let Some(constructor) = ASGI.captures(&source).or_else(|| WSGI.captures(&source)) {
-            return Some(App { file, module, object: constructor[1].into(), factory: false, class: constructor[2].into(), dir });
+            return Some(App {
+                file,
+                module,
+                object: constructor[1].into(),
+                factory: false,
+                class: constructor[2].into(),
+                dir,
+            });
         }
         if factory.is_none()
-            && let (Some(function), Some(constructor)) = (FACTORY.captures(&source), CONSTRUCTOR_CALL.captures(&source))
+            && let (Some(function), Some(constructor)) = (
+                FACTORY.captures(&source),
+                CONSTRUCTOR_CALL.captures(&source),
+            )
         {
-            factory = Some(App { file, module, object: function[1].into(), factory: true, class: constructor[1].into(), dir });
+            factory = Some(App {
+                file,
+                module,
+                object: function[1].into(),
+                factory: true,
+                class: constructor[1].into(),
+                dir,
+            });
         }
     }
     factory
@@ -112,32 +161,67 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
     if let Some(app) = find_app(tree) {
         return serve(&app, all, draft);
     }
-    let scripts = project.get("project").and_then(|p| p.get("scripts")).and_then(Value::as_table);
+    let scripts = project
+        .get("project")
+        .and_then(|p| p.get("scripts"))
+        .and_then(Value::as_table);
     let names: Vec<&String> = scripts.into_iter().flat_map(|all| all.keys()).collect();
-    let own = project.get("project").and_then(|p| p.get("name")).and_then(Value::as_str);
-    let script = names.iter().find(|name| names.len() == 1 || Some(name.as_str()) == own);
+    let own = project
+        .get("project")
+        .and_then(|p| p.get("name"))
+        .and_then(Value::as_str);
+    let script = names
+        .iter()
+        .find(|name| names.len() == 1 || Some(name.as_str()) == own);
     // Scripts exist only if the package itself is installed.
-    let installed = draft.build.steps.iter().any(|step| step.name == "package" || step.run.argv().last().is_some_and(|word| word == "."));
+    let installed = draft.build.steps.iter().any(|step| {
+        step.name == "package" || step.run.argv().last().is_some_and(|word| word == ".")
+    });
     if let (Some(script), true) = (script, installed) {
-        return draft.set_start(script.as_str(), "[project.scripts] in pyproject.toml", Port::None, "no listening port detected");
+        return draft.set_start(
+            script.as_str(),
+            "[project.scripts] in pyproject.toml",
+            Port::None,
+            "no listening port detected",
+        );
     }
-    let package = tree.dirs("").into_iter().find(|dir| tree.has(&format!("{dir}/__main__.py")));
-    let python = if draft.build.path.is_empty() { "python3" } else { "python" };
+    let package = tree
+        .dirs("")
+        .into_iter()
+        .find(|dir| tree.has(&format!("{dir}/__main__.py")));
+    let python = if draft.build.path.is_empty() {
+        "python3"
+    } else {
+        "python"
+    };
     if let Some(file) = tree.first(&MAINS) {
         let (port, because) = port_of(file, &tree.peek(file).unwrap_or_default());
         draft.set_start(format!("{python} {file}"), file, port, because);
     } else if let Some(package) = package {
         let file = format!("{package}/__main__.py");
         let (port, because) = port_of(&file, &tree.peek(&file).unwrap_or_default());
-        draft.set_start(format!("{python} -m {package}"), file.as_str(), port, because);
+        draft.set_start(
+            format!("{python} -m {package}"),
+            file.as_str(),
+            port,
+            because,
+        );
     } else {
         let mut files = tree.files("");
         files.retain(|name| name.ends_with(".py") && name != "setup.py");
         draft.no_start = Some(match files.as_slice() {
-            [] => DetectError::new("detected a Python project, but found no entry point", crate::START_HINT),
+            [] => DetectError::new(
+                "detected a Python project, but found no entry point",
+                crate::START_HINT,
+            ),
             [one, ..] => DetectError::new(
-                format!("detected a Python project, but cannot determine its entry point; candidates: {}", files.join(", ")),
-                format!("rename the entry point to main.py, or add a Procfile with a line `web: python {one}`"),
+                format!(
+                    "detected a Python project, but cannot determine its entry point; candidates: {}",
+                    files.join(", ")
+                ),
+                format!(
+                    "rename the entry point to main.py, or add a Procfile with a line `web: python {one}`"
+                ),
             ),
         });
     }
@@ -145,7 +229,14 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
 
 /// Starts the application with a server from the dependencies, or else with the framework's own.
 fn serve(app: &App, deps: &Dependencies, draft: &mut Draft) {
-    let App { file, module, object, factory, class, dir } = app;
+    let App {
+        file,
+        module,
+        object,
+        factory,
+        class,
+        dir,
+    } = app;
     draft.title = format!("Python with {class}");
     if let Some(dir) = *dir {
         draft.run_env(&[("PYTHONPATH", dir)]);
@@ -157,7 +248,11 @@ fn serve(app: &App, deps: &Dependencies, draft: &mut Draft) {
     };
     let because = format!("{file} {what}; {}", deps.from);
     let target = format!("{module}:{object}");
-    let call = if *factory { format!("\"{target}()\"") } else { target.clone() };
+    let call = if *factory {
+        format!("\"{target}()\"")
+    } else {
+        target.clone()
+    };
     if app.is_asgi() {
         let kind = if *factory { "--factory " } else { "" };
         match deps.first(&["uvicorn", "hypercorn", "granian"]) {
@@ -165,16 +260,20 @@ fn serve(app: &App, deps: &Dependencies, draft: &mut Draft) {
                 let run = format!("uvicorn {kind}{target} --host 0.0.0.0 --port $PORT");
                 draft.set_web_start(run, format!("{because} lists uvicorn"));
             }
-            Some("hypercorn") => {
-                draft.set_web_start(format!("hypercorn --bind 0.0.0.0:$PORT {call}"), format!("{because} lists hypercorn"))
-            }
+            Some("hypercorn") => draft.set_web_start(
+                format!("hypercorn --bind 0.0.0.0:$PORT {call}"),
+                format!("{because} lists hypercorn"),
+            ),
             Some(_) => {
-                let run = format!("granian {kind}--interface asgi --host 0.0.0.0 --port $PORT {target}");
+                let run =
+                    format!("granian {kind}--interface asgi --host 0.0.0.0 --port $PORT {target}");
                 draft.set_web_start(run, format!("{because} lists granian"));
             }
             None => {
                 draft.no_start = Some(DetectError::new(
-                    format!("{file} defines a {class} application, but the dependencies include no ASGI server"),
+                    format!(
+                        "{file} defines a {class} application, but the dependencies include no ASGI server"
+                    ),
                     format!("add `uvicorn` to {}", deps.from),
                 ));
             }
@@ -183,19 +282,33 @@ fn serve(app: &App, deps: &Dependencies, draft: &mut Draft) {
     }
     match deps.first(&["gunicorn", "waitress"]) {
         // gunicorn reads $PORT itself.
-        Some("gunicorn") => draft.set_web_start(format!("gunicorn {call}"), format!("{because} lists gunicorn")),
+        Some("gunicorn") => draft.set_web_start(
+            format!("gunicorn {call}"),
+            format!("{because} lists gunicorn"),
+        ),
         Some(_) => {
             let kind = if *factory { "--call " } else { "" };
-            draft.set_web_start(format!("waitress-serve --port=$PORT {kind}{target}"), format!("{because} lists waitress"));
+            draft.set_web_start(
+                format!("waitress-serve --port=$PORT {kind}{target}"),
+                format!("{because} lists waitress"),
+            );
         }
         None if class == "Flask" => {
             let target = if *factory { module } else { &target };
-            draft.set_web_start(format!("flask --app {target} run --host 0.0.0.0 --port $PORT"), format!("{because} lists no server"));
-            draft.notes.push(format!("Flask's built-in server is for development only: add `gunicorn` to {}", deps.from));
+            draft.set_web_start(
+                format!("flask --app {target} run --host 0.0.0.0 --port $PORT"),
+                format!("{because} lists no server"),
+            );
+            draft.notes.push(format!(
+                "Flask's built-in server is for development only: add `gunicorn` to {}",
+                deps.from
+            ));
         }
         None => {
             draft.no_start = Some(DetectError::new(
-                format!("{file} defines a {class} application, but the dependencies include no WSGI server"),
+                format!(
+                    "{file} defines a {class} application, but the dependencies include no WSGI server"
+                ),
                 format!("add `gunicorn` to {}", deps.from),
             ));
         }
@@ -204,12 +317,26 @@ fn serve(app: &App, deps: &Dependencies, draft: &mut Draft) {
 
 fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     draft.memory = Some(FRAMEWORK_MEMORY);
-    let imports = |file: &String| tree.peek(file).is_some_and(|source| source.contains(&format!("import {framework}")));
-    let mut files: Vec<String> = tree.files("").into_iter().filter(|name| name.ends_with(".py")).collect();
-    files.sort_by_key(|name| MAINS.iter().position(|main| main == name).unwrap_or(MAINS.len()));
+    let imports = |file: &String| {
+        tree.peek(file)
+            .is_some_and(|source| source.contains(&format!("import {framework}")))
+    };
+    let mut files: Vec<String> = tree
+        .files("")
+        .into_iter()
+        .filter(|name| name.ends_with(".py"))
+        .collect();
+    files.sort_by_key(|name| {
+        MAINS
+            .iter()
+            .position(|main| main == name)
+            .unwrap_or(MAINS.len())
+    });
     let Some(file) = files.into_iter().find(imports) else {
-        draft.no_start =
-            Some(DetectError::new(format!("{framework} is a dependency, but no file at the root imports it"), crate::START_HINT));
+        draft.no_start = Some(DetectError::new(
+            format!("{framework} is a dependency, but no file at the root imports it"),
+            crate::START_HINT,
+        ));
         return;
     };
     if framework == "streamlit" {
@@ -224,7 +351,10 @@ fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     } else {
         draft.title = "Python with Gradio".into();
         draft.run_env(&[("GRADIO_SERVER_NAME", "0.0.0.0")]);
-        draft.set_web_start(format!("GRADIO_SERVER_PORT=$PORT exec python {file}"), format!("{file} imports gradio"));
+        draft.set_web_start(
+            format!("GRADIO_SERVER_PORT=$PORT exec python {file}"),
+            format!("{file} imports gradio"),
+        );
     }
 }
 
@@ -234,52 +364,111 @@ fn find_manage_py(tree: &SourceTree<'_>) -> Option<String> {
         return Some("manage.py".into());
     }
     let dirs = tree.dirs("").into_iter().take(50).chain(["src".to_owned()]);
-    dirs.map(|dir| format!("{dir}/manage.py")).find(|path| tree.has(path))
+    dirs.map(|dir| format!("{dir}/manage.py"))
+        .find(|path| tree.has(path))
 }
 
 fn django(tree: &SourceTree<'_>, manage: &str, deps: &Dependencies, draft: &mut Draft) {
     draft.title = "Python with Django".into();
-    let dir = manage.strip_suffix("manage.py").unwrap_or("").trim_end_matches('/');
-    let in_project_dir = |path: String| if dir.is_empty() { path } else { format!("{dir}/{path}") };
-    let settings = SETTINGS.captures(&tree.peek(manage).unwrap_or_default()).map(|found| found[1].to_owned()).unwrap_or_default();
+    let dir = manage
+        .strip_suffix("manage.py")
+        .unwrap_or("")
+        .trim_end_matches('/');
+    let in_project_dir = |path: String| {
+        if dir.is_empty() {
+            path
+        } else {
+            format!("{dir}/{path}")
+        }
+    };
+    let settings = SETTINGS
+        .captures(&tree.peek(manage).unwrap_or_default())
+        .map(|found| found[1].to_owned())
+        .unwrap_or_default();
     let project = settings.split('.').next().unwrap_or("").to_owned();
     let path = settings.replace('.', "/");
     // `settings/production.py` often only extends `settings/base.py`.
-    let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent).to_owned();
-    let files = [format!("{path}.py"), format!("{path}/__init__.py"), format!("{parent}/base.py"), format!("{path}/base.py")];
-    let text: String = files.into_iter().filter_map(|file| tree.peek(&in_project_dir(file))).collect();
-    let named = |pattern: &Regex| pattern.captures(&text).map(|found| (found[1].to_owned(), found[2].to_owned()));
+    let parent = path
+        .rsplit_once('/')
+        .map_or("", |(parent, _)| parent)
+        .to_owned();
+    let files = [
+        format!("{path}.py"),
+        format!("{path}/__init__.py"),
+        format!("{parent}/base.py"),
+        format!("{path}/base.py"),
+    ];
+    let text: String = files
+        .into_iter()
+        .filter_map(|file| tree.peek(&in_project_dir(file)))
+        .collect();
+    let named = |pattern: &Regex| {
+        pattern
+            .captures(&text)
+            .map(|found| (found[1].to_owned(), found[2].to_owned()))
+    };
 
-    let asgi = named(&ASGI_APPLICATION).filter(|_| deps.first(&["uvicorn", "daphne", "hypercorn"]).is_some());
-    let chdir = if dir.is_empty() { String::new() } else { format!("--chdir {dir} ") };
+    let asgi = named(&ASGI_APPLICATION)
+        .filter(|_| deps.first(&["uvicorn", "daphne", "hypercorn"]).is_some());
+    let chdir = if dir.is_empty() {
+        String::new()
+    } else {
+        format!("--chdir {dir} ")
+    };
     if let Some((module, object)) = asgi {
         let because = format!("ASGI_APPLICATION in the settings, {}", deps.from);
         let target = format!("{module}:{object}");
-        let app_dir_flag = if dir.is_empty() { String::new() } else { format!("--app-dir {dir} ") };
+        let app_dir_flag = if dir.is_empty() {
+            String::new()
+        } else {
+            format!("--app-dir {dir} ")
+        };
         match deps.first(&["uvicorn", "daphne", "hypercorn"]) {
-            Some("daphne") => draft.set_web_start(format!("daphne -b 0.0.0.0 -p $PORT {target}"), format!("{because} lists daphne")),
-            Some("hypercorn") => {
-                draft.set_web_start(format!("hypercorn --bind 0.0.0.0:$PORT {target}"), format!("{because} lists hypercorn"))
-            }
-            _ => draft
-                .set_web_start(format!("uvicorn {app_dir_flag}{target} --host 0.0.0.0 --port $PORT"), format!("{because} lists uvicorn")),
+            Some("daphne") => draft.set_web_start(
+                format!("daphne -b 0.0.0.0 -p $PORT {target}"),
+                format!("{because} lists daphne"),
+            ),
+            Some("hypercorn") => draft.set_web_start(
+                format!("hypercorn --bind 0.0.0.0:$PORT {target}"),
+                format!("{because} lists hypercorn"),
+            ),
+            _ => draft.set_web_start(
+                format!("uvicorn {app_dir_flag}{target} --host 0.0.0.0 --port $PORT"),
+                format!("{because} lists uvicorn"),
+            ),
         }
     } else if deps.has("gunicorn") {
-        let (module, object) = named(&WSGI_APPLICATION).unwrap_or((format!("{project}.wsgi"), "application".into()));
-        draft.set_web_start(format!("gunicorn {chdir}{module}:{object}"), format!("{manage}, {} lists gunicorn", deps.from));
+        let (module, object) =
+            named(&WSGI_APPLICATION).unwrap_or((format!("{project}.wsgi"), "application".into()));
+        draft.set_web_start(
+            format!("gunicorn {chdir}{module}:{object}"),
+            format!("{manage}, {} lists gunicorn", deps.from),
+        );
     } else {
         draft.set_web_start(
             format!("python {manage} runserver --noreload 0.0.0.0:$PORT"),
             format!("{manage}, {} lists no server", deps.from),
         );
-        draft.notes.push(format!("Django's built-in server is for development only: add `gunicorn` to {}", deps.from));
+        draft.notes.push(format!(
+            "Django's built-in server is for development only: add `gunicorn` to {}",
+            deps.from
+        ));
     }
     // Migrations change state that all replicas share, so they run once per deployment, before the first replica.
-    draft.release = Some((format!("python {manage} migrate --noinput"), manage.to_owned()));
+    draft.release = Some((
+        format!("python {manage} migrate --noinput"),
+        manage.to_owned(),
+    ));
     if text.lines().any(|line| line.starts_with("STATIC_ROOT")) {
-        draft.step("static files", "STATIC_ROOT in the settings", &["python", manage, "collectstatic", "--noinput"]);
+        draft.step(
+            "static files",
+            "STATIC_ROOT in the settings",
+            &["python", manage, "collectstatic", "--noinput"],
+        );
     }
     if text.contains("django.db.backends.sqlite3") {
-        draft.notes.push(crate::notes::sqlite("the Django settings"));
+        draft
+            .notes
+            .push(crate::notes::sqlite("the Django settings"));
     }
 }

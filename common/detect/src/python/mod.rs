@@ -12,8 +12,18 @@ use super::tree::SourceTree;
 use super::{AtRun, DetectError, Draft, fetch, mentions, versions};
 
 /// Common entry-point files, most likely first.
-pub(super) const MAINS: [&str; 10] =
-    ["main.py", "app.py", "server.py", "wsgi.py", "asgi.py", "start.py", "run.py", "bot.py", "hello.py", "__main__.py"];
+pub(super) const MAINS: [&str; 10] = [
+    "main.py",
+    "app.py",
+    "server.py",
+    "wsgi.py",
+    "asgi.py",
+    "start.py",
+    "run.py",
+    "bot.py",
+    "hello.py",
+    "__main__.py",
+];
 const MANIFESTS: [&str; 10] = [
     "requirements.txt",
     "pyproject.toml",
@@ -29,7 +39,9 @@ const MANIFESTS: [&str; 10] = [
 /// Maximum number of requirements files that are followed through includes.
 const INCLUDES_MAX: usize = 20;
 
-static NAME: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("the built-in regex is valid"));
+static NAME: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("the built-in regex is valid")
+});
 
 /// The project's dependencies by normalized name, and the files that declare them.
 #[derive(Default)]
@@ -56,11 +68,21 @@ impl Dependencies {
     /// Adds a requirement such as `uvicorn[standard]>=0.30 ; python_version > "3.8"`.
     fn add(&mut self, requirement: &str) {
         let requirement = requirement.trim();
-        let Some(name) = NAME.find(requirement) else { return };
+        let Some(name) = NAME.find(requirement) else {
+            return;
+        };
         let plain = normalize_name(name.as_str());
         // FastAPI's `standard` and `all` extras include uvicorn.
-        let extras = requirement[name.end()..].trim_start().strip_prefix('[').and_then(|rest| rest.split(']').next()).unwrap_or("");
-        if plain == "fastapi" && extras.split(',').any(|extra| extra.trim() == "all" || extra.trim().starts_with("standard")) {
+        let extras = requirement[name.end()..]
+            .trim_start()
+            .strip_prefix('[')
+            .and_then(|rest| rest.split(']').next())
+            .unwrap_or("");
+        if plain == "fastapi"
+            && extras
+                .split(',')
+                .any(|extra| extra.trim() == "all" || extra.trim().starts_with("standard"))
+        {
             self.names.insert("uvicorn".into());
         }
         self.names.insert(plain);
@@ -75,18 +97,25 @@ impl Dependencies {
         self.files.push(path.to_owned());
         for line in text.replace("\\\n", " ").lines() {
             let line = line.split(" #").next().unwrap_or("").trim();
-            let words: Vec<&str> = line.split([' ', '=']).filter(|word| !word.is_empty()).collect();
+            let words: Vec<&str> = line
+                .split([' ', '='])
+                .filter(|word| !word.is_empty())
+                .collect();
             match words.as_slice() {
                 [] => {}
                 [first, ..] if first.starts_with('#') => {}
                 ["-r" | "--requirement" | "-c" | "--constraint", other, ..] => {
-                    let dir = path.rsplit_once('/').map_or(String::new(), |(dir, _)| format!("{dir}/"));
+                    let dir = path
+                        .rsplit_once('/')
+                        .map_or(String::new(), |(dir, _)| format!("{dir}/"));
                     let other = format!("{dir}{}", other.trim_start_matches("./"));
                     self.read(tree, &other);
                 }
                 ["-e" | "--editable", ..] => self.installs_source = true,
                 [first, ..] if first.starts_with('-') => {}
-                [first, ..] if first.starts_with(['.', '/']) || line.contains("file:") => self.installs_source = true,
+                [first, ..] if first.starts_with(['.', '/']) || line.contains("file:") => {
+                    self.installs_source = true
+                }
                 _ => self.add(line),
             }
         }
@@ -107,12 +136,18 @@ enum Manager {
     Pipenv,
 }
 
-const LOCKS: [(&str, Manager); 4] =
-    [("uv.lock", Manager::Uv), ("poetry.lock", Manager::Poetry), ("pdm.lock", Manager::Pdm), ("Pipfile.lock", Manager::Pipenv)];
+const LOCKS: [(&str, Manager); 4] = [
+    ("uv.lock", Manager::Uv),
+    ("poetry.lock", Manager::Poetry),
+    ("pdm.lock", Manager::Pdm),
+    ("Pipfile.lock", Manager::Pipenv),
+];
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     // A single script beside package.json does not make a Python project.
-    tree.first(&MANIFESTS).or_else(|| tree.first(&MAINS).filter(|_| !tree.has("package.json"))).map(str::to_owned)
+    tree.first(&MANIFESTS)
+        .or_else(|| tree.first(&MAINS).filter(|_| !tree.has("package.json")))
+        .map(str::to_owned)
 }
 
 /// Detects a typo such as `requirments.txt` when there is no other dependency manifest.
@@ -124,10 +159,16 @@ pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
         let plain = name.to_lowercase().replace(['_', '-', ' '], "");
         let is_other = matches!(name.as_str(), "requirements.in");
         !is_other
-            && (strsim::damerau_levenshtein(&plain, "requirements.txt") <= 2 || plain == "requirements" || plain == "requirements.txt.txt")
+            && (strsim::damerau_levenshtein(&plain, "requirements.txt") <= 2
+                || plain == "requirements"
+                || plain == "requirements.txt.txt")
     };
     let name = tree.files("").into_iter().find(is_misspelling)?;
-    let quoted = if name.contains(' ') { format!("\"{name}\"") } else { name.clone() };
+    let quoted = if name.contains(' ') {
+        format!("\"{name}\"")
+    } else {
+        name.clone()
+    };
     Some(DetectError::new(
         format!("`{name}` is ignored; the file must be named requirements.txt"),
         format!("rename it: mv {quoted} requirements.txt"),
@@ -137,24 +178,41 @@ pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
 fn table(tree: &SourceTree<'_>, path: &str) -> Result<Table, DetectError> {
     let text = tree.text(path).unwrap_or_default();
     text.parse::<Table>().map_err(|error| {
-        let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
+        let line = error.span().map_or(1, |span| {
+            text[..span.start.min(text.len())].lines().count().max(1)
+        });
         let why = error.message().lines().next().unwrap_or("").to_owned();
-        DetectError::new(format!("cannot parse {path}, line {line}: {why}"), "fix the file; it must be valid TOML")
+        DetectError::new(
+            format!("cannot parse {path}, line {line}: {why}"),
+            "fix the file; it must be valid TOML",
+        )
     })
 }
 
 fn value_at<'t>(table: &'t Table, path: &[&str]) -> Option<&'t Value> {
     let (first, rest) = path.split_first()?;
-    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
+    rest.iter()
+        .try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
 
 fn texts(value: Option<&Value>) -> Vec<String> {
-    value.and_then(Value::as_array).into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
+    value
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(|v| v.as_str().map(str::to_owned))
+        .collect()
 }
 
 /// Returns the requested Python version and its source. A pin takes precedence over a range.
 fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<String>, String) {
-    let first = |text: String| text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or("").to_owned();
+    let first = |text: String| {
+        text.lines()
+            .map(str::trim)
+            .find(|line| !line.is_empty() && !line.starts_with('#'))
+            .unwrap_or("")
+            .to_owned()
+    };
     if let Some(text) = tree.text(".python-version") {
         return (versions::pin(&first(text), 2), ".python-version".into());
     }
@@ -162,14 +220,19 @@ fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<S
         return (versions::pin(&text, 2), file.into());
     }
     if let Some(text) = tree.text("runtime.txt") {
-        return (versions::pin(first(text).trim_start_matches("python-"), 2), "runtime.txt".into());
+        return (
+            versions::pin(first(text).trim_start_matches("python-"), 2),
+            "runtime.txt".into(),
+        );
     }
-    let of_pipfile = ["python_full_version", "python_version"].iter().find_map(|key| value_at(pipfile, &["requires", key])?.as_str());
+    let of_pipfile = ["python_full_version", "python_version"]
+        .iter()
+        .find_map(|key| value_at(pipfile, &["requires", key])?.as_str());
     if let Some(text) = of_pipfile {
         return (versions::pin(text, 2), "Pipfile".into());
     }
-    let requested =
-        value_at(project, &["project", "requires-python"]).or_else(|| value_at(project, &["tool", "poetry", "dependencies", "python"]));
+    let requested = value_at(project, &["project", "requires-python"])
+        .or_else(|| value_at(project, &["tool", "poetry", "dependencies", "python"]));
     match requested.and_then(Value::as_str) {
         Some(text) => (versions::range(text), "pyproject.toml".into()),
         None => (None, "no version is specified".into()),
@@ -177,8 +240,16 @@ fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<S
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
-    let project = if tree.has("pyproject.toml") { table(tree, "pyproject.toml")? } else { Table::new() };
-    let pipfile = if tree.has("Pipfile") { table(tree, "Pipfile")? } else { Table::new() };
+    let project = if tree.has("pyproject.toml") {
+        table(tree, "pyproject.toml")?
+    } else {
+        Table::new()
+    };
+    let pipfile = if tree.has("Pipfile") {
+        table(tree, "Pipfile")?
+    } else {
+        Table::new()
+    };
     let locks: Vec<&(&str, Manager)> = LOCKS.iter().filter(|(lock, _)| tree.has(lock)).collect();
     if let [(one, _), (other, _), ..] = locks.as_slice() {
         return Err(DetectError::new(
@@ -191,9 +262,13 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let (manager, because) = match locks.first() {
         Some((lock, manager)) => (*manager, (*lock).to_owned()),
         None if requirements => (Manager::Pip, "requirements.txt".into()),
-        None if value_at(&project, &["tool", "uv"]).is_some() => (Manager::Uv, "[tool.uv] in pyproject.toml".into()),
+        None if value_at(&project, &["tool", "uv"]).is_some() => {
+            (Manager::Uv, "[tool.uv] in pyproject.toml".into())
+        }
         None if poetry => (Manager::Poetry, "[tool.poetry] in pyproject.toml".into()),
-        None if value_at(&project, &["tool", "pdm"]).is_some() => (Manager::Pdm, "[tool.pdm] in pyproject.toml".into()),
+        None if value_at(&project, &["tool", "pdm"]).is_some() => {
+            (Manager::Pdm, "[tool.pdm] in pyproject.toml".into())
+        }
         None if tree.has("Pipfile") => (Manager::Pipenv, "Pipfile".into()),
         None => (Manager::Pip, marker_file(tree).unwrap_or_default()),
     };
@@ -212,22 +287,36 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     listed.iter().for_each(|one| deps.add(one));
     for path in [&["tool", "poetry", "dependencies"][..], &["packages"]] {
         let from = if path.len() == 1 { &pipfile } else { &project };
-        for (name, value) in value_at(from, path).and_then(Value::as_table).into_iter().flatten() {
+        for (name, value) in value_at(from, path)
+            .and_then(Value::as_table)
+            .into_iter()
+            .flatten()
+        {
             deps.installs_source |= value.get("path").is_some();
             let extras = texts(value.get("extras")).join(",");
             deps.add(&format!("{name}[{extras}]"));
         }
     }
     if deps.from.is_empty() || !locks.is_empty() {
-        deps.from = if tree.has("Pipfile") && manager == Manager::Pipenv { "Pipfile" } else { "pyproject.toml" }.into();
+        deps.from = if tree.has("Pipfile") && manager == Manager::Pipenv {
+            "Pipfile"
+        } else {
+            "pyproject.toml"
+        }
+        .into();
     }
     if requirements && manager != Manager::Pip {
-        draft.notes.push(format!("requirements.txt is not used: {because} takes precedence"));
+        draft.notes.push(format!(
+            "requirements.txt is not used: {because} takes precedence"
+        ));
     }
 
     draft.title = "Python".into();
     let (version, version_because) = version(tree, &project, &pipfile);
-    if version.as_ref().is_some_and(|range| range.contains(", < 2.") || range.ends_with("< 3")) {
+    if version
+        .as_ref()
+        .is_some_and(|range| range.contains(", < 2.") || range.ends_with("< 3"))
+    {
         return Err(DetectError::new(
             format!("{version_because} requests Python 2, which Optimus cannot build"),
             "port the project to Python 3, or add a Dockerfile that starts with `FROM python:2.7`",
@@ -245,7 +334,9 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let packaged = project.contains_key("build-system");
     install(tree, draft, manager, &because, &deps, &listed, packaged);
     if locks.is_empty() && manager != Manager::Pip {
-        draft.notes.push("no lock file found, so dependency versions may change between builds".into());
+        draft
+            .notes
+            .push("no lock file found, so dependency versions may change between builds".into());
     }
     app::start(tree, &project, &deps, draft);
     remove_run_wrappers(&project, &pipfile, draft);
@@ -260,17 +351,26 @@ fn remove_run_wrappers(project: &Table, pipfile: &Table, draft: &mut Draft) {
         value_at(pipfile, &["scripts"]),
         value_at(project, &["tool", "pdm", "scripts"]),
         value_at(project, &["tool", "poetry", "scripts"]),
-        value_at(project, &["project", "scripts"]).filter(|_| value_at(project, &["tool", "poetry"]).is_some()),
+        value_at(project, &["project", "scripts"])
+            .filter(|_| value_at(project, &["tool", "poetry"]).is_some()),
     ];
-    let mut scripts = tables.into_iter().flatten().filter_map(Value::as_table).flat_map(Table::keys);
+    let mut scripts = tables
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_table)
+        .flat_map(Table::keys);
     let commands = draft.commands().join("\n");
     if !scripts.any(|name| commands.contains(&format!(" run {name}"))) {
-        let wrapper = r"(?:uv|poetry|pdm|pipenv) run(?: --(?:no-sync|frozen|locked|no-dev))*(?: --)?";
+        let wrapper =
+            r"(?:uv|poetry|pdm|pipenv) run(?: --(?:no-sync|frozen|locked|no-dev))*(?: --)?";
         draft.rewrite_procfile(&format!(r"{wrapper} (\S+\.py)"), "python ${1}");
         draft.rewrite_procfile(&format!(r"{wrapper} (\w\S*)"), "${1}");
     }
     let commands = draft.commands().join("\n");
-    for manager in ["uv", "poetry", "pdm", "pipenv"].into_iter().filter(|manager| mentions(&commands, manager)) {
+    for manager in ["uv", "poetry", "pdm", "pipenv"]
+        .into_iter()
+        .filter(|manager| mentions(&commands, manager))
+    {
         draft.tool(manager, None, "the Procfile runs it", AtRun::Any);
     }
 }
@@ -285,22 +385,44 @@ fn install(
     packaged: bool,
 ) {
     const DEPENDENCIES: &str = "dependencies";
-    let versions = [".python-version", "runtime.txt", ".tool-versions"].into_iter().filter(|file| tree.has(file)).map(str::to_owned);
+    let versions = [".python-version", "runtime.txt", ".tool-versions"]
+        .into_iter()
+        .filter(|file| tree.has(file))
+        .map(str::to_owned);
     // The virtual environment is cached for as long as these files are unchanged.
     let keyed = |draft: &mut Draft, files: &[&str]| {
-        let files = files.iter().filter(|file| tree.has(file)).map(|file| (*file).to_owned());
-        draft.keyed_cache(DEPENDENCIES, ".venv", files.chain(versions.clone()).collect());
+        let files = files
+            .iter()
+            .filter(|file| tree.has(file))
+            .map(|file| (*file).to_owned());
+        draft.keyed_cache(
+            DEPENDENCIES,
+            ".venv",
+            files.chain(versions.clone()).collect(),
+        );
         Some(DEPENDENCIES)
     };
     match manager {
         Manager::Pip => {
-            draft.build_env(&[("PIP_DISABLE_PIP_VERSION_CHECK", "1"), ("PIP_NO_INPUT", "1")]);
+            draft.build_env(&[
+                ("PIP_DISABLE_PIP_VERSION_CHECK", "1"),
+                ("PIP_NO_INPUT", "1"),
+            ]);
             let venv = ["python3", "-m", "venv", ".venv"];
             let files: Vec<&str> = deps.files.iter().map(String::as_str).collect();
             if !files.is_empty() {
-                let fills = if deps.installs_source { None } else { keyed(draft, &files) };
+                let fills = if deps.installs_source {
+                    None
+                } else {
+                    keyed(draft, &files)
+                };
                 draft.cached_step(fills, "install", because, &venv);
-                draft.cached_step(fills, "install", because, &["pip", "install", "-r", "requirements.txt"]);
+                draft.cached_step(
+                    fills,
+                    "install",
+                    because,
+                    &["pip", "install", "-r", "requirements.txt"],
+                );
             } else if packaged || tree.has("setup.py") {
                 draft.step("install", because, &venv);
                 draft.step("install", because, &["pip", "install", "."]);
@@ -308,7 +430,10 @@ fn install(
                 // An application rather than a package: install its dependencies and run it in place.
                 let fills = keyed(draft, &["pyproject.toml"]);
                 draft.cached_step(fills, "install", because, &venv);
-                let argv: Vec<&str> = ["pip", "install"].into_iter().chain(listed.iter().map(String::as_str)).collect();
+                let argv: Vec<&str> = ["pip", "install"]
+                    .into_iter()
+                    .chain(listed.iter().map(String::as_str))
+                    .collect();
                 draft.cached_step(fills, "install", because, &argv);
             } else {
                 draft.build.path.clear();
@@ -319,23 +444,55 @@ fn install(
         Manager::Uv => {
             fetch::with_pip(tree, draft, "uv", because);
             // Use the node's Python, because one that uv downloads would be missing at run time.
-            draft.build_env(&[("UV_PYTHON_DOWNLOADS", "never"), ("UV_LINK_MODE", "copy"), ("UV_COMPILE_BYTECODE", "1")]);
+            draft.build_env(&[
+                ("UV_PYTHON_DOWNLOADS", "never"),
+                ("UV_LINK_MODE", "copy"),
+                ("UV_COMPILE_BYTECODE", "1"),
+            ]);
             let locked = tree.has("uv.lock");
-            let sync = if locked { vec!["uv", "sync", "--locked", "--no-dev"] } else { vec!["uv", "sync", "--no-dev"] };
-            let with = |more: &[&'static str]| sync.iter().copied().chain(more.iter().copied()).collect::<Vec<_>>();
-            let fills = if locked && !deps.installs_source { keyed(draft, &["uv.lock", "pyproject.toml"]) } else { None };
+            let sync = if locked {
+                vec!["uv", "sync", "--locked", "--no-dev"]
+            } else {
+                vec!["uv", "sync", "--no-dev"]
+            };
+            let with = |more: &[&'static str]| {
+                sync.iter()
+                    .copied()
+                    .chain(more.iter().copied())
+                    .collect::<Vec<_>>()
+            };
+            let fills = if locked && !deps.installs_source {
+                keyed(draft, &["uv.lock", "pyproject.toml"])
+            } else {
+                None
+            };
             draft.cached_step(fills, "install", because, &with(&["--no-install-project"]));
             if packaged {
-                draft.step("package", "[build-system] in pyproject.toml", &with(&["--no-editable"]));
+                draft.step(
+                    "package",
+                    "[build-system] in pyproject.toml",
+                    &with(&["--no-editable"]),
+                );
             }
             draft.cache("packages", ".cache/uv");
         }
         Manager::Poetry => {
             fetch::with_pip(tree, draft, "poetry", because);
             draft.build_env(&[("POETRY_VIRTUALENVS_IN_PROJECT", "true")]);
-            let fills =
-                if tree.has("poetry.lock") && !deps.installs_source { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
-            let argv = ["poetry", "install", "--no-interaction", "--no-ansi", "--only", "main", "--no-root"];
+            let fills = if tree.has("poetry.lock") && !deps.installs_source {
+                keyed(draft, &["poetry.lock", "pyproject.toml"])
+            } else {
+                None
+            };
+            let argv = [
+                "poetry",
+                "install",
+                "--no-interaction",
+                "--no-ansi",
+                "--only",
+                "main",
+                "--no-root",
+            ];
             draft.cached_step(fills, "install", because, &argv);
             draft.cache("packages", ".cache/pypoetry");
         }
@@ -355,9 +512,16 @@ fn install(
             fetch::with_pip(tree, draft, "pipenv", because);
             draft.build_env(&[("PIPENV_VENV_IN_PROJECT", "1")]);
             let locked = tree.has("Pipfile.lock");
-            let fills = if locked && !deps.installs_source { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };
-            let argv: &[&str] =
-                if locked { &["pipenv", "install", "--deploy", "--ignore-pipfile"] } else { &["pipenv", "install", "--skip-lock"] };
+            let fills = if locked && !deps.installs_source {
+                keyed(draft, &["Pipfile.lock", "Pipfile"])
+            } else {
+                None
+            };
+            let argv: &[&str] = if locked {
+                &["pipenv", "install", "--deploy", "--ignore-pipfile"]
+            } else {
+                &["pipenv", "install", "--skip-lock"]
+            };
             draft.cached_step(fills, "install", because, argv);
             draft.cache("packages", ".cache/pipenv");
         }

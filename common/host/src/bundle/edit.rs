@@ -28,14 +28,19 @@ pub fn find_file(mut bundle: impl Read + Seek, path: &str) -> io::Result<Option<
         bundle.rewind()?;
         let mut reader = zstd::Decoder::new(&mut bundle)?;
         while let Some(entry) = tar::read_header(&mut reader)? {
-            let below = path.strip_prefix(&entry.path).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+            let below = path
+                .strip_prefix(&entry.path)
+                .filter(|rest| rest.is_empty() || rest.starts_with('/'));
             match (entry.kind, below) {
                 (Kind::Link, Some(rest)) => {
                     path = normalize(&format!("{}/../{}{rest}", entry.path, entry.target));
                     continue 'search;
                 }
                 (Kind::File { size, .. }, Some("")) if size > FILE_MAX => {
-                    return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("{path} is larger than 1 MiB")));
+                    return Err(io::Error::new(
+                        io::ErrorKind::FileTooLarge,
+                        format!("{path} is larger than 1 MiB"),
+                    ));
                 }
                 (Kind::File { size, .. }, Some("")) => {
                     let mut content = vec![0; size as usize];
@@ -72,14 +77,27 @@ pub fn write_tar_with_edit(
         }
         for (end, _) in entry.path.match_indices('/') {
             if let Some(path) = skipped_dirs.take(&entry.path[..end]) {
-                tar::write_header(out, &Entry { path, target: String::new(), kind: Kind::Directory })?;
+                tar::write_header(
+                    out,
+                    &Entry {
+                        path,
+                        target: String::new(),
+                        kind: Kind::Directory,
+                    },
+                )?;
             }
         }
         match (entry.kind, replacement) {
             (Kind::File { size, executable }, Some((path, content))) if path == entry.path => {
                 skip_content(&mut reader, size)?;
                 let size = content.len() as u64;
-                tar::write_header(out, &Entry { kind: Kind::File { size, executable }, ..entry })?;
+                tar::write_header(
+                    out,
+                    &Entry {
+                        kind: Kind::File { size, executable },
+                        ..entry
+                    },
+                )?;
                 out.write_all(content)?;
                 tar::pad(out, size)?;
             }
@@ -123,14 +141,36 @@ mod tests {
     /// Makes a bundle in which each file contains its own path.
     fn bundle() -> Vec<u8> {
         let mut out = Vec::new();
-        let entries = [("a", "d"), ("a/b", "d"), ("a/b/file", "f"), ("a/link", "b/file"), ("dir", "a"), ("loop", "loop"), ("z", "f")];
+        let entries = [
+            ("a", "d"),
+            ("a/b", "d"),
+            ("a/b/file", "f"),
+            ("a/link", "b/file"),
+            ("dir", "a"),
+            ("loop", "loop"),
+            ("z", "f"),
+        ];
         for (path, what) in entries {
             let (kind, target) = match what {
                 "d" => (Kind::Directory, ""),
-                "f" => (Kind::File { size: path.len() as u64, executable: false }, ""),
+                "f" => (
+                    Kind::File {
+                        size: path.len() as u64,
+                        executable: false,
+                    },
+                    "",
+                ),
                 target => (Kind::Link, target),
             };
-            tar::write_header(&mut out, &Entry { path: path.into(), target: target.into(), kind }).unwrap();
+            tar::write_header(
+                &mut out,
+                &Entry {
+                    path: path.into(),
+                    target: target.into(),
+                    kind,
+                },
+            )
+            .unwrap();
             if what == "f" {
                 out.extend(path.as_bytes());
                 tar::pad(&mut out, path.len() as u64).unwrap();
@@ -143,8 +183,20 @@ mod tests {
     #[test]
     fn files_are_found_through_links() {
         let find = |path: &str| find_file(Cursor::new(bundle()), path).unwrap();
-        assert_eq!(find("./z"), Some(FoundFile { path: "z".into(), content: b"z".to_vec() }));
-        assert_eq!(find("dir/link"), Some(FoundFile { path: "a/b/file".into(), content: b"a/b/file".to_vec() }));
+        assert_eq!(
+            find("./z"),
+            Some(FoundFile {
+                path: "z".into(),
+                content: b"z".to_vec()
+            })
+        );
+        assert_eq!(
+            find("dir/link"),
+            Some(FoundFile {
+                path: "a/b/file".into(),
+                content: b"a/b/file".to_vec()
+            })
+        );
         assert_eq!((find("loop"), find("a"), find("zz")), (None, None, None));
     }
 
@@ -153,7 +205,11 @@ mod tests {
         let mut out = Vec::new();
         write_tar_with_edit(&bundle()[..], &mut out, None, |path| path == "a/b/file").unwrap();
         let packed = zstd::encode_all(&out[..], 1).unwrap();
-        let contents = crate::bundle::read_contents(&packed[..], optimus_common::Bytes::mib(1), 10).unwrap();
-        assert_eq!(contents.keys().map(String::as_str).collect::<Vec<_>>(), ["a", "a/b", "a/b/file"]);
+        let contents =
+            crate::bundle::read_contents(&packed[..], optimus_common::Bytes::mib(1), 10).unwrap();
+        assert_eq!(
+            contents.keys().map(String::as_str).collect::<Vec<_>>(),
+            ["a", "a/b", "a/b/file"]
+        );
     }
 }

@@ -54,7 +54,11 @@ pub enum PackError {
     #[error("file name {} is not valid UTF-8", .0.display())]
     Name(PathBuf),
     #[error("{what}, which exceeds the limit of {most}; largest: {}", largest.join(", "))]
-    TooLarge { what: String, most: String, largest: Vec<String> },
+    TooLarge {
+        what: String,
+        most: String,
+        largest: Vec<String>,
+    },
     #[error("{} is not owned by the build user", .0.display())]
     Foreign(PathBuf),
     #[error("{} changed while it was being packed", .0.display())]

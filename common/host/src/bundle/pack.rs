@@ -6,7 +6,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
-use optimus_common::artifact::{ARTIFACT_MAX, BUILT_FILES_MAX, BUILT_MAX, Digest, SOURCE_FILES_MAX, SOURCE_MAX};
+use optimus_common::artifact::{
+    ARTIFACT_MAX, BUILT_FILES_MAX, BUILT_MAX, Digest, SOURCE_FILES_MAX, SOURCE_MAX,
+};
 use optimus_common::spec::Upload;
 use optimus_common::units::Bytes;
 use sha2::Digest as _;
@@ -51,15 +53,26 @@ pub struct PackOptions {
 
 impl PackOptions {
     pub fn source() -> Self {
-        PackOptions { selection: FileSelection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
+        PackOptions {
+            selection: FileSelection::Source,
+            bytes_max: SOURCE_MAX,
+            files_max: SOURCE_FILES_MAX,
+        }
     }
     pub fn mounted() -> Self {
-        PackOptions { selection: FileSelection::Mounted, ..PackOptions::source() }
+        PackOptions {
+            selection: FileSelection::Mounted,
+            ..PackOptions::source()
+        }
     }
     /// Options for the output of a build that ran as user `owner`. A file owned by another user is rejected, because it
     /// can only be a hard link to a file that the build may not read.
     pub fn built(leave_out: Vec<String>, owner: u32) -> Self {
-        PackOptions { selection: FileSelection::Built { leave_out, owner }, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX }
+        PackOptions {
+            selection: FileSelection::Built { leave_out, owner },
+            bytes_max: BUILT_MAX,
+            files_max: BUILT_FILES_MAX,
+        }
     }
 }
 
@@ -85,11 +98,25 @@ struct ListedEntry {
 pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<PackedBundle, PackError> {
     let found = list_entries(dir, options)?;
     let content = check_size(&found, options)?;
-    let hashed = HashingWriter { out, hash: sha2::Sha256::new(), size: 0 };
+    let hashed = HashingWriter {
+        out,
+        hash: sha2::Sha256::new(),
+        size: 0,
+    };
     let mut packer = zstd::Encoder::new(hashed, COMPRESSION_LEVEL).map_err(PackError::Write)?;
     packer.include_checksum(true).map_err(PackError::Write)?;
-    for ListedEntry { path, full_path: source_path, kind, target } in &found {
-        let entry = Entry { path: path.clone(), target: target.clone(), kind: *kind };
+    for ListedEntry {
+        path,
+        full_path: source_path,
+        kind,
+        target,
+    } in &found
+    {
+        let entry = Entry {
+            path: path.clone(),
+            target: target.clone(),
+            kind: *kind,
+        };
         tar::write_header(&mut packer, &entry).map_err(PackError::Write)?;
         if let Kind::File { size, .. } = *kind {
             copy(source_path, size, &mut packer)?;
@@ -101,14 +128,31 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<PackedB
     out.flush().map_err(PackError::Write)?;
     if size > ARTIFACT_MAX.0 {
         let what = format!("the packed directory is {}", Bytes(size).human());
-        return Err(PackError::TooLarge { what, most: ARTIFACT_MAX.human(), largest: vec!["the compressed bundle as a whole".into()] });
+        return Err(PackError::TooLarge {
+            what,
+            most: ARTIFACT_MAX.human(),
+            largest: vec!["the compressed bundle as a whole".into()],
+        });
     }
     // Unpacking would reject this bundle as a decompression bomb.
     if content.0 > content_max(size) {
-        let what = format!("the files total {}, {} times their compressed size", content.human(), content.0 / size.max(1));
-        return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest_files(&found) });
+        let what = format!(
+            "the files total {}, {} times their compressed size",
+            content.human(),
+            content.0 / size.max(1)
+        );
+        return Err(PackError::TooLarge {
+            what,
+            most: format!("{RATIO_MAX} times"),
+            largest: largest_files(&found),
+        });
     }
-    Ok(PackedBundle { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
+    Ok(PackedBundle {
+        digest: Digest(hash.finalize().into()),
+        size: Bytes(size),
+        files: found.len(),
+        content,
+    })
 }
 
 /// Lists the entries to pack, sorted so that each directory precedes its contents.
@@ -118,18 +162,26 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
     let root = dir.to_owned();
     match &options.selection {
         FileSelection::Source => {
-            walk.git_ignore(true).git_exclude(true).require_git(false).parents(true).add_custom_ignore_filename(IGNORE_FILE);
+            walk.git_ignore(true)
+                .git_exclude(true)
+                .require_git(false)
+                .parents(true)
+                .add_custom_ignore_filename(IGNORE_FILE);
             walk.filter_entry(|entry| {
                 let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
                 let name = entry.file_name().to_str().unwrap_or_default();
                 if !is_dir {
                     return entry.depth() != 1 || name != PROJECT_FILE;
                 }
-                entry.depth() == 0 || !(EXCLUDED_DIRS.contains(&name) || entry.path().join(PYTHON_VENV_MARKER).exists())
+                entry.depth() == 0
+                    || !(EXCLUDED_DIRS.contains(&name)
+                        || entry.path().join(PYTHON_VENV_MARKER).exists())
             });
         }
         FileSelection::Mounted => {
-            walk.parents(true).add_custom_ignore_filename(IGNORE_FILE).filter_entry(|entry| entry.file_name() != ".git");
+            walk.parents(true)
+                .add_custom_ignore_filename(IGNORE_FILE)
+                .filter_entry(|entry| entry.file_name() != ".git");
         }
         FileSelection::Built { leave_out, .. } => {
             let leave_out: Vec<PathBuf> = leave_out.iter().map(|path| root.join(path)).collect();
@@ -144,9 +196,16 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
             continue;
         }
         let source_path = entry.into_path();
-        let read_error = |source| PackError::Read { path: source_path.clone(), source };
-        let path =
-            source_path.strip_prefix(dir).unwrap_or(&source_path).to_str().ok_or_else(|| PackError::Name(source_path.clone()))?.to_owned();
+        let read_error = |source| PackError::Read {
+            path: source_path.clone(),
+            source,
+        };
+        let path = source_path
+            .strip_prefix(dir)
+            .unwrap_or(&source_path)
+            .to_str()
+            .ok_or_else(|| PackError::Name(source_path.clone()))?
+            .to_owned();
         let meta = fs::symlink_metadata(&source_path).map_err(read_error)?;
         if let FileSelection::Built { owner, .. } = &options.selection
             && meta.uid() != *owner
@@ -157,11 +216,22 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
         let (kind, target) = if kind.is_dir() {
             (Kind::Directory, String::new())
         } else if kind.is_file() {
-            (Kind::File { size: meta.len(), executable: meta.mode() & 0o100 != 0 }, String::new())
+            (
+                Kind::File {
+                    size: meta.len(),
+                    executable: meta.mode() & 0o100 != 0,
+                },
+                String::new(),
+            )
         } else if kind.is_symlink() {
             let target = fs::read_link(&source_path).map_err(read_error)?;
-            let target = target.to_str().ok_or_else(|| PackError::Name(source_path.clone()))?.to_owned();
-            if !matches!(options.selection, FileSelection::Built { .. }) && !link_stays_inside(&path, &target) {
+            let target = target
+                .to_str()
+                .ok_or_else(|| PackError::Name(source_path.clone()))?
+                .to_owned();
+            if !matches!(options.selection, FileSelection::Built { .. })
+                && !link_stays_inside(&path, &target)
+            {
                 return Err(PackError::LinkOut { path, target });
             }
             (Kind::Link, target)
@@ -177,22 +247,43 @@ fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, P
             };
             return Err(PackError::Special { path, what });
         };
-        let path = if is_mounted { format!("{}/{path}", Upload::ENTRY).trim_end_matches('/').to_owned() } else { path };
-        found.push(ListedEntry { path, full_path: source_path, kind, target });
+        let path = if is_mounted {
+            format!("{}/{path}", Upload::ENTRY)
+                .trim_end_matches('/')
+                .to_owned()
+        } else {
+            path
+        };
+        found.push(ListedEntry {
+            path,
+            full_path: source_path,
+            kind,
+            target,
+        });
     }
     found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     Ok(found)
 }
 
 fn file_sizes(found: &[ListedEntry]) -> impl Iterator<Item = (u64, &str)> {
-    found.iter().filter_map(|entry| if let Kind::File { size, .. } = entry.kind { Some((size, entry.path.as_str())) } else { None })
+    found.iter().filter_map(|entry| {
+        if let Kind::File { size, .. } = entry.kind {
+            Some((size, entry.path.as_str()))
+        } else {
+            None
+        }
+    })
 }
 
 /// Formats the largest files for an error message.
 fn largest_files(found: &[ListedEntry]) -> Vec<String> {
     let mut sizes: Vec<(u64, &str)> = file_sizes(found).collect();
     sizes.sort_unstable_by(|a, b| b.cmp(a));
-    sizes.iter().take(LARGEST_LISTED).map(|(size, path)| format!("{path} ({})", Bytes(*size).human())).collect()
+    sizes
+        .iter()
+        .take(LARGEST_LISTED)
+        .map(|(size, path)| format!("{path} ({})", Bytes(*size).human()))
+        .collect()
 }
 
 /// Returns the total size of all files, or an error that lists the largest entries if a limit is exceeded.
@@ -200,25 +291,48 @@ fn check_size(found: &[ListedEntry], options: &PackOptions) -> Result<Bytes, Pac
     let total = Bytes(file_sizes(found).map(|(size, _)| size).sum());
     if total > options.bytes_max {
         let what = format!("the files total {}", total.human());
-        return Err(PackError::TooLarge { what, most: options.bytes_max.human(), largest: largest_files(found) });
+        return Err(PackError::TooLarge {
+            what,
+            most: options.bytes_max.human(),
+            largest: largest_files(found),
+        });
     }
     if found.len() > options.files_max {
         let mut counts = std::collections::BTreeMap::<&str, usize>::new();
         for entry in found {
-            *counts.entry(entry.path.split('/').next().unwrap_or_default()).or_default() += 1;
+            *counts
+                .entry(entry.path.split('/').next().unwrap_or_default())
+                .or_default() += 1;
         }
-        let mut counts: Vec<(usize, &str)> = counts.into_iter().map(|(path, count)| (count, path)).collect();
+        let mut counts: Vec<(usize, &str)> = counts
+            .into_iter()
+            .map(|(path, count)| (count, path))
+            .collect();
         counts.sort_unstable_by(|a, b| b.cmp(a));
-        let largest = counts.iter().take(LARGEST_LISTED).map(|(count, path)| format!("{path} ({count} files)")).collect();
-        return Err(PackError::TooLarge { what: format!("there are {} files", found.len()), most: options.files_max.to_string(), largest });
+        let largest = counts
+            .iter()
+            .take(LARGEST_LISTED)
+            .map(|(count, path)| format!("{path} ({count} files)"))
+            .collect();
+        return Err(PackError::TooLarge {
+            what: format!("there are {} files", found.len()),
+            most: options.files_max.to_string(),
+            largest,
+        });
     }
     Ok(total)
 }
 
 fn copy(path: &Path, size: u64, out: &mut impl Write) -> Result<(), PackError> {
-    let read_error = |source| PackError::Read { path: path.to_owned(), source };
+    let read_error = |source| PackError::Read {
+        path: path.to_owned(),
+        source,
+    };
     // The file may have been replaced by a link since it was listed.
-    let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
+    let opened = fs::OpenOptions::new()
+        .read(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
+        .open(path);
     let mut file = opened.map_err(read_error)?.take(size);
     let mut buffer = vec![0; 128 << 10];
     let mut remaining = size;

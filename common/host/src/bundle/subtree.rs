@@ -23,25 +23,46 @@ pub enum SubtreeLayout {
 ///
 /// # Errors
 /// Fails if the bundle is malformed, or if a link below `root` points outside it.
-pub fn extract_subtree(bundle: impl Read, root: &str, layout: SubtreeLayout) -> io::Result<Vec<u8>> {
+pub fn extract_subtree(
+    bundle: impl Read,
+    root: &str,
+    layout: SubtreeLayout,
+) -> io::Result<Vec<u8>> {
     let mut reader = zstd::Decoder::new(bundle)?;
     let mut out = zstd::Encoder::new(Vec::new(), COMPRESSION_LEVEL)?;
     out.include_checksum(true)?;
     if root.is_empty() && layout == SubtreeLayout::Mounted {
-        tar::write_header(&mut out, &Entry { path: Upload::ENTRY.into(), target: String::new(), kind: Kind::Directory })?;
+        tar::write_header(
+            &mut out,
+            &Entry {
+                path: Upload::ENTRY.into(),
+                target: String::new(),
+                kind: Kind::Directory,
+            },
+        )?;
     }
     while let Some(Entry { path, target, kind }) = tar::read_header(&mut reader)? {
         let relative = relative_path(&path, root);
-        if kind == Kind::Link && relative.is_some_and(|relative| !link_stays_inside(relative, &target)) {
-            return Err(io::Error::other(format!("{path} is a symlink to {target}, which is outside the directory")));
+        if kind == Kind::Link
+            && relative.is_some_and(|relative| !link_stays_inside(relative, &target))
+        {
+            return Err(io::Error::other(format!(
+                "{path} is a symlink to {target}, which is outside the directory"
+            )));
         }
         let new_path = match (relative, layout) {
             (None, _) | (Some("" | PROJECT_FILE), SubtreeLayout::Source) => None,
             (Some(relative), SubtreeLayout::Source) => Some(relative.to_owned()),
             (Some(""), SubtreeLayout::Mounted) => Some(Upload::ENTRY.to_owned()),
-            (Some(relative), SubtreeLayout::Mounted) => Some(format!("{}/{relative}", Upload::ENTRY)),
+            (Some(relative), SubtreeLayout::Mounted) => {
+                Some(format!("{}/{relative}", Upload::ENTRY))
+            }
         };
-        let size = if let Kind::File { size, .. } = kind { size } else { 0 };
+        let size = if let Kind::File { size, .. } = kind {
+            size
+        } else {
+            0
+        };
         let mut content = (&mut reader).take(size);
         if let Some(path) = new_path {
             tar::write_header(&mut out, &Entry { path, target, kind })?;
@@ -59,7 +80,11 @@ pub fn extract_subtree(bundle: impl Read, root: &str, layout: SubtreeLayout) -> 
 /// Returns `path` relative to `root`, or `None` if it is not at or below `root`.
 fn relative_path<'p>(path: &'p str, root: &str) -> Option<&'p str> {
     let rest = path.strip_prefix(root)?;
-    if root.is_empty() || rest.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
+    if root.is_empty() || rest.is_empty() {
+        Some(rest)
+    } else {
+        rest.strip_prefix('/')
+    }
 }
 
 #[cfg(test)]
@@ -83,7 +108,12 @@ mod tests {
     fn project() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("api/src")).unwrap();
-        for path in ["api/Dockerfile", "api/optimus.toml", "api/src/main.py", "api-docs"] {
+        for path in [
+            "api/Dockerfile",
+            "api/optimus.toml",
+            "api/src/main.py",
+            "api-docs",
+        ] {
             std::fs::write(dir.path().join(path), path).unwrap();
         }
         std::os::unix::fs::symlink("../Dockerfile", dir.path().join("api/src/link")).unwrap();
@@ -101,7 +131,10 @@ mod tests {
             ("", SubtreeLayout::Mounted, PackOptions::mounted()),
         ] {
             let extracted = extract_subtree(&whole[..], root, layout).unwrap();
-            assert!(extracted == packed(&dir.path().join(root), &options), "{root:?} as {layout:?}");
+            assert!(
+                extracted == packed(&dir.path().join(root), &options),
+                "{root:?} as {layout:?}"
+            );
         }
     }
 
@@ -109,6 +142,9 @@ mod tests {
     fn link_that_leaves_the_subtree_is_refused() {
         let whole = packed(project().path(), &PackOptions::source());
         let error = extract_subtree(&whole[..], "api/src", SubtreeLayout::Source).unwrap_err();
-        assert_eq!(error.to_string(), "api/src/link is a symlink to ../Dockerfile, which is outside the directory");
+        assert_eq!(
+            error.to_string(),
+            "api/src/link is a symlink to ../Dockerfile, which is outside the directory"
+        );
     }
 }

@@ -77,7 +77,17 @@ fn header(path: &str, target: &str, flag: u8, mode: u32, size: u64) -> [u8; BLOC
 /// Computes the header checksum, treating the checksum field as spaces.
 fn checksum(block: &[u8; BLOCK]) -> u32 {
     let field = 148..156;
-    block.iter().enumerate().map(|(at, byte)| if field.contains(&at) { 32 } else { u32::from(*byte) }).sum()
+    block
+        .iter()
+        .enumerate()
+        .map(|(at, byte)| {
+            if field.contains(&at) {
+                32
+            } else {
+                u32::from(*byte)
+            }
+        })
+        .sum()
 }
 
 /// Pads content of length `size` to a block boundary.
@@ -106,13 +116,21 @@ pub fn read_header(reader: &mut impl Read) -> io::Result<Option<Entry>> {
     let mut target = None;
     loop {
         let mut block = [0u8; BLOCK];
-        reader.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the end-of-archive marker is missing"))?;
+        reader
+            .read_exact(&mut block)
+            .map_err(|e| eof_as_malformed(e, "the end-of-archive marker is missing"))?;
         if block == [0; BLOCK] {
             let mut rest = Vec::new();
             reader.take(2 * BLOCK as u64).read_to_end(&mut rest)?;
-            return if path.is_none() && rest == [0; BLOCK] { Ok(None) } else { Err(malformed("invalid data at the end of the archive")) };
+            return if path.is_none() && rest == [0; BLOCK] {
+                Ok(None)
+            } else {
+                Err(malformed("invalid data at the end of the archive"))
+            };
         }
-        if parse_octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
+        if parse_octal(&block[148..154])? != u64::from(checksum(&block))
+            || &block[257..262] != b"ustar"
+        {
             return Err(malformed("corrupt entry header"));
         }
         let size = parse_octal(&block[124..135])?;
@@ -123,16 +141,30 @@ pub fn read_header(reader: &mut impl Read) -> io::Result<Option<Entry>> {
                     return Err(malformed("the path of an entry is too long"));
                 }
                 let mut records = vec![0; size as usize];
-                reader.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "truncated in the middle of a path"))?;
+                reader
+                    .read_exact(&mut records)
+                    .map_err(|e| eof_as_malformed(e, "truncated in the middle of a path"))?;
                 skip_padding(reader, size)?;
                 (path, target) = parse_pax_records(&records)?;
                 continue;
             }
-            b'0' if matches!(mode, 0o644 | 0o755) => Kind::File { size, executable: mode == 0o755 },
+            b'0' if matches!(mode, 0o644 | 0o755) => Kind::File {
+                size,
+                executable: mode == 0o755,
+            },
             b'5' if size == 0 => Kind::Directory,
             b'2' if size == 0 => Kind::Link,
-            b'0' => return Err(malformed(format!("unsupported file mode {mode:o}: only 644 and 755 are allowed"))),
-            other => return Err(malformed(format!("an entry is not a file, directory or symlink (type {:?})", char::from(other)))),
+            b'0' => {
+                return Err(malformed(format!(
+                    "unsupported file mode {mode:o}: only 644 and 755 are allowed"
+                )));
+            }
+            other => {
+                return Err(malformed(format!(
+                    "an entry is not a file, directory or symlink (type {:?})",
+                    char::from(other)
+                )));
+            }
         };
         let path = path.map_or_else(|| parse_text_field(&block[..100]), Ok)?;
         let target = target.map_or_else(|| parse_text_field(&block[157..257]), Ok)?;
@@ -142,17 +174,24 @@ pub fn read_header(reader: &mut impl Read) -> io::Result<Option<Entry>> {
 
 pub fn skip_padding(reader: &mut impl Read, size: u64) -> io::Result<()> {
     let mut rest = [0u8; BLOCK];
-    reader.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "truncated after a file"))
+    reader
+        .read_exact(&mut rest[..padding(size)])
+        .map_err(|e| eof_as_malformed(e, "truncated after a file"))
 }
 
 fn eof_as_malformed(error: io::Error, message: &str) -> io::Error {
-    if error.kind() == io::ErrorKind::UnexpectedEof { malformed(message) } else { error }
+    if error.kind() == io::ErrorKind::UnexpectedEof {
+        malformed(message)
+    } else {
+        error
+    }
 }
 
 fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
     let mut path = None;
     let mut target = None;
-    let mut rest = std::str::from_utf8(bytes).map_err(|_| malformed("a path is not valid UTF-8"))?;
+    let mut rest =
+        std::str::from_utf8(bytes).map_err(|_| malformed("a path is not valid UTF-8"))?;
     while !rest.is_empty() {
         let bad = || malformed("malformed pax record for a long path");
         let (length, _) = rest.split_once(' ').ok_or_else(bad)?;
@@ -176,11 +215,16 @@ fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>
 fn parse_octal(field: &[u8]) -> io::Result<u64> {
     let digits = field.iter().all(|c| matches!(c, b'0'..=b'7'));
     let text = std::str::from_utf8(field).ok().filter(|_| digits);
-    text.and_then(|t| u64::from_str_radix(t, 8).ok()).ok_or_else(|| malformed("invalid number in an entry header"))
+    text.and_then(|t| u64::from_str_radix(t, 8).ok())
+        .ok_or_else(|| malformed("invalid number in an entry header"))
 }
 
 fn parse_text_field(field: &[u8]) -> io::Result<String> {
-    let end = field.iter().position(|byte| *byte == 0).unwrap_or(field.len());
-    let text = std::str::from_utf8(&field[..end]).map_err(|_| malformed("a path is not valid UTF-8"))?;
+    let end = field
+        .iter()
+        .position(|byte| *byte == 0)
+        .unwrap_or(field.len());
+    let text =
+        std::str::from_utf8(&field[..end]).map_err(|_| malformed("a path is not valid UTF-8"))?;
     Ok(text.to_owned())
 }

@@ -36,9 +36,16 @@ fn tree(dir: &Path) -> BTreeMap<String, String> {
             } else if meta.is_symlink() {
                 format!("-> {}", fs::read_link(&path).unwrap().display())
             } else {
-                format!("{} {}", if meta.mode() & 0o100 != 0 { 'x' } else { 'f' }, fs::read_to_string(&path).unwrap())
+                format!(
+                    "{} {}",
+                    if meta.mode() & 0o100 != 0 { 'x' } else { 'f' },
+                    fs::read_to_string(&path).unwrap()
+                )
             };
-            found.insert(path.strip_prefix(dir).unwrap().to_str().unwrap().to_owned(), description);
+            found.insert(
+                path.strip_prefix(dir).unwrap().to_str().unwrap().to_owned(),
+                description,
+            );
         }
     }
     found
@@ -53,20 +60,34 @@ fn write(dir: &Path, path: &str, text: &str) {
 #[test]
 fn mounted_file_or_directory_is_one_entry_and_keeps_git_ignored_files() {
     let dir = tempfile::tempdir().unwrap();
-    for (path, text) in
-        [(".gitignore", "*.pem"), (".optimusignore", "notes"), ("conf/a.pem", "1"), ("conf/notes", "no"), ("conf/.git/x", "no")]
-    {
+    for (path, text) in [
+        (".gitignore", "*.pem"),
+        (".optimusignore", "notes"),
+        ("conf/a.pem", "1"),
+        ("conf/notes", "no"),
+        ("conf/.git/x", "no"),
+    ] {
         write(&dir.path().join("from"), path, text);
     }
     let unpacked = |path: &str, to: &str| {
-        let (_, file) = packed(&dir.path().join("from").join(path), &PackOptions::mounted()).unwrap();
+        let (_, file) =
+            packed(&dir.path().join("from").join(path), &PackOptions::mounted()).unwrap();
         unpack(&file, &dir.path().join(to), UnpackLimits::SOURCE).unwrap();
-        tree(&dir.path().join(to)).into_iter().map(|(path, description)| format!("{path}: {description}")).collect::<Vec<_>>()
+        tree(&dir.path().join(to))
+            .into_iter()
+            .map(|(path, description)| format!("{path}: {description}"))
+            .collect::<Vec<_>>()
     };
-    assert_eq!(unpacked("conf", "directory"), ["content: d", "content/a.pem: f 1"]);
+    assert_eq!(
+        unpacked("conf", "directory"),
+        ["content: d", "content/a.pem: f 1"]
+    );
     assert_eq!(unpacked("conf/a.pem", "file"), ["content: f 1"]);
     symlink("../.gitignore", dir.path().join("from/conf/link")).unwrap();
-    assert!(matches!(packed(&dir.path().join("from/conf"), &PackOptions::mounted()), Err(PackError::LinkOut { .. })));
+    assert!(matches!(
+        packed(&dir.path().join("from/conf"), &PackOptions::mounted()),
+        Err(PackError::LinkOut { .. })
+    ));
 }
 
 #[test]
@@ -99,7 +120,10 @@ fn source_round_trips_without_ignored_files() {
 
     let (first, file) = packed(&from, &PackOptions::source()).unwrap();
     assert!(unpack(&file, &to, UnpackLimits::SOURCE).unwrap().0 > 0);
-    let shown: Vec<String> = tree(&to).into_iter().map(|(path, description)| format!("{path}: {description}")).collect();
+    let shown: Vec<String> = tree(&to)
+        .into_iter()
+        .map(|(path, description)| format!("{path}: {description}"))
+        .collect();
     let expected = [
         ".env.example: f A=1",
         ".gitignore: f *.log\nbuild/\n",
@@ -115,7 +139,11 @@ fn source_round_trips_without_ignored_files() {
         "run: x #!/bin/sh",
     ];
     assert_eq!(shown, expected);
-    assert_eq!(fs::metadata(to.join("run")).unwrap().mode() & 0o7777, 0o755, "setuid and extra write bits must be dropped");
+    assert_eq!(
+        fs::metadata(to.join("run")).unwrap().mode() & 0o7777,
+        0o755,
+        "setuid and extra write bits must be dropped"
+    );
 
     // The same content has the same digest, regardless of location and time.
     let (repacked, _) = packed(&to, &PackOptions::source()).unwrap();
@@ -126,14 +154,24 @@ fn source_round_trips_without_ignored_files() {
 fn write_tar_with_edit_changes_only_the_named_file() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("from");
-    for (path, text) in [("Dockerfile", "FROM a"), ("sub/Dockerfile", "FROM a"), ("z", &*"z".repeat(513))] {
+    for (path, text) in [
+        ("Dockerfile", "FROM a"),
+        ("sub/Dockerfile", "FROM a"),
+        ("z", &*"z".repeat(513)),
+    ] {
         write(&from, path, text);
     }
     symlink("z", from.join("link")).unwrap();
     let (_, file) = packed(&from, &PackOptions::source()).unwrap();
     let mut tar = Vec::new();
     let content = format!("FROM {}", "b".repeat(600));
-    write_tar_with_edit(&file, &mut tar, Some(("Dockerfile", content.as_bytes())), |_| true).unwrap();
+    write_tar_with_edit(
+        &file,
+        &mut tar,
+        Some(("Dockerfile", content.as_bytes())),
+        |_| true,
+    )
+    .unwrap();
     let bundle = dir.path().join("changed");
     fs::write(&bundle, zstd::encode_all(&tar[..], 1).unwrap()).unwrap();
     let to = dir.path().join("to");
@@ -149,23 +187,54 @@ fn pack_errors_name_the_offending_files() {
     let from = dir.path().join("from");
     write(&from, "a", "x");
     let refused = |options: &PackOptions| packed(&from, options).unwrap_err().to_string();
-    for (target, out) in [("/etc/passwd", true), ("../from/a", true), ("b/../../a", true), ("./a", false), ("missing", false)] {
+    for (target, out) in [
+        ("/etc/passwd", true),
+        ("../from/a", true),
+        ("b/../../a", true),
+        ("./a", false),
+        ("missing", false),
+    ] {
         symlink(target, from.join("link")).unwrap();
         match out {
-            true => assert_eq!(refused(&PackOptions::source()), format!("link is a symlink to {target}, which is outside the directory")),
+            true => assert_eq!(
+                refused(&PackOptions::source()),
+                format!("link is a symlink to {target}, which is outside the directory")
+            ),
             false => drop(packed(&from, &PackOptions::source()).unwrap()),
         }
         fs::remove_file(from.join("link")).unwrap();
     }
     write(&from, "big/most", &"y".repeat(3000));
     write(&from, "big/less", &"y".repeat(1000));
-    let small = PackOptions { bytes_max: Bytes(2000), ..PackOptions::source() };
-    assert!(refused(&small).contains("largest: big/most ("), "{}", refused(&small));
-    let few = PackOptions { files_max: 3, ..PackOptions::source() };
-    assert_eq!(refused(&few), "there are 4 files, which exceeds the limit of 3; largest: big (3 files), a (1 files)");
-    let sparse = |size: u64| File::create(from.join("zeros")).unwrap().set_len(size).unwrap();
+    let small = PackOptions {
+        bytes_max: Bytes(2000),
+        ..PackOptions::source()
+    };
+    assert!(
+        refused(&small).contains("largest: big/most ("),
+        "{}",
+        refused(&small)
+    );
+    let few = PackOptions {
+        files_max: 3,
+        ..PackOptions::source()
+    };
+    assert_eq!(
+        refused(&few),
+        "there are 4 files, which exceeds the limit of 3; largest: big (3 files), a (1 files)"
+    );
+    let sparse = |size: u64| {
+        File::create(from.join("zeros"))
+            .unwrap()
+            .set_len(size)
+            .unwrap()
+    };
     sparse(2 << 30);
-    assert!(refused(&PackOptions::source()).contains("largest: zeros (2 GiB)"), "{}", refused(&PackOptions::source()));
+    assert!(
+        refused(&PackOptions::source()).contains("largest: zeros (2 GiB)"),
+        "{}",
+        refused(&PackOptions::source())
+    );
     // Within the size limit, but above the compression ratio limit.
     sparse(65 << 20);
     let said = refused(&PackOptions::source());
@@ -188,21 +257,42 @@ fn build_output_may_link_outside_the_bundle() {
     let uid = fs::metadata(&from).unwrap().uid();
     let (_, file) = packed(&from, &PackOptions::built(vec!["cache".into()], uid)).unwrap();
     let strict = unpack(&file, &to, UnpackLimits::SOURCE).unwrap_err();
-    assert!(strict.to_string().contains("points outside the bundle"), "{strict}");
+    assert!(
+        strict.to_string().contains("points outside the bundle"),
+        "{strict}"
+    );
     assert!(!to.exists(), "a failed unpack must remove its directory");
     (&file).rewind().unwrap();
     unpack(&file, &to, UnpackLimits::BUILT).unwrap();
-    assert_eq!(tree(&to).into_keys().collect::<Vec<_>>(), ["keep", "python"]);
+    assert_eq!(
+        tree(&to).into_keys().collect::<Vec<_>>(),
+        ["keep", "python"]
+    );
 }
 
 fn file(path: &str, size: u64) -> Entry {
-    Entry { path: path.into(), target: String::new(), kind: Kind::File { size, executable: false } }
+    Entry {
+        path: path.into(),
+        target: String::new(),
+        kind: Kind::File {
+            size,
+            executable: false,
+        },
+    }
 }
 fn link(path: &str, target: &str) -> Entry {
-    Entry { path: path.into(), target: target.into(), kind: Kind::Link }
+    Entry {
+        path: path.into(),
+        target: target.into(),
+        kind: Kind::Link,
+    }
 }
 fn folder(path: &str) -> Entry {
-    Entry { path: path.into(), target: String::new(), kind: Kind::Directory }
+    Entry {
+        path: path.into(),
+        target: String::new(),
+        kind: Kind::Directory,
+    }
 }
 
 /// Builds a bundle with these entries. Files contain zeros.
@@ -232,21 +322,38 @@ fn malicious_bundle_writes_nothing_outside_and_is_cleaned_up() {
     let bomb: Vec<Entry> = (0..3).map(|n| file(&format!("{n}"), 40 << 20)).collect();
     let cases: Vec<(Vec<Entry>, &str)> = vec![
         (vec![file("../outside/x", 1)], "points outside the bundle"),
-        (vec![folder("a"), file("a/../../outside/x", 1)], "points outside the bundle"),
+        (
+            vec![folder("a"), file("a/../../outside/x", 1)],
+            "points outside the bundle",
+        ),
         (vec![file(&format!("{out}/x"), 1)], "is an absolute path"),
-        (vec![link("a", "../outside"), file("a/x", 1)], "points outside the bundle"),
+        (
+            vec![link("a", "../outside"), file("a/x", 1)],
+            "points outside the bundle",
+        ),
         (vec![link("a", out)], "points outside the bundle"),
-        (vec![folder("b"), link("a", "b"), file("a/x", 1)], "is in a directory that is not in the bundle"),
-        (vec![file("no/x", 1)], "is in a directory that is not in the bundle"),
+        (
+            vec![folder("b"), link("a", "b"), file("a/x", 1)],
+            "is in a directory that is not in the bundle",
+        ),
+        (
+            vec![file("no/x", 1)],
+            "is in a directory that is not in the bundle",
+        ),
         (vec![file("x", 1), file("x", 1)], "appears twice"),
         (vec![link("x", "y"), file("x", 1)], "appears twice"),
         (vec![file("", 1)], "is not a normalized path"),
         (vec![file("./x", 1)], "is not a normalized path"),
-        (vec![file(&vec!["d"; DEPTH_MAX + 1].join("/"), 1)], "is nested too deeply"),
+        (
+            vec![file(&vec!["d"; DEPTH_MAX + 1].join("/"), 1)],
+            "is nested too deeply",
+        ),
         (bomb, "100 times its compressed size"),
     ];
     for (entries, why) in cases {
-        let error = unpack(&bundle(&entries), &to, UnpackLimits::SOURCE).unwrap_err().to_string();
+        let error = unpack(&bundle(&entries), &to, UnpackLimits::SOURCE)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(why), "{error} / {why}");
         assert!(!to.exists());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
@@ -256,25 +363,55 @@ fn malicious_bundle_writes_nothing_outside_and_is_cleaned_up() {
     assert!(unpack(&bundle(&through), &to, UnpackLimits::BUILT).is_err());
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
 
-    let few = UnpackLimits { files_max: 10, bytes_max: Bytes(100), ..UnpackLimits::SOURCE };
+    let few = UnpackLimits {
+        files_max: 10,
+        bytes_max: Bytes(100),
+        ..UnpackLimits::SOURCE
+    };
     let many: Vec<Entry> = (0..11).map(|n| file(&format!("{n}"), 1)).collect();
-    assert!(unpack(&bundle(&many), &to, few).unwrap_err().to_string().contains("more than 10 files"));
-    assert!(unpack(&bundle(&[file("a", 101)]), &to, few).unwrap_err().to_string().contains("more than 100"));
+    assert!(
+        unpack(&bundle(&many), &to, few)
+            .unwrap_err()
+            .to_string()
+            .contains("more than 10 files")
+    );
+    assert!(
+        unpack(&bundle(&[file("a", 101)]), &to, few)
+            .unwrap_err()
+            .to_string()
+            .contains("more than 100")
+    );
 }
 
 #[test]
 fn special_entry_types_and_modes_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     // Our writer never produces devices, hard links or setuid files, so patch the headers directly.
-    for (at, bytes) in [(156, b"3".as_slice()), (156, b"1"), (156, b"L"), (100, b"0004755")] {
+    for (at, bytes) in [
+        (156, b"3".as_slice()),
+        (156, b"1"),
+        (156, b"L"),
+        (100, b"0004755"),
+    ] {
         let mut tar = Vec::new();
         write_header(&mut tar, &file("x", 0)).unwrap();
         finish(&mut tar).unwrap();
         tar[at..at + bytes.len()].copy_from_slice(bytes);
-        let sum: u32 = tar[..512].iter().enumerate().map(|(n, b)| if (148..156).contains(&n) { 32 } else { u32::from(*b) }).sum();
+        let sum: u32 = tar[..512]
+            .iter()
+            .enumerate()
+            .map(|(n, b)| {
+                if (148..156).contains(&n) {
+                    32
+                } else {
+                    u32::from(*b)
+                }
+            })
+            .sum();
         tar[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
         let mut file = tempfile::tempfile().unwrap();
-        file.write_all(&zstd::encode_all(&*tar, 1).unwrap()).unwrap();
+        file.write_all(&zstd::encode_all(&*tar, 1).unwrap())
+            .unwrap();
         file.rewind().unwrap();
         let error = unpack(&file, &dir.path().join("to"), UnpackLimits::BUILT).unwrap_err();
         assert!(matches!(error, UnpackError::Malformed(_)), "{error}");

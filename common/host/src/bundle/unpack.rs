@@ -38,8 +38,16 @@ pub struct UnpackLimits {
 }
 
 impl UnpackLimits {
-    pub const SOURCE: Self = UnpackLimits { links: LinkPolicy::Inside, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX };
-    pub const BUILT: Self = UnpackLimits { links: LinkPolicy::Anywhere, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX };
+    pub const SOURCE: Self = UnpackLimits {
+        links: LinkPolicy::Inside,
+        bytes_max: SOURCE_MAX,
+        files_max: SOURCE_FILES_MAX,
+    };
+    pub const BUILT: Self = UnpackLimits {
+        links: LinkPolicy::Anywhere,
+        bytes_max: BUILT_MAX,
+        files_max: BUILT_FILES_MAX,
+    };
 }
 
 /// Durably unpacks `bundle` into the new directory `dir` and returns the total size of its files. On error, the
@@ -50,7 +58,14 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
     let unpacked = (|| {
         let root = File::open(dir).map_err(io("open the directory"))?;
         let packed = bundle.metadata().map_err(io("read the bundle"))?.len();
-        let total = unpack_entries(bundle, packed, root.as_fd().try_clone_to_owned().map_err(io("open the directory"))?, limits)?;
+        let total = unpack_entries(
+            bundle,
+            packed,
+            root.as_fd()
+                .try_clone_to_owned()
+                .map_err(io("open the directory"))?,
+            limits,
+        )?;
         // Sync once: syncing each of tens of thousands of files takes minutes.
         // SAFETY: the descriptor is open.
         if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
@@ -64,10 +79,16 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
     unpacked
 }
 
-fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimits) -> Result<Bytes, UnpackError> {
+fn unpack_entries(
+    bundle: &File,
+    packed: u64,
+    root: OwnedFd,
+    limits: UnpackLimits,
+) -> Result<Bytes, UnpackError> {
     let io = |step| move |source| UnpackError::Io { step, source };
     let mut from = zstd::Decoder::new(bundle).map_err(io("read the bundle"))?;
-    from.window_log_max(WINDOW_LOG_MAX).map_err(io("read the bundle"))?;
+    from.window_log_max(WINDOW_LOG_MAX)
+        .map_err(io("read the bundle"))?;
     let ratio_max = content_max(packed);
     let mut total = 0u64;
     let mut files = 0usize;
@@ -76,10 +97,18 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
     // bundle.
     let read_error = |error: io::Error| match error.raw_os_error() {
         None => UnpackError::Malformed(error.to_string()),
-        Some(_) => UnpackError::Io { step: "read the bundle", source: error },
+        Some(_) => UnpackError::Io {
+            step: "read the bundle",
+            source: error,
+        },
     };
-    while let Some(Entry { path, target, kind }) = tar::read_header(&mut from).map_err(read_error)? {
-        let refuse = |why| UnpackError::Refused { path: path.chars().take(200).collect(), why };
+    while let Some(Entry { path, target, kind }) =
+        tar::read_header(&mut from).map_err(read_error)?
+    {
+        let refuse = |why| UnpackError::Refused {
+            path: path.chars().take(200).collect(),
+            why,
+        };
         files += 1;
         if files > limits.files_max {
             return Err(UnpackError::TooLarge(format!("{} files", limits.files_max)));
@@ -87,15 +116,24 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
         check_path(&path).map_err(refuse)?;
         let (parent_path, name) = path.rsplit_once('/').unwrap_or(("", &path));
         let parent = parents.open(parent_path).map_err(|error| match error {
-            Errno::NOENT | Errno::NOTDIR | Errno::LOOP => refuse("is in a directory that is not in the bundle"),
-            error => UnpackError::Io { step: "open a directory", source: error.into() },
+            Errno::NOENT | Errno::NOTDIR | Errno::LOOP => {
+                refuse("is in a directory that is not in the bundle")
+            }
+            error => UnpackError::Io {
+                step: "open a directory",
+                source: error.into(),
+            },
         })?;
         let create_error = |error: Errno| match error {
             Errno::EXIST => refuse("appears twice"),
-            error => UnpackError::Io { step: "create a file", source: error.into() },
+            error => UnpackError::Io {
+                step: "create a file",
+                source: error.into(),
+            },
         };
         match kind {
-            Kind::Directory => rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(create_error)?,
+            Kind::Directory => rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755))
+                .map_err(create_error)?,
             Kind::Link => {
                 if limits.links == LinkPolicy::Inside && !link_stays_inside(&path, &target) {
                     return Err(refuse("is a symlink that points outside the bundle"));
@@ -111,11 +149,19 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
                     return Err(UnpackError::TooLarge(limits.bytes_max.to_string()));
                 }
                 if total > ratio_max {
-                    return Err(UnpackError::TooLarge(format!("{RATIO_MAX} times its compressed size")));
+                    return Err(UnpackError::TooLarge(format!(
+                        "{RATIO_MAX} times its compressed size"
+                    )));
                 }
                 let mode = Mode::from_raw_mode(if executable { 0o755 } else { 0o644 });
-                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let mut file = File::from(rustix::fs::openat(parent, name, flags, mode).map_err(create_error)?);
+                let flags = OFlags::WRONLY
+                    | OFlags::CREATE
+                    | OFlags::EXCL
+                    | OFlags::NOFOLLOW
+                    | OFlags::CLOEXEC;
+                let mut file = File::from(
+                    rustix::fs::openat(parent, name, flags, mode).map_err(create_error)?,
+                );
                 copy(&mut from, &mut file, size, read_error)?;
                 tar::skip_padding(&mut from, size).map_err(read_error)?;
             }
@@ -124,15 +170,28 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
     Ok(Bytes(total))
 }
 
-fn copy(from: &mut impl Read, to: &mut File, size: u64, read_error: impl Fn(io::Error) -> UnpackError) -> Result<(), UnpackError> {
+fn copy(
+    from: &mut impl Read,
+    to: &mut File,
+    size: u64,
+    read_error: impl Fn(io::Error) -> UnpackError,
+) -> Result<(), UnpackError> {
     let mut buffer = vec![0; size.min(128 << 10) as usize];
     let mut remaining = size;
     while remaining > 0 {
         let chunk_len = remaining.min(buffer.len() as u64) as usize;
         match from.read(&mut buffer[..chunk_len]) {
-            Ok(0) => return Err(UnpackError::Malformed("truncated in the middle of a file".into())),
+            Ok(0) => {
+                return Err(UnpackError::Malformed(
+                    "truncated in the middle of a file".into(),
+                ));
+            }
             Ok(n) => {
-                to.write_all(&buffer[..n]).map_err(|source| UnpackError::Io { step: "write a file", source })?;
+                to.write_all(&buffer[..n])
+                    .map_err(|source| UnpackError::Io {
+                        step: "write a file",
+                        source,
+                    })?;
                 remaining -= n as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -153,7 +212,10 @@ fn check_path(path: &str) -> Result<(), &'static str> {
     if path.split('/').count() > DEPTH_MAX {
         return Err("is nested too deeply");
     }
-    match path.split('/').find(|part| matches!(*part, "" | "." | "..")) {
+    match path
+        .split('/')
+        .find(|part| matches!(*part, "" | "." | ".."))
+    {
         Some("..") => Err("points outside the bundle"),
         Some(_) => Err("is not a normalized path"),
         None => Ok(()),
@@ -171,11 +233,20 @@ impl ParentDirCache {
         if path.is_empty() {
             return Ok(&self.root);
         }
-        if self.last.as_ref().is_none_or(|(cached_path, _)| cached_path != path) {
+        if self
+            .last
+            .as_ref()
+            .is_none_or(|(cached_path, _)| cached_path != path)
+        {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let mut fd: Option<OwnedFd> = None;
             for part in path.split('/') {
-                fd = Some(rustix::fs::openat(fd.as_ref().unwrap_or(&self.root), part, flags, Mode::empty())?);
+                fd = Some(rustix::fs::openat(
+                    fd.as_ref().unwrap_or(&self.root),
+                    part,
+                    flags,
+                    Mode::empty(),
+                )?);
             }
             self.last = fd.map(|fd| (path.to_owned(), fd));
         }

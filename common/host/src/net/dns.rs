@@ -29,7 +29,9 @@ pub async fn forward(socket: UdpSocket) -> Infallible {
     let mut queries = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_MAX];
     loop {
-        let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
+        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
+            continue;
+        };
         while queries.try_join_next().is_some() {}
         if queries.len() >= DNS_QUERIES_MAX {
             continue;
@@ -37,7 +39,11 @@ pub async fn forward(socket: UdpSocket) -> Infallible {
         let query = buffer[..length].to_vec();
         let socket = Arc::clone(&socket);
         queries.spawn(async move {
-            if let Ok(Ok(response)) = tokio::time::timeout(DNS_TIMEOUT, first_success(&resolvers(), |to| query_resolver(to, &query))).await
+            if let Ok(Ok(response)) = tokio::time::timeout(
+                DNS_TIMEOUT,
+                first_success(&resolvers(), |to| query_resolver(to, &query)),
+            )
+            .await
             {
                 let _ = socket.send_to(&response, from).await; // the client retries
             }
@@ -47,7 +53,11 @@ pub async fn forward(socket: UdpSocket) -> Infallible {
 
 /// Opens the host's side of a relayed connection. One to [`RESOLVER`] (DNS over TCP) goes to the host's resolvers.
 pub async fn connect_outbound(destination: SocketAddr) -> io::Result<TcpStream> {
-    let addresses = if destination.ip() == RESOLVER { resolvers() } else { vec![destination] };
+    let addresses = if destination.ip() == RESOLVER {
+        resolvers()
+    } else {
+        vec![destination]
+    };
     first_success(&addresses, TcpStream::connect).await
 }
 
@@ -57,13 +67,28 @@ fn resolvers() -> Vec<SocketAddr> {
 }
 
 fn resolvers_in(text: &str) -> Vec<SocketAddr> {
-    let named = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok());
-    let found: Vec<SocketAddr> = named.take(RESOLVERS_MAX).map(|name| SocketAddr::new(name, 53)).collect();
-    if found.is_empty() { vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 53))] } else { found }
+    let named = text.lines().filter_map(|line| {
+        line.strip_prefix("nameserver")?
+            .trim()
+            .parse::<IpAddr>()
+            .ok()
+    });
+    let found: Vec<SocketAddr> = named
+        .take(RESOLVERS_MAX)
+        .map(|name| SocketAddr::new(name, 53))
+        .collect();
+    if found.is_empty() {
+        vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 53))]
+    } else {
+        found
+    }
 }
 
 /// Returns the first successful result. Each address is tried shortly after the previous one, which may still succeed.
-async fn first_success<T, F: Future<Output = io::Result<T>>>(addresses: &[SocketAddr], attempt: impl Fn(SocketAddr) -> F) -> io::Result<T> {
+async fn first_success<T, F: Future<Output = io::Result<T>>>(
+    addresses: &[SocketAddr],
+    attempt: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
     let mut attempts = Vec::new();
     for (n, to) in (0u32..).zip(addresses) {
         let response = attempt(*to);
@@ -77,7 +102,11 @@ async fn first_success<T, F: Future<Output = io::Result<T>>>(addresses: &[Socket
 
 async fn query_resolver(resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     // Many hosts resolve over IPv6, although builds use only IPv4.
-    let any: IpAddr = if resolver.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if resolver.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(resolver).await?;
     socket.send(query).await?;
@@ -112,9 +141,17 @@ mod tests {
 
     #[test]
     fn resolvers_are_parsed_from_resolv_conf() {
-        let found = resolvers_in("# mine\nnameserver 10.0.0.1\nsearch example\nnameserver\t::1\nnameserver nonsense\n");
-        assert_eq!(found, ["10.0.0.1:53", "[::1]:53"].map(|address| address.parse::<SocketAddr>().unwrap()));
-        assert_eq!(resolvers_in(""), ["127.0.0.1:53".parse::<SocketAddr>().unwrap()]);
+        let found = resolvers_in(
+            "# mine\nnameserver 10.0.0.1\nsearch example\nnameserver\t::1\nnameserver nonsense\n",
+        );
+        assert_eq!(
+            found,
+            ["10.0.0.1:53", "[::1]:53"].map(|address| address.parse::<SocketAddr>().unwrap())
+        );
+        assert_eq!(
+            resolvers_in(""),
+            ["127.0.0.1:53".parse::<SocketAddr>().unwrap()]
+        );
     }
 
     #[tokio::test]
@@ -127,7 +164,10 @@ mod tests {
             let (length, from) = other.recv_from(&mut query).await.unwrap();
             other.send_to(&query[..length], from).await.unwrap();
         };
-        let (response, ()) = tokio::join!(first_success(&all, |to| query_resolver(to, b"who?")), response);
+        let (response, ()) = tokio::join!(
+            first_success(&all, |to| query_resolver(to, b"who?")),
+            response
+        );
         assert_eq!(response.unwrap(), b"who?");
     }
 }

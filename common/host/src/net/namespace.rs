@@ -43,27 +43,37 @@ impl NetworkNamespace {
     /// Creates a namespace and, with `with_egress`, its egress sockets. Blocking.
     pub fn new(with_egress: bool) -> io::Result<(NetworkNamespace, Option<EgressSockets>)> {
         // Use a separate thread, so that the caller stays in its own namespace.
-        let handle = std::thread::Builder::new().name("network".into()).spawn(move || {
-            // SAFETY: this affects only the current thread, which exits at the end of this closure.
-            if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
-                return Err(io::Error::last_os_error());
-            }
-            let namespace = NetworkNamespace::current()?;
-            bring_loopback_up()?;
-            let egress = with_egress.then(|| set_up_egress(&namespace, None)).transpose()?;
-            Ok((namespace, egress))
-        })?;
-        handle.join().map_err(|_| io::Error::other("the thread that creates the network namespace panicked"))?
+        let handle = std::thread::Builder::new()
+            .name("network".into())
+            .spawn(move || {
+                // SAFETY: this affects only the current thread, which exits at the end of this closure.
+                if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
+                    return Err(io::Error::last_os_error());
+                }
+                let namespace = NetworkNamespace::current()?;
+                bring_loopback_up()?;
+                let egress = with_egress
+                    .then(|| set_up_egress(&namespace, None))
+                    .transpose()?;
+                Ok((namespace, egress))
+            })?;
+        handle.join().map_err(|_| {
+            io::Error::other("the thread that creates the network namespace panicked")
+        })?
     }
 
     /// Opens the namespace of the calling thread.
     pub fn current() -> io::Result<Self> {
-        Ok(NetworkNamespace { namespace: File::open("/proc/thread-self/ns/net")? })
+        Ok(NetworkNamespace {
+            namespace: File::open("/proc/thread-self/ns/net")?,
+        })
     }
 
     /// Opens the namespace of a process or thread.
     pub fn of_process(pid: u32) -> io::Result<Self> {
-        Ok(NetworkNamespace { namespace: File::open(format!("/proc/{pid}/ns/net"))? })
+        Ok(NetworkNamespace {
+            namespace: File::open(format!("/proc/{pid}/ns/net"))?,
+        })
     }
 
     /// Returns a number that identifies the namespace while it exists.
@@ -119,7 +129,11 @@ fn bring_loopback_up() -> io::Result<()> {
         request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
         libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request)
     };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if done == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Adds a second address to the loopback. With only 127.0.0.1, the C library assumes that the host has no IPv4 and
@@ -132,15 +146,30 @@ fn add_address() -> io::Result<()> {
         for (to, from) in request.ifr_name.iter_mut().zip(b"lo:1") {
             *to = *from as libc::c_char;
         }
-        let address = libc::in_addr { s_addr: u32::from_ne_bytes(OWN_ADDRESS.octets()) };
-        let address = libc::sockaddr_in { sin_family: libc::AF_INET as u16, sin_port: 0, sin_addr: address, sin_zero: [0; 8] };
-        request.ifr_ifru.ifru_addr = std::mem::transmute::<libc::sockaddr_in, libc::sockaddr>(address);
+        let address = libc::in_addr {
+            s_addr: u32::from_ne_bytes(OWN_ADDRESS.octets()),
+        };
+        let address = libc::sockaddr_in {
+            sin_family: libc::AF_INET as u16,
+            sin_port: 0,
+            sin_addr: address,
+            sin_zero: [0; 8],
+        };
+        request.ifr_ifru.ifru_addr =
+            std::mem::transmute::<libc::sockaddr_in, libc::sockaddr>(address);
         libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFADDR, &raw const request)
     };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if done == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
-fn set_up_egress(namespace: &NetworkNamespace, loopback_subnet: Option<u8>) -> io::Result<EgressSockets> {
+fn set_up_egress(
+    namespace: &NetworkNamespace,
+    loopback_subnet: Option<u8>,
+) -> io::Result<EgressSockets> {
     add_address()?;
     match route_all_to_loopback() {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -148,15 +177,30 @@ fn set_up_egress(namespace: &NetworkNamespace, loopback_subnet: Option<u8>) -> i
     }
     // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    let dns_socket = rustix::net::socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    let dns_socket = rustix::net::socket_with(
+        AddressFamily::INET,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
     // During an upgrade, the old and the new proxy both hold this address.
     sockopt::set_socket_reuseport(&dns_socket, true)?;
     rustix::net::bind(&dns_socket, &SocketAddrV4::new(RESOLVER, DNS_PORT))?;
     let dns_socket = UdpSocket::from(dns_socket);
-    let steering = namespace.steer(&connections, Destinations { loopback_subnet, outbound: true })?;
+    let steering = namespace.steer(
+        &connections,
+        Destinations {
+            loopback_subnet,
+            outbound: true,
+        },
+    )?;
     connections.set_nonblocking(true)?;
     dns_socket.set_nonblocking(true)?;
-    Ok(EgressSockets { connections, dns: dns_socket, steering })
+    Ok(EgressSockets {
+        connections,
+        dns: dns_socket,
+        steering,
+    })
 }
 
 /// Performs `ip route add local default dev lo` over netlink.
@@ -194,12 +238,19 @@ fn route_all_to_loopback() -> io::Result<()> {
         scope: libc::RT_SCOPE_HOST,
         kind: libc::RTN_LOCAL,
         flags: 0,
-        attribute: libc::nlattr { nla_len: 8, nla_type: libc::RTA_OIF },
+        attribute: libc::nlattr {
+            nla_len: 8,
+            nla_type: libc::RTA_OIF,
+        },
         interface: LOOPBACK,
     };
     // SAFETY: a fresh socket, owned from here on.
     let socket = unsafe {
-        let socket = libc::socket(libc::AF_NETLINK, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::NETLINK_ROUTE);
+        let socket = libc::socket(
+            libc::AF_NETLINK,
+            libc::SOCK_RAW | libc::SOCK_CLOEXEC,
+            libc::NETLINK_ROUTE,
+        );
         if socket < 0 {
             return Err(io::Error::last_os_error());
         }
@@ -208,13 +259,27 @@ fn route_all_to_loopback() -> io::Result<()> {
     let mut reply = [0u8; 256];
     // SAFETY: both buffers live through the calls, with their sizes.
     let received = unsafe {
-        if libc::send(socket.as_raw_fd(), (&raw const request).cast(), size_of::<Request>(), 0) < 0 {
+        if libc::send(
+            socket.as_raw_fd(),
+            (&raw const request).cast(),
+            size_of::<Request>(),
+            0,
+        ) < 0
+        {
             return Err(io::Error::last_os_error());
         }
-        libc::recv(socket.as_raw_fd(), reply.as_mut_ptr().cast(), reply.len(), 0)
+        libc::recv(
+            socket.as_raw_fd(),
+            reply.as_mut_ptr().cast(),
+            reply.len(),
+            0,
+        )
     };
     // The reply header is followed by 0 or a negated errno.
-    let code = reply.get(16..20).and_then(|bytes| bytes.try_into().ok()).map(i32::from_ne_bytes);
+    let code = reply
+        .get(16..20)
+        .and_then(|bytes| bytes.try_into().ok())
+        .map(i32::from_ne_bytes);
     match code.filter(|_| received >= 20) {
         Some(0) => Ok(()),
         Some(code) => Err(io::Error::from_raw_os_error(-code)),

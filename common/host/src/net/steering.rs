@@ -6,7 +6,10 @@
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
-use crate::bpf::{self, ADD, AND, CALL, COPY, EXIT, IF_EQUAL, Instruction, LOAD_MAP, LOAD_WORD, SET, STORE_WORD, UNLESS_EQUAL, op};
+use crate::bpf::{
+    self, ADD, AND, CALL, COPY, EXIT, IF_EQUAL, Instruction, LOAD_MAP, LOAD_WORD, SET, STORE_WORD,
+    UNLESS_EQUAL, op,
+};
 
 /// The IPv4 destinations to steer.
 #[derive(Debug, Clone, Copy)]
@@ -57,15 +60,41 @@ const PROTOCOL: i16 = 12;
 const LOCAL_ADDRESS: i16 = 40;
 
 /// Attaches the program to a network namespace. Closing the returned link detaches it.
-pub(super) fn attach(namespace: BorrowedFd<'_>, listener: BorrowedFd<'_>, destinations: Destinations) -> io::Result<OwnedFd> {
-    let map = bpf::bpf_fd(MAP_CREATE, &MapCreate { kind: SOCKET_MAP, key_size: 4, value_size: 8, entries: 1, flags: 0 })?;
+pub(super) fn attach(
+    namespace: BorrowedFd<'_>,
+    listener: BorrowedFd<'_>,
+    destinations: Destinations,
+) -> io::Result<OwnedFd> {
+    let map = bpf::bpf_fd(
+        MAP_CREATE,
+        &MapCreate {
+            kind: SOCKET_MAP,
+            key_size: 4,
+            value_size: 8,
+            entries: 1,
+            flags: 0,
+        },
+    )?;
     let key = 0u32;
     let value = listener.as_raw_fd() as u64;
-    let update = MapUpdate { map: map.as_raw_fd() as u32, key: (&raw const key) as u64, value: (&raw const value) as u64, flags: 0 };
+    let update = MapUpdate {
+        map: map.as_raw_fd() as u32,
+        key: (&raw const key) as u64,
+        value: (&raw const value) as u64,
+        flags: 0,
+    };
     bpf::bpf(MAP_UPDATE, &update)?;
-    let program = bpf::load(TYPE_SOCKET_LOOKUP, ATTACH_SOCKET_LOOKUP, &program(map.as_raw_fd(), destinations))?;
-    let link =
-        LinkCreate { program: program.as_raw_fd() as u32, target: namespace.as_raw_fd() as u32, kind: ATTACH_SOCKET_LOOKUP, flags: 0 };
+    let program = bpf::load(
+        TYPE_SOCKET_LOOKUP,
+        ATTACH_SOCKET_LOOKUP,
+        &program(map.as_raw_fd(), destinations),
+    )?;
+    let link = LinkCreate {
+        program: program.as_raw_fd() as u32,
+        target: namespace.as_raw_fd() as u32,
+        kind: ATTACH_SOCKET_LOOKUP,
+        flags: 0,
+    };
     bpf::bpf_fd(LINK_CREATE, &link)
 }
 
@@ -89,7 +118,9 @@ fn program(map: i32, destinations: Destinations) -> Vec<Instruction> {
     ];
     let skip = select.len() as i16;
     // The address is in network byte order, so its first two octets are the low 16 bits. No address matches -1.
-    let subnet = destinations.loopback_subnet.map_or(-1, |subnet| 127 | i32::from(subnet) << 8);
+    let subnet = destinations
+        .loopback_subnet
+        .map_or(-1, |subnet| 127 | i32::from(subnet) << 8);
     let filter = [
         op(COPY, 0x16, 0, 0), // r6: the lookup context
         op(LOAD_WORD, 0x62, PROTOCOL, 0),
@@ -98,7 +129,11 @@ fn program(map: i32, destinations: Destinations) -> Vec<Instruction> {
         op(AND, 2, 0, 0xffff),
         op(IF_EQUAL, 2, 2, subnet),
         op(AND, 2, 0, 0xff),
-        if destinations.outbound { op(IF_EQUAL, 2, skip, 127) } else { op(UNLESS_EQUAL, 2, skip, -1) },
+        if destinations.outbound {
+            op(IF_EQUAL, 2, skip, 127)
+        } else {
+            op(UNLESS_EQUAL, 2, skip, -1)
+        },
     ];
     [&filter[..], &select, &[op(SET, 0, 0, 1), op(EXIT, 0, 0, 0)]].concat()
 }

@@ -53,10 +53,20 @@ impl CustomCertificate {
     ///
     /// # Errors
     /// Fails if the files cannot be read or the key does not match the certificate.
-    pub fn open(certificate: &Path, key: &Path, otherwise: Arc<dyn ResolvesServerCert>) -> Result<Self, CustomCertificateError> {
+    pub fn open(
+        certificate: &Path,
+        key: &Path,
+        otherwise: Arc<dyn ResolvesServerCert>,
+    ) -> Result<Self, CustomCertificateError> {
         let held = RwLock::new(Arc::new(load_certified_key(certificate, key)?));
         let written = Mutex::new(modification_times(certificate, key));
-        Ok(CustomCertificate { certificate: certificate.into(), key: key.into(), current: held, modified: written, fallback: otherwise })
+        Ok(CustomCertificate {
+            certificate: certificate.into(),
+            key: key.into(),
+            current: held,
+            modified: written,
+            fallback: otherwise,
+        })
     }
 
     /// Reloads the files if they have changed, and returns whether a new certificate was loaded. If the new files are
@@ -80,7 +90,10 @@ impl CustomCertificate {
 impl ResolvesServerCert for CustomCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certified_key = self.current.read().clone();
-        if hello.server_name().is_some_and(|name| is_valid_for_name(&certified_key, name)) {
+        if hello
+            .server_name()
+            .is_some_and(|name| is_valid_for_name(&certified_key, name))
+        {
             return Some(certified_key);
         }
         self.fallback.resolve(hello)
@@ -88,26 +101,47 @@ impl ResolvesServerCert for CustomCertificate {
 }
 
 fn is_valid_for_name(certified_key: &CertifiedKey, name: &str) -> bool {
-    let Ok(name) = ServerName::try_from(name) else { return false };
+    let Ok(name) = ServerName::try_from(name) else {
+        return false;
+    };
     certified_key
         .end_entity_cert()
         .and_then(ParsedCertificate::try_from)
         .is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
 }
 
-fn load_certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, CustomCertificateError> {
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|source| CustomCertificateError::Read { path: certificate.into(), source })?;
+fn load_certified_key(
+    certificate: &Path,
+    key: &Path,
+) -> Result<CertifiedKey, CustomCertificateError> {
+    let chain =
+        CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = chain.map_err(|source| CustomCertificateError::Read {
+        path: certificate.into(),
+        source,
+    })?;
     if chain.is_empty() {
         return Err(CustomCertificateError::Empty(certificate.into()));
     }
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|source| CustomCertificateError::Read { path: key.into(), source })?;
-    let unfit = |source| CustomCertificateError::Unfit { certificate: certificate.into(), key: key.into(), source };
+    let private =
+        PrivateKeyDer::from_pem_file(key).map_err(|source| CustomCertificateError::Read {
+            path: key.into(),
+            source,
+        })?;
+    let unfit = |source| CustomCertificateError::Unfit {
+        certificate: certificate.into(),
+        key: key.into(),
+        source,
+    };
     CertifiedKey::from_der(chain, private, &provider()).map_err(unfit)
 }
 
 fn modification_times(certificate: &Path, key: &Path) -> [Option<SystemTime>; 2] {
-    [certificate, key].map(|path| std::fs::metadata(path).and_then(|meta| meta.modified()).ok())
+    [certificate, key].map(|path| {
+        std::fs::metadata(path)
+            .and_then(|meta| meta.modified())
+            .ok()
+    })
 }
 
 #[cfg(test)]
@@ -124,7 +158,8 @@ mod tests {
     }
 
     fn write(dir: &Path, name: &str) {
-        let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+        let rcgen::CertifiedKey { cert, signing_key } =
+            rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
         std::fs::write(dir.join("cert.pem"), cert.pem()).unwrap();
         std::fs::write(dir.join("key.pem"), signing_key.serialize_pem()).unwrap();
     }
@@ -146,6 +181,9 @@ mod tests {
         std::fs::write(&key, "junk").unwrap();
         *custom.modified.lock() = [None; 2];
         assert!(custom.refresh().is_err());
-        assert!(is("b.example"), "the previous certificate should stay in use");
+        assert!(
+            is("b.example"),
+            "the previous certificate should stay in use"
+        );
     }
 }

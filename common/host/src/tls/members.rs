@@ -16,7 +16,9 @@ use super::{PeerIdentity, TlsError, TrustRoots, peers, provider};
 
 /// Builds a server certificate verifier that trusts `roots`.
 pub(super) fn verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let inner = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().map_err(|e| TlsError::Verifier(e.to_string()))?;
+    let inner = WebPkiServerVerifier::builder_with_provider(roots, provider())
+        .build()
+        .map_err(|e| TlsError::Verifier(e.to_string()))?;
     Ok(Arc::new(SkewTolerantVerifier(inner)))
 }
 
@@ -30,8 +32,16 @@ impl TrustRoots {
     pub fn has_issued(&self, certificate: &[u8]) -> bool {
         let check = || {
             let identity = PeerIdentity::from_certificate(certificate).ok()?;
-            let verifier = WebPkiClientVerifier::builder_with_provider(self.current(), provider()).build().ok()?;
-            verifier.verify_client_cert(&CertificateDer::from(certificate), &[], peers::last_valid_time(&identity)).ok()
+            let verifier = WebPkiClientVerifier::builder_with_provider(self.current(), provider())
+                .build()
+                .ok()?;
+            verifier
+                .verify_client_cert(
+                    &CertificateDer::from(certificate),
+                    &[],
+                    peers::last_valid_time(&identity),
+                )
+                .ok()
         };
         check().is_some()
     }
@@ -49,10 +59,16 @@ impl ServerCertVerifier for SkewTolerantVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let check = |at| self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at);
+        let check = |at| {
+            self.0
+                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at)
+        };
         match check(now) {
-            Err(Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. })) => {
-                let identity = PeerIdentity::from_certificate(end_entity).map_err(|e| Error::General(e.to_string()))?;
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+            )) => {
+                let identity = PeerIdentity::from_certificate(end_entity)
+                    .map_err(|e| Error::General(e.to_string()))?;
                 check(peers::last_valid_time(&identity))
             }
             checked => checked,

@@ -29,7 +29,9 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::time_provider::TimeProvider;
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
+};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 
@@ -50,7 +52,9 @@ pub const DER_MAX: usize = 8 << 10;
 /// Returns the shared crypto provider (ring).
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
+    PROVIDER
+        .get_or_init(|| Arc::new(rustls::crypto::ring::default_provider()))
+        .clone()
 }
 
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
@@ -67,7 +71,9 @@ impl fmt::Debug for ClockTimeProvider {
 }
 impl TimeProvider for ClockTimeProvider {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.now().0)))
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(
+            self.0.now().0,
+        )))
     }
 }
 
@@ -122,19 +128,33 @@ impl PeerIdentity {
     /// Parses the identity from a DER certificate.
     pub fn from_certificate(certificate: &[u8]) -> Result<Self, TlsError> {
         if certificate.len() > DER_MAX {
-            return Err(TlsError::Certificate(format!("{} bytes exceeds the limit of {DER_MAX}", certificate.len())));
+            return Err(TlsError::Certificate(format!(
+                "{} bytes exceeds the limit of {DER_MAX}",
+                certificate.len()
+            )));
         }
         let malformed = |e: &dyn fmt::Display| TlsError::Certificate(e.to_string());
-        let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| malformed(&e))?;
-        let names = parsed.subject_alternative_name().map_err(|e| malformed(&e))?.ok_or(TlsError::NoIdentity)?;
-        let mut uris = names.value.general_names.iter().filter_map(|name| match name {
-            x509_parser::extensions::GeneralName::URI(uri) => Some(*uri),
-            _ => None,
-        });
+        let (_, parsed) =
+            x509_parser::parse_x509_certificate(certificate).map_err(|e| malformed(&e))?;
+        let names = parsed
+            .subject_alternative_name()
+            .map_err(|e| malformed(&e))?
+            .ok_or(TlsError::NoIdentity)?;
+        let mut uris = names
+            .value
+            .general_names
+            .iter()
+            .filter_map(|name| match name {
+                x509_parser::extensions::GeneralName::URI(uri) => Some(*uri),
+                _ => None,
+            });
         // Require exactly one URI. With two, different readers might pick different identities.
-        let (Some(uri), None) = (uris.next(), uris.next()) else { return Err(TlsError::NoIdentity) };
+        let (Some(uri), None) = (uris.next(), uris.next()) else {
+            return Err(TlsError::NoIdentity);
+        };
         let (cluster, role) = parse_uri(uri).ok_or(TlsError::NoIdentity)?;
-        let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
+        let time =
+            |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
         Ok(PeerIdentity {
             cluster,
             role,
@@ -162,13 +182,17 @@ pub struct Key(rcgen::KeyPair);
 
 impl Key {
     pub fn generate() -> Result<Self, TlsError> {
-        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map(Key).map_err(TlsError::Generate)
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map(Key)
+            .map_err(TlsError::Generate)
     }
 
     /// Parses a PKCS#8 DER key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, TlsError> {
         let der = PrivatePkcs8KeyDer::from(der);
-        rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ECDSA_P256_SHA256).map(Key).map_err(TlsError::Generate)
+        rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ECDSA_P256_SHA256)
+            .map(Key)
+            .map_err(TlsError::Generate)
     }
 
     /// Returns the private key as PKCS#8 DER. The result is secret.
@@ -196,7 +220,9 @@ impl Key {
     /// Creates a PKCS#10 certificate signing request in DER. It proves possession of the key, and the CA ignores its
     /// other contents.
     pub fn signing_request(&self) -> Result<Vec<u8>, TlsError> {
-        let request = rcgen::CertificateParams::default().serialize_request(&self.0).map_err(TlsError::Generate)?;
+        let request = rcgen::CertificateParams::default()
+            .serialize_request(&self.0)
+            .map_err(TlsError::Generate)?;
         Ok(request.der().to_vec())
     }
 }
@@ -207,10 +233,15 @@ impl fmt::Debug for Key {
     }
 }
 
-fn client_builder(clock: &Arc<dyn Clock>) -> Result<rustls::ConfigBuilder<rustls::ClientConfig, rustls::WantsVerifier>, TlsError> {
-    rustls::ClientConfig::builder_with_details(provider(), Arc::new(ClockTimeProvider(clock.clone())))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(TlsError::Setup)
+fn client_builder(
+    clock: &Arc<dyn Clock>,
+) -> Result<rustls::ConfigBuilder<rustls::ClientConfig, rustls::WantsVerifier>, TlsError> {
+    rustls::ClientConfig::builder_with_details(
+        provider(),
+        Arc::new(ClockTimeProvider(clock.clone())),
+    )
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .map_err(TlsError::Setup)
 }
 
 /// Builds a client config for connecting to the cluster's servers with a client certificate. It trusts the CAs in
@@ -225,7 +256,10 @@ pub fn member_client<T: AsRef<[u8]>>(
     let mut config = client_builder(clock)?
         .dangerous()
         .with_custom_certificate_verifier(members::verifier(TrustRoots::new(roots)?.current())?)
-        .with_client_auth_cert(vec![CertificateDer::from(certificate.to_vec())], key.private_der())
+        .with_client_auth_cert(
+            vec![CertificateDer::from(certificate.to_vec())],
+            key.private_der(),
+        )
         .map_err(TlsError::Setup)?;
     config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = rustls::client::Resumption::disabled(); // every session must authenticate again
@@ -234,9 +268,15 @@ pub fn member_client<T: AsRef<[u8]>>(
 
 /// Builds a client config that has no certificate and trusts only the CA with the given SHA-256. Dial with
 /// [`SERVER_NAME`].
-pub fn pinned_client(ca_sha256: [u8; 32], alpn: &[u8], clock: &Arc<dyn Clock>) -> Result<rustls::ClientConfig, TlsError> {
-    let mut config =
-        client_builder(clock)?.dangerous().with_custom_certificate_verifier(Arc::new(PinnedCaVerifier { ca_sha256 })).with_no_client_auth();
+pub fn pinned_client(
+    ca_sha256: [u8; 32],
+    alpn: &[u8],
+    clock: &Arc<dyn Clock>,
+) -> Result<rustls::ClientConfig, TlsError> {
+    let mut config = client_builder(clock)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(PinnedCaVerifier { ca_sha256 }))
+        .with_no_client_auth();
     config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
     Ok(config)
@@ -261,7 +301,10 @@ impl ServerCertVerifier for PinnedCaVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let ca = intermediates.iter().find(|c| sha256(c) == self.ca_sha256).ok_or_else(|| rustls::Error::General(PIN_MISMATCH.into()))?;
+        let ca = intermediates
+            .iter()
+            .find(|c| sha256(c) == self.ca_sha256)
+            .ok_or_else(|| rustls::Error::General(PIN_MISMATCH.into()))?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
@@ -277,7 +320,12 @@ impl ServerCertVerifier for PinnedCaVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -286,11 +334,18 @@ impl ServerCertVerifier for PinnedCaVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -305,11 +360,17 @@ pub fn machine_server(
     alpn: &[&[u8]],
     clock: &Arc<dyn Clock>,
 ) -> Result<rustls::ServerConfig, TlsError> {
-    let mut config = rustls::ServerConfig::builder_with_details(provider(), Arc::new(ClockTimeProvider(clock.clone())))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(TlsError::Setup)?
-        .with_client_cert_verifier(Arc::new(MemberVerifier { roots: roots.clone(), pins }))
-        .with_cert_resolver(certificates);
+    let mut config = rustls::ServerConfig::builder_with_details(
+        provider(),
+        Arc::new(ClockTimeProvider(clock.clone())),
+    )
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .map_err(TlsError::Setup)?
+    .with_client_cert_verifier(Arc::new(MemberVerifier {
+        roots: roots.clone(),
+        pins,
+    }))
+    .with_cert_resolver(certificates);
     config.alpn_protocols = alpn.iter().map(|a| a.to_vec()).collect();
     // Disable resumption. Every session must present its certificate, so that revocation always takes effect.
     config.send_tls13_tickets = 0;
@@ -322,11 +383,14 @@ pub fn https_server(
     certificates: Arc<dyn rustls::server::ResolvesServerCert>,
     clock: &Arc<dyn Clock>,
 ) -> Result<rustls::ServerConfig, TlsError> {
-    let mut config = rustls::ServerConfig::builder_with_details(provider(), Arc::new(ClockTimeProvider(clock.clone())))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(TlsError::Setup)?
-        .with_no_client_auth()
-        .with_cert_resolver(certificates);
+    let mut config = rustls::ServerConfig::builder_with_details(
+        provider(),
+        Arc::new(ClockTimeProvider(clock.clone())),
+    )
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .map_err(TlsError::Setup)?
+    .with_no_client_auth()
+    .with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -357,17 +421,24 @@ impl ClientCertVerifier for MemberVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         use rustls::Error::InvalidCertificate;
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.current(), provider())
-            .build()
-            .map_err(|e| rustls::Error::General(e.to_string()))?;
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(self.roots.current(), provider())
+                .build()
+                .map_err(|e| rustls::Error::General(e.to_string()))?;
         let has_registered_key = || match PeerIdentity::from_certificate(end_entity) {
-            Ok(PeerIdentity { role: Role::Agent(node), key_fingerprint, .. }) => self.pins.node_key(node) == Some(key_fingerprint),
+            Ok(PeerIdentity {
+                role: Role::Agent(node),
+                key_fingerprint,
+                ..
+            }) => self.pins.node_key(node) == Some(key_fingerprint),
             _ => false,
         };
         let check = |at| match verifier.verify_client_cert(end_entity, intermediates, at) {
             // The handshake proves possession of the registered key, which is stronger evidence than a CA that may be
             // retired.
-            Err(InvalidCertificate(CertificateError::UnknownIssuer)) if has_registered_key() => Ok(()),
+            Err(InvalidCertificate(CertificateError::UnknownIssuer)) if has_registered_key() => {
+                Ok(())
+            }
             checked => checked.map(drop),
         };
         let checked = check(now);
@@ -381,7 +452,8 @@ impl ClientCertVerifier for MemberVerifier {
         let needs_recheck = match identity.role {
             Role::Server(_) => peers::check_membership(&identity, &*self.pins, checked)?,
             Role::Agent(_) => {
-                let expired_for = Timestamp(now.as_secs().saturating_mul(1000)).since(identity.not_after);
+                let expired_for =
+                    Timestamp(now.as_secs().saturating_mul(1000)).since(identity.not_after);
                 if checked.is_err() && expired_for > RENEWAL_GRACE {
                     return Err(InvalidCertificate(CertificateError::Expired));
                 }
@@ -401,7 +473,12 @@ impl ClientCertVerifier for MemberVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
     fn verify_tls13_signature(
         &self,
@@ -409,10 +486,17 @@ impl ClientCertVerifier for MemberVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -447,23 +531,40 @@ mod tests {
         #[derive(Debug)]
         struct NoCertificate;
         impl rustls::server::ResolvesServerCert for NoCertificate {
-            fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<rustls::sign::CertifiedKey>> {
+            fn resolve(
+                &self,
+                _: rustls::server::ClientHello<'_>,
+            ) -> Option<Arc<rustls::sign::CertifiedKey>> {
                 None
             }
         }
-        let config = Arc::new(https_server(Arc::new(NoCertificate), &crate::env::HostEnv::new().clock).unwrap());
+        let config = Arc::new(
+            https_server(Arc::new(NoCertificate), &crate::env::HostEnv::new().clock).unwrap(),
+        );
         let refused = |version: &'static rustls::SupportedProtocolVersion| {
-            let client = rustls::ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[version]).unwrap();
-            let client = client.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-            let mut client = rustls::ClientConnection::new(Arc::new(client), "localhost".try_into().unwrap()).unwrap();
+            let client = rustls::ClientConfig::builder_with_provider(provider())
+                .with_protocol_versions(&[version])
+                .unwrap();
+            let client = client
+                .with_root_certificates(rustls::RootCertStore::empty())
+                .with_no_client_auth();
+            let mut client =
+                rustls::ClientConnection::new(Arc::new(client), "localhost".try_into().unwrap())
+                    .unwrap();
             let mut server = rustls::ServerConnection::new(config.clone()).unwrap();
             let mut hello = Vec::new();
             client.write_tls(&mut hello).unwrap();
             server.read_tls(&mut hello.as_slice()).unwrap();
-            matches!(server.process_new_packets(), Err(rustls::Error::PeerIncompatible(_)))
+            matches!(
+                server.process_new_packets(),
+                Err(rustls::Error::PeerIncompatible(_))
+            )
         };
         assert!(refused(&rustls::version::TLS12));
-        assert!(!refused(&rustls::version::TLS13), "TLS 1.3 should fail only for lack of a certificate");
+        assert!(
+            !refused(&rustls::version::TLS13),
+            "TLS 1.3 should fail only for lack of a certificate"
+        );
     }
 
     #[test]

@@ -97,9 +97,15 @@ pub fn peer_client(
     alpn: &[u8],
     clock: &Arc<dyn Clock>,
 ) -> Result<rustls::ClientConfig, TlsError> {
-    let verifier = ServerVerifier { roots: roots.clone(), expected, pins };
-    let mut config =
-        client_builder(clock)?.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_client_cert_resolver(certificate);
+    let verifier = ServerVerifier {
+        roots: roots.clone(),
+        expected,
+        pins,
+    };
+    let mut config = client_builder(clock)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_client_cert_resolver(certificate);
     config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = rustls::client::Resumption::disabled(); // every connection must authenticate again
     Ok(config)
@@ -108,7 +114,12 @@ pub fn peer_client(
 /// Returns whether the error is that a certificate has expired or is not yet valid.
 pub(super) fn is_validity_period_error(error: &Error) -> bool {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-    matches!(error, Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }))
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }
+        )
+    )
 }
 
 /// Returns the last time at which a certificate is valid. Verifying at that time checks everything except the validity
@@ -119,8 +130,14 @@ pub(super) fn last_valid_time(identity: &PeerIdentity) -> UnixTime {
 
 /// Checks a server certificate against the table in the module docs, given webpki's result in `checked`. Returns
 /// whether the certificate must be verified again as of its [`last_valid_time`].
-pub(super) fn check_membership(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Result<(), Error>) -> Result<bool, Error> {
-    let Role::Server(server) = identity.role else { return Err(Error::General("not a server certificate".into())) };
+pub(super) fn check_membership(
+    identity: &PeerIdentity,
+    pins: &dyn PinnedKeys,
+    checked: Result<(), Error>,
+) -> Result<bool, Error> {
+    let Role::Server(server) = identity.role else {
+        return Err(Error::General("not a server certificate".into()));
+    };
     let expired = match &checked {
         Ok(()) => false,
         Err(error) if is_validity_period_error(error) => true,
@@ -129,8 +146,12 @@ pub(super) fn check_membership(identity: &PeerIdentity, pins: &dyn PinnedKeys, c
     match pins.server_key(server) {
         None => Err(Error::InvalidCertificate(CertificateError::Revoked)),
         // A server never changes its key, so a different key means a different server.
-        Some(key) if key != identity.key_fingerprint && expired => Err(Error::InvalidCertificate(CertificateError::Expired)),
-        Some(key) if key != identity.key_fingerprint => Err(Error::InvalidCertificate(CertificateError::Revoked)),
+        Some(key) if key != identity.key_fingerprint && expired => {
+            Err(Error::InvalidCertificate(CertificateError::Expired))
+        }
+        Some(key) if key != identity.key_fingerprint => {
+            Err(Error::InvalidCertificate(CertificateError::Revoked))
+        }
         Some(_) => Ok(expired),
     }
 }
@@ -151,17 +172,23 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.current(), provider())
-            .build()
-            .map_err(|e| Error::General(e.to_string()))?;
-        let check = |at| verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at).map(drop);
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(self.roots.current(), provider())
+                .build()
+                .map_err(|e| Error::General(e.to_string()))?;
+        let check = |at| {
+            verifier
+                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at)
+                .map(drop)
+        };
         let checked = check(now);
         if let Err(error) = &checked
             && !is_validity_period_error(error)
         {
             return Err(error.clone());
         }
-        let identity = PeerIdentity::from_certificate(end_entity).map_err(|e| Error::General(e.to_string()))?;
+        let identity = PeerIdentity::from_certificate(end_entity)
+            .map_err(|e| Error::General(e.to_string()))?;
         let ExpectedServer { cluster, server } = self.expected;
         if identity.cluster != cluster || identity.role != Role::Server(server) {
             let found = identity.role;
@@ -182,7 +209,12 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -191,10 +223,17 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(
+            message,
+            cert,
+            dss,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

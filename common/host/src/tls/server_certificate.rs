@@ -34,20 +34,31 @@ impl ServerCertificate {
     pub fn from_pem(cert: &[u8], key: &[u8]) -> Result<ServerCertificate, String> {
         let chain = CertificateDer::pem_slice_iter(cert).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|e| format!("the certificate is not valid PEM: {e}"))?;
-        let leaf = chain.first().ok_or("the certificate file contains no PEM certificate")?;
+        let leaf = chain
+            .first()
+            .ok_or("the certificate file contains no PEM certificate")?;
         if chain.len() > CHAIN_MAX {
-            return Err(format!("the chain has {} certificates; the limit is {CHAIN_MAX}", chain.len()));
+            return Err(format!(
+                "the chain has {} certificates; the limit is {CHAIN_MAX}",
+                chain.len()
+            ));
         }
-        let (_, leaf) = x509_parser::parse_x509_certificate(leaf).map_err(|e| format!("the certificate is malformed: {e}"))?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(leaf)
+            .map_err(|e| format!("the certificate is malformed: {e}"))?;
         // The parser's error is left out, because it may quote the key.
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "the key file contains no unencrypted PEM private key")?;
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|_| "the key file contains no unencrypted PEM private key")?;
         let secret = Zeroizing::new(key.secret_der().to_vec());
         CertifiedKey::from_der(chain.clone(), key, &provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => "the key does not match the first certificate of the chain".to_owned(),
+            rustls::Error::InconsistentKeys(_) => {
+                "the key does not match the first certificate of the chain".to_owned()
+            }
             error => format!("the certificate and the key cannot be used: {error}"),
         })?;
 
-        let names = leaf.subject_alternative_name().map_err(|e| format!("the certificate is malformed: {e}"))?;
+        let names = leaf
+            .subject_alternative_name()
+            .map_err(|e| format!("the certificate is malformed: {e}"))?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let mut hosts: Vec<String> = names
             .filter_map(|name| match name {
@@ -58,11 +69,18 @@ impl ServerCertificate {
         hosts.sort();
         hosts.dedup();
         if hosts.is_empty() {
-            return Err("the certificate has no DNS name in its subjectAltName, so clients would reject it".into());
+            return Err(
+                "the certificate has no DNS name in its subjectAltName, so clients would reject it"
+                    .into(),
+            );
         }
-        let time = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
+        let time =
+            |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
         Ok(ServerCertificate {
-            chain: chain.iter().map(|certificate| certificate.to_vec()).collect(),
+            chain: chain
+                .iter()
+                .map(|certificate| certificate.to_vec())
+                .collect(),
             key: secret,
             hosts,
             issuer: leaf.issuer().to_string(),
@@ -79,13 +97,19 @@ mod tests {
 
     fn generate(names: &[&str]) -> (String, String) {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(names).unwrap();
+        let rcgen::CertifiedKey { cert, signing_key } =
+            rcgen::generate_simple_self_signed(names).unwrap();
         (cert.pem(), signing_key.serialize_pem())
     }
 
     #[test]
     fn chain_and_dns_names_are_parsed() {
-        let (leaf, key) = generate(&["Shop.example", "*.shop.example", "shop.example", "192.0.2.1"]);
+        let (leaf, key) = generate(&[
+            "Shop.example",
+            "*.shop.example",
+            "shop.example",
+            "192.0.2.1",
+        ]);
         let chain = leaf + &generate(&["ca.example"]).0;
         let parsed = ServerCertificate::from_pem(chain.as_bytes(), key.as_bytes()).unwrap();
         assert_eq!(parsed.hosts, ["*.shop.example", "shop.example"]);
@@ -97,7 +121,11 @@ mod tests {
 
     #[test]
     fn unusable_input_is_rejected_with_the_cause() {
-        let error = |cert: &str, key: &str| ServerCertificate::from_pem(cert.as_bytes(), key.as_bytes()).err().unwrap();
+        let error = |cert: &str, key: &str| {
+            ServerCertificate::from_pem(cert.as_bytes(), key.as_bytes())
+                .err()
+                .unwrap()
+        };
         let (cert, key) = generate(&["shop.example"]);
         let (nameless, other_key) = generate(&["192.0.2.1"]);
         assert!(error(&cert, &other_key).contains("does not match"));

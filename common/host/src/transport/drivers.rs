@@ -18,7 +18,9 @@ pub(super) struct PinnedRuntime(Handle);
 impl PinnedRuntime {
     /// Pins to the caller's runtime.
     pub(super) fn current() -> io::Result<Arc<Self>> {
-        Handle::try_current().map(|handle| Arc::new(Self(handle))).map_err(io::Error::other)
+        Handle::try_current()
+            .map(|handle| Arc::new(Self(handle)))
+            .map_err(io::Error::other)
     }
 }
 

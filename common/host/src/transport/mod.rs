@@ -14,7 +14,10 @@ use std::time::Duration;
 use optimus_common::codec::{self, DecodeError, FRAME_HEAD, FRAME_MAX};
 use optimus_common::protocol::{Message, PeerRejection};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{ClosedStream, ConnectionError, EndpointConfig, ReadError, RecvStream, SendStream, TransportConfig, VarInt, WriteError};
+use quinn::{
+    ClosedStream, ConnectionError, EndpointConfig, ReadError, RecvStream, SendStream,
+    TransportConfig, VarInt, WriteError,
+};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use self::drivers::PinnedRuntime;
@@ -122,7 +125,11 @@ pub fn transport_config(side: Side) -> Arc<TransportConfig> {
         .datagram_receive_buffer_size(None)
         .initial_rtt(INITIAL_RTT)
         .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("10 s is a valid QUIC idle timeout")));
+        .max_idle_timeout(Some(
+            IDLE_TIMEOUT
+                .try_into()
+                .expect("10 s is a valid QUIC idle timeout"),
+        ));
     Arc::new(config)
 }
 
@@ -156,7 +163,11 @@ pub fn relay_config(tls: rustls::ClientConfig) -> Result<quinn::ClientConfig, Se
     inter_server_config(tls, STREAM_WINDOW, RELAY_STREAMS * STREAM_WINDOW)
 }
 
-fn inter_server_config(tls: rustls::ClientConfig, stream_window: u32, window: u32) -> Result<quinn::ClientConfig, SetupError> {
+fn inter_server_config(
+    tls: rustls::ClientConfig,
+    stream_window: u32,
+    window: u32,
+) -> Result<quinn::ClientConfig, SetupError> {
     let crypto = QuicClientConfig::try_from(tls).map_err(SetupError::Tls)?;
     let mut congestion = quinn::congestion::CubicConfig::default();
     congestion.initial_window(PEER_INITIAL_WINDOW);
@@ -171,7 +182,11 @@ fn inter_server_config(tls: rustls::ClientConfig, stream_window: u32, window: u3
         .datagram_receive_buffer_size(None)
         .initial_rtt(PEER_INITIAL_RTT)
         .keep_alive_interval(Some(PEER_KEEP_ALIVE))
-        .max_idle_timeout(Some(PEER_IDLE_TIMEOUT.try_into().expect("3 s is a valid QUIC idle timeout")));
+        .max_idle_timeout(Some(
+            PEER_IDLE_TIMEOUT
+                .try_into()
+                .expect("3 s is a valid QUIC idle timeout"),
+        ));
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport));
     Ok(config)
@@ -181,14 +196,32 @@ fn inter_server_config(tls: rustls::ClientConfig, stream_window: u32, window: u3
 pub fn client_endpoint() -> Result<quinn::Endpoint, SetupError> {
     let v4 = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
     let socket = bind_dual_stack().or_else(|_| UdpSocket::bind(v4));
-    let endpoint = socket.and_then(|socket| quinn::Endpoint::new(EndpointConfig::default(), None, socket, PinnedRuntime::current()?));
-    endpoint.map_err(|source| SetupError::Bind { address: v4, source })
+    let endpoint = socket.and_then(|socket| {
+        quinn::Endpoint::new(
+            EndpointConfig::default(),
+            None,
+            socket,
+            PinnedRuntime::current()?,
+        )
+    });
+    endpoint.map_err(|source| SetupError::Bind {
+        address: v4,
+        source,
+    })
 }
 
 fn bind_dual_stack() -> std::io::Result<UdpSocket> {
-    let socket = rustix::net::socket_with(AddressFamily::INET6, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    let socket = rustix::net::socket_with(
+        AddressFamily::INET6,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
     sockopt::set_ipv6_v6only(&socket, false)?;
-    rustix::net::bind(&socket, &SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0))?;
+    rustix::net::bind(
+        &socket,
+        &SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
+    )?;
     Ok(socket.into())
 }
 
@@ -221,7 +254,8 @@ impl FrameError {
     /// Returns the underlying connection error, if the connection was lost.
     pub fn connection(&self) -> Option<&ConnectionError> {
         match self {
-            FrameError::Read(ReadError::ConnectionLost(e)) | FrameError::Write(WriteError::ConnectionLost(e)) => Some(e),
+            FrameError::Read(ReadError::ConnectionLost(e))
+            | FrameError::Write(WriteError::ConnectionLost(e)) => Some(e),
             _ => None,
         }
     }
@@ -237,7 +271,10 @@ pub struct FrameReader {
 impl FrameReader {
     /// Creates a reader that accepts payloads of up to `limit` bytes.
     pub fn new(stream: RecvStream, limit: usize) -> Self {
-        FrameReader { stream, limit: limit.min(FRAME_MAX) }
+        FrameReader {
+            stream,
+            limit: limit.min(FRAME_MAX),
+        }
     }
 
     pub fn set_limit(&mut self, limit: usize) {
@@ -257,12 +294,19 @@ impl FrameReader {
         }
         let (kind, version, length) = codec::frame_head(head)?;
         if length > self.limit {
-            return Err(FrameError::TooLong { length, limit: self.limit });
+            return Err(FrameError::TooLong {
+                length,
+                limit: self.limit,
+            });
         }
         // Grow the buffer as data arrives, so that a peer must send 8 MiB to make us allocate 8 MiB.
         let mut payload = Vec::with_capacity(length.min(READ_CHUNK_SIZE));
         while payload.len() < length {
-            match self.stream.read_chunk((length - payload.len()).min(READ_CHUNK_SIZE), true).await? {
+            match self
+                .stream
+                .read_chunk((length - payload.len()).min(READ_CHUNK_SIZE), true)
+                .await?
+            {
                 Some(chunk) => payload.extend_from_slice(&chunk.bytes),
                 None => return Err(FrameError::CutOff),
             }
@@ -301,7 +345,10 @@ impl FrameWriter {
     pub async fn send_encoded(&mut self, frame: &[u8]) -> Result<(), FrameError> {
         let length = frame.len().saturating_sub(4);
         if length > FRAME_MAX {
-            return Err(FrameError::TooLong { length, limit: FRAME_MAX });
+            return Err(FrameError::TooLong {
+                length,
+                limit: FRAME_MAX,
+            });
         }
         self.stream.write_all(frame).await?;
         Ok(())
@@ -324,7 +371,11 @@ impl FrameWriter {
 }
 
 /// Sends a rejection, waits briefly for its delivery, and closes the connection with the same reason.
-pub async fn refuse(connection: &quinn::Connection, writer: Option<&mut FrameWriter>, refused: PeerRejection) {
+pub async fn refuse(
+    connection: &quinn::Connection,
+    writer: Option<&mut FrameWriter>,
+    refused: PeerRejection,
+) {
     const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
     let text = format!("{} {}", refused.code, refused.message);
     if let Some(writer) = writer {
@@ -343,13 +394,23 @@ pub async fn refuse(connection: &quinn::Connection, writer: Option<&mut FrameWri
 pub fn describe_connection_error(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ApplicationClosed(frame) => {
-            let text: String = String::from_utf8_lossy(&frame.reason).chars().filter(|c| !c.is_control()).take(512).collect();
-            if text.is_empty() { format!("closed by the peer, code {}", frame.error_code) } else { text }
+            let text: String = String::from_utf8_lossy(&frame.reason)
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(512)
+                .collect();
+            if text.is_empty() {
+                format!("closed by the peer, code {}", frame.error_code)
+            } else {
+                text
+            }
         }
-        ConnectionError::ConnectionClosed(frame) => match describe_tls_alert(u64::from(frame.error_code)) {
-            Some(text) => format!("the peer refused the handshake: {text}"),
-            None => format!("refused by the peer: {frame}"),
-        },
+        ConnectionError::ConnectionClosed(frame) => {
+            match describe_tls_alert(u64::from(frame.error_code)) {
+                Some(text) => format!("the peer refused the handshake: {text}"),
+                None => format!("refused by the peer: {frame}"),
+            }
+        }
         ConnectionError::TransportError(e) => e.reason.clone(),
         ConnectionError::TimedOut => "connection timed out".to_owned(),
         other => other.to_string(),

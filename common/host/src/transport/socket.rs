@@ -28,7 +28,11 @@ impl Socket {
     /// Registers `socket` with the caller's runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?; // makes the socket non-blocking
-        Ok(Self { io: register(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
+        Ok(Self {
+            io: register(socket, Interest::READABLE)?,
+            state,
+            full: AtomicBool::new(false),
+        })
     }
 }
 
@@ -39,15 +43,25 @@ fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSock
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(WritablePoller { socket: self, waiting: None })
+        Box::pin(WritablePoller {
+            socket: self,
+            waiting: None,
+        })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // The only possible error is `WouldBlock`.
-        self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.full.store(true, Ordering::Release))
+        self.state
+            .send(self.io.get_ref().into(), transmit)
+            .inspect_err(|_| self.full.store(true, Ordering::Release))
     }
 
-    fn poll_recv(&self, cx: &mut Context<'_>, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> Poll<io::Result<usize>> {
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
         loop {
             let mut ready = ready!(self.io.poll_read_ready(cx))?;
             match self.state.recv(self.io.get_ref().into(), bufs, meta) {
@@ -94,7 +108,10 @@ impl UdpPoller for WritablePoller {
         if self.socket.full.load(Ordering::Acquire) {
             if self.waiting.is_none() {
                 // Registering also reports a socket that is already writable.
-                self.waiting = Some(register(self.socket.io.get_ref().try_clone()?, Interest::WRITABLE)?);
+                self.waiting = Some(register(
+                    self.socket.io.get_ref().try_clone()?,
+                    Interest::WRITABLE,
+                )?);
             }
             if let Some(waiting) = &self.waiting {
                 ready!(waiting.poll_write_ready(cx))?.retain_ready();
@@ -119,10 +136,15 @@ mod tests {
         let mut buffers = vec![[0u8; 2048]; BATCH_SIZE];
         let mut meta = [RecvMeta::default(); BATCH_SIZE];
         let mut slices: Vec<_> = buffers.iter_mut().map(|b| IoSliceMut::new(b)).collect();
-        let n = poll_fn(|cx| socket.poll_recv(cx, &mut slices, &mut meta)).await.unwrap();
+        let n = poll_fn(|cx| socket.poll_recv(cx, &mut slices, &mut meta))
+            .await
+            .unwrap();
         drop(slices);
         // Packets that arrived together may share a buffer (GRO).
-        let parts = meta[..n].iter().zip(&buffers).flat_map(|(m, b)| b[..m.len].chunks(m.stride.max(1)).map(|part| part[0]));
+        let parts = meta[..n]
+            .iter()
+            .zip(&buffers)
+            .flat_map(|(m, b)| b[..m.len].chunks(m.stride.max(1)).map(|part| part[0]));
         parts.collect()
     }
 
@@ -147,7 +169,11 @@ mod tests {
         });
         let mut all = Vec::new();
         while all.len() < 200 {
-            all.extend(tokio::time::timeout(Duration::from_secs(20), received(&socket)).await.expect("a packet was missed"));
+            all.extend(
+                tokio::time::timeout(Duration::from_secs(20), received(&socket))
+                    .await
+                    .expect("a packet was missed"),
+            );
         }
         assert_eq!(all, (0..200).collect::<Vec<u8>>());
         send.join().unwrap();
@@ -157,10 +183,20 @@ mod tests {
     async fn waits_for_writability_only_after_send_would_block() {
         let socket = Arc::new(open().0);
         let mut poller = socket.clone().create_io_poller();
-        assert!(poll_fn(|cx| Poll::Ready(poller.as_mut().poll_writable(cx))).await.is_ready());
+        assert!(
+            poll_fn(|cx| Poll::Ready(poller.as_mut().poll_writable(cx)))
+                .await
+                .is_ready()
+        );
         socket.full.store(true, Ordering::Release);
-        let waited = tokio::time::timeout(Duration::from_secs(20), poll_fn(|cx| poller.as_mut().poll_writable(cx)));
-        waited.await.expect("the socket should be writable").unwrap();
+        let waited = tokio::time::timeout(
+            Duration::from_secs(20),
+            poll_fn(|cx| poller.as_mut().poll_writable(cx)),
+        );
+        waited
+            .await
+            .expect("the socket should be writable")
+            .unwrap();
         assert!(!socket.full.load(Ordering::Acquire));
     }
 }

@@ -15,11 +15,18 @@ use super::drivers::PinnedRuntime;
 
 /// Opens a server endpoint on `address`. Its connections are driven on the caller's runtime. `secret` must be stable
 /// across restarts and unique to this server. Anyone who knows it can terminate connections.
-pub fn server_endpoint(config: quinn::ServerConfig, address: SocketAddr, secret: &[u8; 32]) -> std::io::Result<Endpoint> {
+pub fn server_endpoint(
+    config: quinn::ServerConfig,
+    address: SocketAddr,
+    secret: &[u8; 32],
+) -> std::io::Result<Endpoint> {
     let key = blake3::derive_key("optimus QUIC stateless reset 1", secret);
     // Connection IDs carry a check value so that junk packets get no response. Its key must also survive restarts.
     let ids = blake3::derive_key("optimus QUIC connection id 1", secret);
-    let ids = u64::from_le_bytes(*ids.first_chunk().expect("a 32-byte key has at least 8 bytes"));
+    let ids = u64::from_le_bytes(
+        *ids.first_chunk()
+            .expect("a 32-byte key has at least 8 bytes"),
+    );
     let mut endpoint = EndpointConfig::new(Arc::new(ResetKey(key)));
     endpoint.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     let socket = std::net::UdpSocket::bind(address)?;
@@ -35,7 +42,8 @@ const RECEIVE_BUFFER: usize = 1 << 20;
 /// Requests [`RECEIVE_BUFFER`]. Without privileges, the kernel caps it at the host's limit.
 fn set_receive_buffer(socket: &std::net::UdpSocket) {
     use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
-    let set = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER).or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER));
+    let set = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER)
+        .or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER));
     if let Err(error) = set {
         tracing::warn!(%error, "failed to increase the UDP receive buffer; packets may be dropped when many agents are connected");
     }
@@ -45,7 +53,10 @@ struct ResetKey([u8; 32]);
 
 impl HmacKey for ResetKey {
     fn sign(&self, data: &[u8], signature_out: &mut [u8]) {
-        blake3::Hasher::new_keyed(&self.0).update(data).finalize_xof().fill(signature_out);
+        blake3::Hasher::new_keyed(&self.0)
+            .update(data)
+            .finalize_xof()
+            .fill(signature_out);
     }
     fn signature_len(&self) -> usize {
         blake3::OUT_LEN
@@ -53,6 +64,10 @@ impl HmacKey for ResetKey {
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         let signature: [u8; blake3::OUT_LEN] = signature.try_into().map_err(|_| CryptoError)?;
         // Comparing blake3 hashes is constant-time.
-        if blake3::keyed_hash(&self.0, data) == blake3::Hash::from_bytes(signature) { Ok(()) } else { Err(CryptoError) }
+        if blake3::keyed_hash(&self.0, data) == blake3::Hash::from_bytes(signature) {
+            Ok(())
+        } else {
+            Err(CryptoError)
+        }
     }
 }

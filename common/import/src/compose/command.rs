@@ -14,21 +14,43 @@ pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Resu
     let node = service.node.clone();
     let mut command = arguments(project, &node.get("command"))?.unwrap_or_default();
     let mut entrypoint = arguments(project, &node.get("entrypoint"))?;
-    if let Some(cleared) = entrypoint.as_mut().filter(|entrypoint| entrypoint.iter().all(String::is_empty)) {
+    if let Some(cleared) = entrypoint
+        .as_mut()
+        .filter(|entrypoint| entrypoint.iter().all(String::is_empty))
+    {
         if command.is_empty() {
-            project.report(&node.get("entrypoint"), "the image's entrypoint can only be replaced; set `container.entrypoint`");
+            project.report(
+                &node.get("entrypoint"),
+                "the image's entrypoint can only be replaced; set `container.entrypoint`",
+            );
         }
         *cleared = std::mem::take(&mut command);
     }
-    let hook = node.get("pre_stop").items().first().map(|hook| arguments(project, &hook.get("command"))).transpose()?.flatten();
-    let commands = [(RUN, command), (ENTRYPOINT, entrypoint.unwrap_or_default()), ("before_stop", hook.unwrap_or_default())];
-    service.commands.extend(commands.into_iter().filter(|(_, arguments)| !arguments.is_empty()));
+    let hook = node
+        .get("pre_stop")
+        .items()
+        .first()
+        .map(|hook| arguments(project, &hook.get("command")))
+        .transpose()?
+        .flatten();
+    let commands = [
+        (RUN, command),
+        (ENTRYPOINT, entrypoint.unwrap_or_default()),
+        ("before_stop", hook.unwrap_or_default()),
+    ];
+    service.commands.extend(
+        commands
+            .into_iter()
+            .filter(|(_, arguments)| !arguments.is_empty()),
+    );
     Ok(())
 }
 
 /// Returns whether the service may run another program than its image's, or run it on another port.
 pub(super) fn is_overridden(service: &Service<'_>) -> bool {
-    let only_flags = |run: &Vec<String>| run[0].starts_with("--") && !run.iter().any(|flag| flag.contains("port"));
+    let only_flags = |run: &Vec<String>| {
+        run[0].starts_with("--") && !run.iter().any(|flag| flag.contains("port"))
+    };
     !service.commands.get(RUN).is_none_or(only_flags) || service.commands.contains_key(ENTRYPOINT)
 }
 
@@ -36,10 +58,18 @@ fn arguments(project: &mut Project<'_>, node: &Node<'_>) -> Result<Option<Vec<St
     if node.peek().is_array() {
         return Ok(Some(node.items().iter().filter_map(Node::text).collect()));
     }
-    let Some(line) = node.text() else { return Ok(None) };
-    let (words, operator) = split(&line).ok_or_else(|| format!("`{}` has an unclosed quote", node.key()))?;
+    let Some(line) = node.text() else {
+        return Ok(None);
+    };
+    let (words, operator) =
+        split(&line).ok_or_else(|| format!("`{}` has an unclosed quote", node.key()))?;
     if let Some(operator) = operator {
-        project.warn(node, format!("as in Compose, the command ends at `{operator}`; use `sh -c` for shell syntax"));
+        project.warn(
+            node,
+            format!(
+                "as in Compose, the command ends at `{operator}`; use `sh -c` for shell syntax"
+            ),
+        );
     }
     Ok(Some(words))
 }
@@ -73,8 +103,13 @@ fn split(line: &str) -> Option<(Vec<String>, Option<char>)> {
 /// Writes `service.commands` to the workload. A command with a secret runs through a shell that inserts it.
 pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
     let mut commands = std::mem::take(&mut service.commands);
-    let has_secret = |arguments: &Vec<String>| arguments.iter().any(|argument| has_placeholder(argument));
-    if [RUN, ENTRYPOINT].into_iter().filter_map(|field| commands.get(field)).any(has_secret) {
+    let has_secret =
+        |arguments: &Vec<String>| arguments.iter().any(|argument| has_placeholder(argument));
+    if [RUN, ENTRYPOINT]
+        .into_iter()
+        .filter_map(|field| commands.get(field))
+        .any(has_secret)
+    {
         match commands.remove(ENTRYPOINT).or_else(|| known_images::entrypoint(service).map(|program| vec![program.to_owned()])) {
             Some(mut entrypoint) => {
                 entrypoint.extend(commands.remove(RUN).unwrap_or_default());
@@ -88,7 +123,11 @@ pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
         }
     }
     for (field, arguments) in commands {
-        let arguments = if has_secret(&arguments) { through_shell(service, &arguments) } else { arguments };
+        let arguments = if has_secret(&arguments) {
+            through_shell(service, &arguments)
+        } else {
+            arguments
+        };
         service.set(field, arguments);
     }
 }
@@ -99,14 +138,22 @@ fn through_shell(service: &mut Service<'_>, arguments: &[String]) -> Vec<String>
     for argument in arguments {
         script.push_str(if argument.is_empty() { " ''" } else { " " });
         for (text, secret) in pieces(argument) {
-            if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,".contains(c)) {
+            if text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_./:=@,".contains(c))
+            {
                 script.push_str(text);
             } else {
                 script.push_str(&format!("'{}'", text.replace('\'', r"'\''")));
             }
             let Some(secret) = secret else { continue };
             let value = placeholder(secret);
-            let is_usable = |name: &str| service.env.get(name).is_none_or(|existing| *existing == value);
+            let is_usable = |name: &str| {
+                service
+                    .env
+                    .get(name)
+                    .is_none_or(|existing| *existing == value)
+            };
             let name = if service.env.get(secret) == Some(&value) {
                 secret.into()
             } else {

@@ -12,19 +12,32 @@ use crate::text::decode;
 
 /// Collects the variables in `service.env`.
 pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Result<(), String> {
-    for (name, Variable { value, origin }) in read_files(project, &service.node.get("env_file"), service.scope)? {
+    for (name, Variable { value, origin }) in
+        read_files(project, &service.node.get("env_file"), service.scope)?
+    {
         if value.is_empty() && is_secret_name(&name) {
             project.interpolator.empty.insert((name.clone(), None));
         }
-        service.env.insert(name.clone(), project.interpolator.secrets.protect(&name, &value, &origin));
+        service.env.insert(
+            name.clone(),
+            project.interpolator.secrets.protect(&name, &value, &origin),
+        );
     }
     for variable in service.node.get("environment").entries() {
         let name = variable.key();
-        let is_inherited = !variable.exists() && (service.scope.contains_key(name) || !service.env.contains_key(name));
-        let value = if is_inherited { project.interpolator.inherit(name, service.scope) } else { variable.text() };
+        let is_inherited = !variable.exists()
+            && (service.scope.contains_key(name) || !service.env.contains_key(name));
+        let value = if is_inherited {
+            project.interpolator.inherit(name, service.scope)
+        } else {
+            variable.text()
+        };
         match value {
             Some(value) => _ = service.env.insert(name.to_owned(), value),
-            None if is_inherited => project.warn(&variable, "omitted, because it is not set in the shell or in .env"),
+            None if is_inherited => project.warn(
+                &variable,
+                "omitted, because it is not set in the shell or in .env",
+            ),
             None => {}
         }
     }
@@ -32,22 +45,43 @@ pub(super) fn read(project: &mut Project<'_>, service: &mut Service<'_>) -> Resu
 }
 
 /// Reads the files of `env_file` or `label_file`. Later files override earlier ones.
-pub(super) fn read_files(project: &mut Project<'_>, list: &Node<'_>, scope: &Scope) -> Result<Scope, String> {
+pub(super) fn read_files(
+    project: &mut Project<'_>,
+    list: &Node<'_>,
+    scope: &Scope,
+) -> Result<Scope, String> {
     let mut variables = Scope::new();
     for file in list.items() {
-        let Some(path) = file.get("path").text() else { continue };
+        let Some(path) = file.get("path").text() else {
+            continue;
+        };
         let is_required = flag(&file.get("required")).unwrap_or(true);
         let is_raw = file.get("format").accept(&["raw"]);
         let origin = paths::display(&path);
         if !project.dir.exists(&path) && (!is_required || project.allow_missing_files) {
-            project.warn(list, format!("{origin} was not found, so its variables are missing"));
+            project.warn(
+                list,
+                format!("{origin} was not found, so its variables are missing"),
+            );
             continue;
         }
         let bytes = project.dir.read(&path)?;
         if is_raw {
             let text = decode(&bytes).map_err(|cause| format!("{origin}: {cause}"))?;
-            let pairs = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
-            variables.extend(pairs.map(|(name, value)| (name.to_owned(), Variable { value: value.into(), origin: origin.into() })));
+            let pairs = text
+                .lines()
+                .map(str::trim_start)
+                .filter(|line| !line.starts_with('#'))
+                .filter_map(|line| line.split_once('='));
+            variables.extend(pairs.map(|(name, value)| {
+                (
+                    name.to_owned(),
+                    Variable {
+                        value: value.into(),
+                        origin: origin.into(),
+                    },
+                )
+            }));
         } else {
             let visible = variables.clone().into_iter().chain(scope.clone()).collect();
             variables.extend(project.interpolator.env_file(&bytes, origin, &visible)?);
@@ -59,15 +93,21 @@ pub(super) fn read_files(project: &mut Project<'_>, list: &Node<'_>, scope: &Sco
 /// Writes `service.env` to the workload.
 pub(super) fn write(project: &mut Project<'_>, service: &mut Service<'_>) {
     for (name, value) in std::mem::take(&mut service.env) {
-        let is_valid =
-            name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) && name.starts_with(|c: char| !c.is_ascii_digit());
+        let is_valid = name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+            && name.starts_with(|c: char| !c.is_ascii_digit());
         let node = service.node.get("environment").get(&name);
         if !is_valid {
-            project.report(&node, "skipped, because variable names can contain only letters, digits and _ . -");
+            project.report(
+                &node,
+                "skipped, because variable names can contain only letters, digits and _ . -",
+            );
         } else if name == "PORT" || name.starts_with("PORT_") || name.starts_with("OPTIMUS_") {
             project.report(&node, "skipped, because Optimus sets PORT, PORT_* and OPTIMUS_*; PORT is the workload's first port");
         } else {
-            field_mut(&mut service.fields, "env")[name] = json!(project.render(&value, str::to_owned));
+            field_mut(&mut service.fields, "env")[name] =
+                json!(project.render(&value, str::to_owned));
         }
     }
 }

@@ -19,9 +19,15 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         }
         return;
     }
-    let test: Vec<String> = check.get("test").items().iter().filter_map(Node::text).collect();
+    let test: Vec<String> = check
+        .get("test")
+        .items()
+        .iter()
+        .filter_map(Node::text)
+        .collect();
     let shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
-    let is_disabled = flag(&check.get("disable")) == Some(true) || test.first().is_some_and(|kind| kind == "NONE");
+    let is_disabled = flag(&check.get("disable")) == Some(true)
+        || test.first().is_some_and(|kind| kind == "NONE");
     let command = match test.split_first() {
         _ if is_disabled => {
             check.mark_used();
@@ -29,23 +35,42 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
         }
         Some((line, [])) if check.get("test").peek().is_string() => shell(line.clone()),
         Some((kind, arguments @ [_, ..])) if kind == "CMD" => arguments.to_vec(),
-        Some((kind, words @ [_, ..])) if kind == "CMD-SHELL" => [shell(words[0].clone()), words[1..].to_vec()].concat(),
+        Some((kind, words @ [_, ..])) if kind == "CMD-SHELL" => {
+            [shell(words[0].clone()), words[1..].to_vec()].concat()
+        }
         _ if check.exists() => {
-            return project.report(&check, "`test` is not a command, and the image's HEALTHCHECK is not used; set `health`");
+            return project.report(
+                &check,
+                "`test` is not a command, and the image's HEALTHCHECK is not used; set `health`",
+            );
         }
         _ => return,
     };
     service.commands.insert("health.command", command);
-    let period = |key: &str| duration(&check.get(key)).filter(|span| span.0 > 0).unwrap_or(DEFAULT_PERIOD).max(Span(100));
+    let period = |key: &str| {
+        duration(&check.get(key))
+            .filter(|span| span.0 > 0)
+            .unwrap_or(DEFAULT_PERIOD)
+            .max(Span(100))
+    };
     let interval = period("interval");
     let grace = duration(&check.get("start_period"));
-    let retries = check.get("retries").parse::<u64>().map(|retries| retries.clamp(1, 100));
+    let retries = check
+        .get("retries")
+        .parse::<u64>()
+        .map(|retries| retries.clamp(1, 100));
     service.set("health.interval", interval.to_string());
     service.set("health.timeout", period("timeout").to_string());
     service.set_some("health.grace", grace.map(|grace| grace.to_string()));
     service.set_some("health.unhealthy_after", retries);
     // A new replica is always checked more often until its first success.
     check.get("start_interval").mark_used();
-    let until_unhealthy = Span(grace.map_or(0, |grace| grace.0) + interval.0 * retries.unwrap_or(3));
-    service.set("update.deadline", until_unhealthy.clamp(DEADLINE_MIN, Span::secs(3600)).to_string());
+    let until_unhealthy =
+        Span(grace.map_or(0, |grace| grace.0) + interval.0 * retries.unwrap_or(3));
+    service.set(
+        "update.deadline",
+        until_unhealthy
+            .clamp(DEADLINE_MIN, Span::secs(3600))
+            .to_string(),
+    );
 }

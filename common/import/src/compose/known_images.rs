@@ -12,10 +12,26 @@ pub(super) enum Size {
 
 /// Words of repository names, with the ports that such an image listens on.
 const IMAGES: [(&str, &[u16], Size); 29] = [
-    ("postgres postgresql postgis pgvector pgvecto-rs timescaledb timescaledb-ha pgautoupgrade paradedb", &[5432], Size::Database),
-    ("mysql mysql-server mariadb percona percona-server", &[3306], Size::Database),
-    ("mongo mongodb mongodb-community-server", &[27017], Size::Database),
-    ("redis redis-stack redis-stack-server redismod valkey keydb dragonfly", &[6379], Size::Small),
+    (
+        "postgres postgresql postgis pgvector pgvecto-rs timescaledb timescaledb-ha pgautoupgrade paradedb",
+        &[5432],
+        Size::Database,
+    ),
+    (
+        "mysql mysql-server mariadb percona percona-server",
+        &[3306],
+        Size::Database,
+    ),
+    (
+        "mongo mongodb mongodb-community-server",
+        &[27017],
+        Size::Database,
+    ),
+    (
+        "redis redis-stack redis-stack-server redismod valkey keydb dragonfly",
+        &[6379],
+        Size::Small,
+    ),
     ("clickhouse clickhouse-server", &[8123, 9000], Size::Jvm),
     ("elasticsearch opensearch", &[9200], Size::Jvm),
     ("mssql/server azure-sql-edge", &[1433], Size::Jvm),
@@ -44,22 +60,43 @@ const IMAGES: [(&str, &[u16], Size); 29] = [
 ];
 
 /// Official images whose entrypoint is `docker-entrypoint.sh`.
-const STANDARD_ENTRYPOINT: [&str; 8] = ["postgres", "mysql", "mariadb", "mongo", "redis", "valkey/valkey", "rabbitmq", "memcached"];
+const STANDARD_ENTRYPOINT: [&str; 8] = [
+    "postgres",
+    "mysql",
+    "mariadb",
+    "mongo",
+    "redis",
+    "valkey/valkey",
+    "rabbitmq",
+    "memcached",
+];
 
 /// Returns the image reference without its tag and digest.
 fn repository<'v>(service: &'v Service<'_>) -> Option<&'v str> {
     let name = service.fields.get("image")?.as_str()?.split('@').next()?;
-    Some(name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name))
+    Some(
+        name.rsplit_once(':')
+            .filter(|(_, tag)| !tag.contains('/'))
+            .map_or(name, |(name, _)| name),
+    )
 }
 
 /// Returns the default ports and the class of a service's image.
 pub(super) fn lookup(service: &Service<'_>) -> (&'static [u16], Size) {
     let path = format!("/{}", repository(service).unwrap_or(""));
-    let known = IMAGES.iter().find(|(names, ..)| names.split(' ').any(|name| path.ends_with(&format!("/{name}"))));
+    let known = IMAGES.iter().find(|(names, ..)| {
+        names
+            .split(' ')
+            .any(|name| path.ends_with(&format!("/{name}")))
+    });
     known.map_or((&[], Size::Small), |(_, ports, size)| (ports, *size))
 }
 
 pub(super) fn entrypoint(service: &Service<'_>) -> Option<&'static str> {
-    let name = repository(service)?.trim_start_matches("docker.io/").trim_start_matches("library/");
-    STANDARD_ENTRYPOINT.contains(&name).then_some("docker-entrypoint.sh")
+    let name = repository(service)?
+        .trim_start_matches("docker.io/")
+        .trim_start_matches("library/");
+    STANDARD_ENTRYPOINT
+        .contains(&name)
+        .then_some("docker-entrypoint.sh")
 }

@@ -11,19 +11,36 @@ const DEFAULT_RETRIES: u32 = 3;
 /// Decides whether a Compose service is a service, a job or a daemon.
 pub(super) fn kind(project: &mut Project<'_>, node: &Node<'_>) -> &'static str {
     let services = project.root.get("services").entries();
-    let dependencies: Vec<_> = services.iter().filter_map(|other| other.peek()["depends_on"].get(node.key())).collect();
+    let dependencies: Vec<_> = services
+        .iter()
+        .filter_map(|other| other.peek()["depends_on"].get(node.key()))
+        .collect();
     let mode = node.get("deploy").get("mode");
     mode.accept(&["replicated"]);
-    if mode.accept(&["replicated-job"]) || dependencies.iter().any(|dependency| dependency["condition"] == COMPLETED) {
+    if mode.accept(&["replicated-job"])
+        || dependencies
+            .iter()
+            .any(|dependency| dependency["condition"] == COMPLETED)
+    {
         return "job";
     }
     if mode.accept(&["global"]) {
         return "daemon";
     }
-    let serves = ["ports", "expose", "healthcheck", "labels"].into_iter().any(|key| node.get(key).exists());
+    let serves = ["ports", "expose", "healthcheck", "labels"]
+        .into_iter()
+        .any(|key| node.get(key).exists());
     let runs_command = node.get("command").exists() || node.get("entrypoint").exists();
-    if services.len() > 1 && runs_command && !serves && dependencies.is_empty() && node.get("restart").accept(&FALSE) {
-        project.warn(&node.get("restart"), "it became a job that runs once per release; remove `restart` if it must keep running");
+    if services.len() > 1
+        && runs_command
+        && !serves
+        && dependencies.is_empty()
+        && node.get("restart").accept(&FALSE)
+    {
+        project.warn(
+            &node.get("restart"),
+            "it became a job that runs once per release; remove `restart` if it must keep running",
+        );
         return "job";
     }
     "service"
@@ -33,9 +50,25 @@ pub(super) fn convert(service: &mut Service<'_>) {
     let node = service.node.clone();
     let deploy = node.get("deploy");
     if service.kind != "daemon" {
-        let count = |node: Node<'_>| node.read(|text| text.parse::<u32>().ok().filter(|count| *count > 0 || !service.is_job()));
-        service.set_some("replicas", count(deploy.get("replicas")).or_else(|| count(node.get("scale"))));
-        service.set_some("distinct_hosts", deploy.get("placement").get("max_replicas_per_node").accept(&["1"]).then_some(true));
+        let count = |node: Node<'_>| {
+            node.read(|text| {
+                text.parse::<u32>()
+                    .ok()
+                    .filter(|count| *count > 0 || !service.is_job())
+            })
+        };
+        service.set_some(
+            "replicas",
+            count(deploy.get("replicas")).or_else(|| count(node.get("scale"))),
+        );
+        service.set_some(
+            "distinct_hosts",
+            deploy
+                .get("placement")
+                .get("max_replicas_per_node")
+                .accept(&["1"])
+                .then_some(true),
+        );
     }
     let restart = node.get("restart");
     let policy = deploy.get("restart_policy");
@@ -46,44 +79,91 @@ pub(super) fn convert(service: &mut Service<'_>) {
             "" => Some(DEFAULT_RETRIES),
             count => count.strip_prefix(':')?.parse().ok(),
         });
-        let on_failure =
-            || policy.get("condition").accept(&["on-failure"]).then(|| policy.get("max_attempts").parse().unwrap_or(DEFAULT_RETRIES));
-        service.set_some("runs.retries", retries.or_else(on_failure).map(|retries| retries.min(100)));
+        let on_failure = || {
+            policy.get("condition").accept(&["on-failure"]).then(|| {
+                policy
+                    .get("max_attempts")
+                    .parse()
+                    .unwrap_or(DEFAULT_RETRIES)
+            })
+        };
+        service.set_some(
+            "runs.retries",
+            retries.or_else(on_failure).map(|retries| retries.min(100)),
+        );
     } else {
         restart.accept(&["always", "unless-stopped"]);
         policy.get("condition").accept(&["any"]);
         let update = deploy.get("update_config");
-        service.set_some("update.parallel", update.get("parallelism").read(|text| text.parse::<u32>().ok().filter(|count| *count > 0)));
-        service.set_some("update.min_ready", duration(&update.get("monitor")).map(|span| span.to_string()));
+        service.set_some(
+            "update.parallel",
+            update
+                .get("parallelism")
+                .read(|text| text.parse::<u32>().ok().filter(|count| *count > 0)),
+        );
+        service.set_some(
+            "update.min_ready",
+            duration(&update.get("monitor")).map(|span| span.to_string()),
+        );
         update.get("failure_action").accept(&["rollback"]);
         update.get("order").accept(&["start-first"]);
     }
-    let signal = |text: &str| SIGNALS.into_iter().find(|signal| *signal == text.to_uppercase().trim_start_matches("SIG"));
+    let signal = |text: &str| {
+        SIGNALS
+            .into_iter()
+            .find(|signal| *signal == text.to_uppercase().trim_start_matches("SIG"))
+    };
     service.set_some("stop.signal", node.get("stop_signal").read(signal));
-    service.set_some("stop.grace", duration(&node.get("stop_grace_period")).map(|span| span.to_string()));
+    service.set_some(
+        "stop.grace",
+        duration(&node.get("stop_grace_period")).map(|span| span.to_string()),
+    );
 }
 
 /// Converts `depends_on` to `after`. A link is also a dependency.
 pub(super) fn order(project: &mut Project<'_>, services: &mut [Service<'_>]) {
     for index in 0..services.len() {
         let node = services[index].node.clone();
-        let link_target = |link: Node<'_>| Some(link.peek().as_str()?.split(':').next()?.to_owned());
-        let mut names: Vec<String> = node.get("depends_on").entries().iter().map(|dependency| dependency.key().to_owned()).collect();
-        names.extend(node.get("links").items().into_iter().filter_map(link_target));
+        let link_target =
+            |link: Node<'_>| Some(link.peek().as_str()?.split(':').next()?.to_owned());
+        let mut names: Vec<String> = node
+            .get("depends_on")
+            .entries()
+            .iter()
+            .map(|dependency| dependency.key().to_owned())
+            .collect();
+        names.extend(
+            node.get("links")
+                .items()
+                .into_iter()
+                .filter_map(link_target),
+        );
         for name in names {
             let dependency = node.get("depends_on").get(&name);
-            let Some(target) = services.iter_mut().find(|service| service.node.key() == name) else {
-                project.report(&dependency, "skipped, because the service is not defined or its profile is not enabled");
+            let Some(target) = services
+                .iter_mut()
+                .find(|service| service.node.key() == name)
+            else {
+                project.report(
+                    &dependency,
+                    "skipped, because the service is not defined or its profile is not enabled",
+                );
                 continue;
             };
             let condition = dependency.get("condition");
             if condition.accept(&["service_healthy"]) && !target.node.get("healthcheck").exists() {
-                project.warn(&condition, format!("{name} has no `healthcheck`, and its image's HEALTHCHECK is not used"));
+                project.warn(
+                    &condition,
+                    format!("{name} has no `healthcheck`, and its image's HEALTHCHECK is not used"),
+                );
             }
             condition.accept(&["service_started", COMPLETED]);
             dependency.get("restart").accept(&FALSE);
             if flag(&dependency.get("required")) == Some(false) {
-                project.warn(&dependency.get("required"), "the dependency is deployed, so it is required");
+                project.warn(
+                    &dependency.get("required"),
+                    "the dependency is deployed, so it is required",
+                );
             }
             target.clients.insert(node.key().to_owned());
             let workload = target.name.clone();

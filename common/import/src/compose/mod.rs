@@ -41,9 +41,18 @@ use project::{Project, Service};
 use variables::{Scope, Variable};
 
 /// The names of the default Compose file, in order of precedence.
-const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-const OVERRIDE_NAMES: [&str; 4] =
-    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+const FILE_NAMES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+];
+const OVERRIDE_NAMES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+];
 const SERVICES_MAX: usize = 500;
 
 /// The inputs other than the project directory. They correspond to the flags of `docker compose`.
@@ -66,7 +75,8 @@ pub struct Options {
 
 /// Returns whether a file has the extension of a Compose file.
 pub fn is_compose_file(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml")
+    path.extension()
+        .is_some_and(|extension| extension == "yaml" || extension == "yml")
 }
 
 /// Returns the name of the default Compose file in a directory, if it has one.
@@ -79,83 +89,171 @@ pub fn find_file(dir: &Path) -> Option<&'static str> {
 /// # Errors
 /// Returns the cause if a file cannot be read or is not a valid Compose file.
 pub fn read(dir: &Path, options: &Options) -> Result<Imported, String> {
-    let dir = ProjectDir { path: dir.to_owned(), confine_to: options.confine_to.clone() };
+    let dir = ProjectDir {
+        path: dir.to_owned(),
+        confine_to: options.confine_to.clone(),
+    };
     let mut loader = Loader::new(&dir);
     let mut imported = Imported::default();
-    let shell = options.environment.clone().into_iter().chain([("PWD".to_owned(), dir.path.display().to_string())]);
-    let shell: Scope = shell.map(|(name, value)| (name, Variable { value, origin: "the shell".into() })).collect();
+    let shell = options
+        .environment
+        .clone()
+        .into_iter()
+        .chain([("PWD".to_owned(), dir.path.display().to_string())]);
+    let shell: Scope = shell
+        .map(|(name, value)| {
+            (
+                name,
+                Variable {
+                    value,
+                    origin: "the shell".into(),
+                },
+            )
+        })
+        .collect();
     let mut scope = loader.scope(".", &options.env_files, &shell)?;
-    let setting = |name: &str| scope.get(name).map(|variable| variable.value.clone()).filter(|value| !value.is_empty());
+    let setting = |name: &str| {
+        scope
+            .get(name)
+            .map(|variable| variable.value.clone())
+            .filter(|value| !value.is_empty())
+    };
     let project_name = setting("COMPOSE_PROJECT_NAME");
     let profiles = setting("COMPOSE_PROFILES").unwrap_or_default();
     let files = select_files(&dir, &options.files, setting("COMPOSE_FILE"), &mut imported)?;
-    let dir_name = dir.path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    scope.entry("COMPOSE_PROJECT_NAME".into()).or_insert(Variable { value: dir_name.clone(), origin: "the directory name".into() });
+    let dir_name = dir
+        .path
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_lowercase();
+    scope
+        .entry("COMPOSE_PROJECT_NAME".into())
+        .or_insert(Variable {
+            value: dir_name.clone(),
+            origin: "the directory name".into(),
+        });
 
     let mut document = loader.load(&files, ".", &scope, 0)?;
     merge::remove_tags(&mut document);
-    let profiles =
-        if options.profiles.is_empty() { profiles.split(',').map(|name| name.trim().into()).collect() } else { options.profiles.clone() };
+    let profiles = if options.profiles.is_empty() {
+        profiles.split(',').map(|name| name.trim().into()).collect()
+    } else {
+        options.profiles.clone()
+    };
     select_services(&mut document, &profiles, &mut imported)?;
 
     let source = Source::new(document);
     let root = source.root();
     root.get("version").mark_used();
     let has_valid_default = dir_name.contains(|c: char| c.is_ascii_lowercase());
-    let name = project_name.or(root.get("name").text()).or((!has_valid_default).then_some(dir_name));
+    let name = project_name
+        .or(root.get("name").text())
+        .or((!has_valid_default).then_some(dir_name));
     imported.project = name.map(|name| sanitize_name(&name));
-    let Loader { interpolator, included_scopes, .. } = loader;
-    let mut project =
-        Project { dir: &dir, root, interpolator, imported, allow_missing_files: options.allow_missing_files, has_domains: false };
-    let mut services = new_services(&mut project, |name| included_scopes.get(name).unwrap_or(&scope));
+    let Loader {
+        interpolator,
+        included_scopes,
+        ..
+    } = loader;
+    let mut project = Project {
+        dir: &dir,
+        root,
+        interpolator,
+        imported,
+        allow_missing_files: options.allow_missing_files,
+        has_domains: false,
+    };
+    let mut services = new_services(&mut project, |name| {
+        included_scopes.get(name).unwrap_or(&scope)
+    });
     convert(&mut project, &mut services)?;
     unsupported::report(&mut project, &source);
     Ok(finish(project, services))
 }
 
-fn select_files(dir: &ProjectDir, given: &[String], variable: Option<String>, imported: &mut Imported) -> Result<Vec<String>, String> {
+fn select_files(
+    dir: &ProjectDir,
+    given: &[String],
+    variable: Option<String>,
+    imported: &mut Imported,
+) -> Result<Vec<String>, String> {
     let default = find_file(&dir.path);
     let overrides = OVERRIDE_NAMES.into_iter().find(|name| dir.exists(name));
     if let ([only], Some(overrides)) = (given, overrides)
         && Some(only.as_str()) == default
     {
-        imported.warn(overrides, "not merged, as with `docker compose -f`; specify the directory to merge it");
+        imported.warn(
+            overrides,
+            "not merged, as with `docker compose -f`; specify the directory to merge it",
+        );
     }
     Ok(match (given, variable) {
         ([], Some(list)) => list.split(':').map(str::to_owned).collect(),
-        ([], None) => [default.ok_or("the directory has no Compose file")?].into_iter().chain(overrides).map(str::to_owned).collect(),
+        ([], None) => [default.ok_or("the directory has no Compose file")?]
+            .into_iter()
+            .chain(overrides)
+            .map(str::to_owned)
+            .collect(),
         (given, _) => given.to_vec(),
     })
 }
 
 /// Removes the services whose profiles are not enabled.
-fn select_services(document: &mut Value, enabled: &[String], imported: &mut Imported) -> Result<(), String> {
-    let services = document.get_mut("services").and_then(Value::as_object_mut).ok_or("the file has no `services`")?;
+fn select_services(
+    document: &mut Value,
+    enabled: &[String],
+    imported: &mut Imported,
+) -> Result<(), String> {
+    let services = document
+        .get_mut("services")
+        .and_then(Value::as_object_mut)
+        .ok_or("the file has no `services`")?;
     if let Some((name, _)) = services.iter().find(|(_, service)| !service.is_object()) {
         return Err(format!("service `{name}` is not a mapping"));
     }
     services.retain(|name, service| {
-        let profiles: Vec<&str> = service["profiles"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        let is_enabled = profiles.is_empty() || enabled.iter().any(|profile| profile == "*" || profiles.contains(&profile.as_str()));
+        let profiles: Vec<&str> = service["profiles"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect();
+        let is_enabled = profiles.is_empty()
+            || enabled
+                .iter()
+                .any(|profile| profile == "*" || profiles.contains(&profile.as_str()));
         if !is_enabled {
-            imported
-                .warn(format!("{name}.profiles"), format!("the service is skipped; set COMPOSE_PROFILES={} to include it", profiles[0]));
+            imported.warn(
+                format!("{name}.profiles"),
+                format!(
+                    "the service is skipped; set COMPOSE_PROFILES={} to include it",
+                    profiles[0]
+                ),
+            );
         }
         is_enabled
     });
     match services.len() {
         0 => Err("the file defines no services, or none in an enabled profile".into()),
         1..=SERVICES_MAX => Ok(()),
-        _ => Err(format!("the file defines more than {SERVICES_MAX} services")),
+        _ => Err(format!(
+            "the file defines more than {SERVICES_MAX} services"
+        )),
     }
 }
 
-fn new_services<'s>(project: &mut Project<'s>, scope_of: impl Fn(&str) -> &'s Scope) -> Vec<Service<'s>> {
+fn new_services<'s>(
+    project: &mut Project<'s>,
+    scope_of: impl Fn(&str) -> &'s Scope,
+) -> Vec<Service<'s>> {
     let nodes = project.root.get("services").entries();
     let mut services: Vec<Service<'s>> = Vec::new();
     for node in &nodes {
-        let is_taken =
-            |name: &str| services.iter().any(|s| s.name == name) || (name != node.key() && nodes.iter().any(|n| n.key() == name));
+        let is_taken = |name: &str| {
+            services.iter().any(|s| s.name == name)
+                || (name != node.key() && nodes.iter().any(|n| n.key() == name))
+        };
         let name = unused_name(&sanitize_name(node.key()), is_taken);
         if node.get("profiles").peek().is_array() {
             node.get("profiles").mark_used();
@@ -180,23 +278,31 @@ fn new_services<'s>(project: &mut Project<'s>, scope_of: impl Fn(&str) -> &'s Sc
 
 fn convert<'s>(project: &mut Project<'s>, services: &mut [Service<'s>]) -> Result<(), String> {
     for service in services.iter_mut() {
-        read_service(project, service).map_err(|cause| format!("service `{}`: {cause}", service.node.key()))?;
+        read_service(project, service)
+            .map_err(|cause| format!("service `{}`: {cause}", service.node.key()))?;
     }
     lifecycle::order(project, services);
     volumes::convert(project, services)?;
     options::networks(project, services);
     // A service's ports depend on the settings of all others.
     hosts::connect(project, services);
-    project.has_domains = services.iter().any(|service| !service.routing.domains.is_empty());
+    project.has_domains = services
+        .iter()
+        .any(|service| !service.routing.domains.is_empty());
     for service in services.iter_mut() {
         ports::convert(project, service);
         command::write(project, service);
         environment::write(project, service);
     }
     if !project.has_domains
-        && !services.iter().any(|service| service.node.get("ports").exists() || service.node.get("network_mode").exists())
+        && !services.iter().any(|service| {
+            service.node.get("ports").exists() || service.node.get("network_mode").exists()
+        })
     {
-        project.imported.warn("ports", "no service publishes a port or has a domain, so none can be reached from outside");
+        project.imported.warn(
+            "ports",
+            "no service publishes a port or has a domain, so none can be reached from outside",
+        );
     }
     Ok(())
 }
@@ -215,12 +321,35 @@ fn read_service<'s>(project: &mut Project<'s>, service: &mut Service<'s>) -> Res
 }
 
 fn finish(project: Project<'_>, services: Vec<Service<'_>>) -> Imported {
-    let Project { interpolator, mut imported, root, .. } = project;
-    let is_used = |service: &Option<String>| service.as_ref().is_none_or(|name| root.get("services").get(name).exists());
-    for (name, _) in interpolator.empty.iter().filter(|(_, service)| is_used(service)) {
-        imported.warn(format!("${name}"), "it has no value, so it is empty; set it in .env");
+    let Project {
+        interpolator,
+        mut imported,
+        root,
+        ..
+    } = project;
+    let is_used = |service: &Option<String>| {
+        service
+            .as_ref()
+            .is_none_or(|name| root.get("services").get(name).exists())
+    };
+    for (name, _) in interpolator
+        .empty
+        .iter()
+        .filter(|(_, service)| is_used(service))
+    {
+        imported.warn(
+            format!("${name}"),
+            "it has no value, so it is empty; set it in .env",
+        );
     }
     imported.lost.sort_by(|a, b| a.what.cmp(&b.what));
-    imported.workloads = services.into_iter().map(|Service { kind, name, fields, .. }| ImportedWorkload { kind, name, fields }).collect();
+    imported.workloads = services
+        .into_iter()
+        .map(
+            |Service {
+                 kind, name, fields, ..
+             }| ImportedWorkload { kind, name, fields },
+        )
+        .collect();
     imported
 }

@@ -51,8 +51,16 @@ impl ProjectDir {
 
     pub fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         let failed = |cause: String| format!("cannot read {}: {cause}", display(path));
-        let resolved = self.path.join(path).canonicalize().map_err(|error| failed(error.to_string()))?;
-        if self.confine_to.as_ref().is_some_and(|root| !resolved.starts_with(root)) {
+        let resolved = self
+            .path
+            .join(path)
+            .canonicalize()
+            .map_err(|error| failed(error.to_string()))?;
+        if self
+            .confine_to
+            .as_ref()
+            .is_some_and(|root| !resolved.starts_with(root))
+        {
             return Err(failed("it is outside of the repository".into()));
         }
         read_bytes(&resolved).map_err(failed)
@@ -65,8 +73,14 @@ impl ProjectDir {
     /// Returns the paths of the entries of a directory in sorted order, or nothing if it is not a readable directory.
     pub fn list(&self, path: &str) -> Vec<String> {
         const ENTRIES_MAX: usize = 200;
-        let entries = std::fs::read_dir(self.path.join(path)).into_iter().flatten().flatten().take(ENTRIES_MAX);
-        let mut paths: Vec<String> = entries.map(|entry| format!("{path}/{}", entry.file_name().to_string_lossy())).collect();
+        let entries = std::fs::read_dir(self.path.join(path))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .take(ENTRIES_MAX);
+        let mut paths: Vec<String> = entries
+            .map(|entry| format!("{path}/{}", entry.file_name().to_string_lossy()))
+            .collect();
         paths.sort();
         paths
     }

@@ -14,8 +14,10 @@ use crate::source::Node;
 const PORTS_MAX: usize = 32;
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 /// Well-known ports of protocols other than plain HTTP.
-const NOT_HTTP: [u16; 24] =
-    [21, 22, 25, 53, 143, 389, 443, 465, 587, 993, 1025, 1433, 1883, 2181, 3306, 4222, 5432, 5672, 6379, 8443, 9092, 9229, 11211, 27017];
+const NOT_HTTP: [u16; 24] = [
+    21, 22, 25, 53, 143, 389, 443, 465, 587, 993, 1025, 1433, 1883, 2181, 3306, 4222, 5432, 5672,
+    6379, 8443, 9092, 9229, 11211, 27017,
+];
 
 struct Published {
     target: u16,
@@ -29,17 +31,36 @@ struct Published {
 pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     let node = service.node.clone();
     if service.is_job() || node.get("network_mode").accept(&["host", "none"]) {
-        let unused = [node.get("ports"), node.get("expose")].into_iter().filter(Node::exists);
-        unused.for_each(|ports| project.report(&ports, "skipped, because a job or a container without its own network has no ports"));
-        if !service.routing.domains.is_empty() || !(service.is_job() || service.clients.is_empty()) {
-            project.warn(&node, "it has no ports, so neither its name nor a domain leads to it");
+        let unused = [node.get("ports"), node.get("expose")]
+            .into_iter()
+            .filter(Node::exists);
+        unused.for_each(|ports| {
+            project.report(
+                &ports,
+                "skipped, because a job or a container without its own network has no ports",
+            )
+        });
+        if !service.routing.domains.is_empty() || !(service.is_job() || service.clients.is_empty())
+        {
+            project.warn(
+                &node,
+                "it has no ports, so neither its name nor a domain leads to it",
+            );
         }
         return;
     }
     let mut published = read_published(project, &node.get("ports"));
-    let port_variable = service.env.get("PORT").and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0);
+    let port_variable = service
+        .env
+        .get("PORT")
+        .and_then(|port| port.parse::<u16>().ok())
+        .filter(|port| *port != 0);
     let mut private = private_ports(project, service, port_variable, published.is_empty());
-    private.retain(|port| !published.iter().any(|other| other.target == *port && other.tcp));
+    private.retain(|port| {
+        !published
+            .iter()
+            .any(|other| other.target == *port && other.tcp)
+    });
     restrict_addresses(project, service, &mut published, &mut private);
     if published.iter().any(|port| port.udp) && !private.is_empty() {
         project.warn(&node.get("ports"), format!("UDP does not work with private ports, so {private:?} cannot be reached; publish them"));
@@ -47,28 +68,63 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     }
     private.truncate(PORTS_MAX);
     // The port named `http` comes first, so Optimus passes it in PORT, and the ingress serves it at the default URL.
-    let is_public = |port: &Published| port.tcp && !port.address.is_some_and(|address| address.is_loopback());
+    let is_public =
+        |port: &Published| port.tcp && !port.address.is_some_and(|address| address.is_loopback());
     let is_http = |port: &Published| is_public(port) && !NOT_HTTP.contains(&port.target);
-    let preferred = published.iter().position(|port| is_http(port) && Some(port.target) == service.routing.port.or(port_variable));
+    let preferred = published.iter().position(|port| {
+        is_http(port) && Some(port.target) == service.routing.port.or(port_variable)
+    });
     let http = preferred.or_else(|| published.iter().position(is_http));
     let mut named: Vec<(String, &Published)> = Vec::new();
     for (index, port) in published.iter().enumerate() {
-        let name = if Some(index) == http { "http".into() } else { format!("{}{}", if port.tcp { "p" } else { "udp" }, port.target) };
-        named.push((unused_name(&name, |name| named.iter().any(|(other, _)| other == name)), port));
+        let name = if Some(index) == http {
+            "http".into()
+        } else {
+            format!("{}{}", if port.tcp { "p" } else { "udp" }, port.target)
+        };
+        named.push((
+            unused_name(&name, |name| named.iter().any(|(other, _)| other == name)),
+            port,
+        ));
     }
     named.sort_by(|a, b| a.0.cmp(&b.0));
     write(project, service, &named, &private);
-    let first = named.first().map(|(_, port)| port.target).or(private.first().copied());
+    let first = named
+        .first()
+        .map(|(_, port)| port.target)
+        .or(private.first().copied());
     if first.is_some() && first == port_variable {
         service.env.remove("PORT");
     }
-    let tcp_ports = named.iter().filter(|(_, port)| port.tcp).map(|(name, port)| (name.clone(), port.target));
-    let private_names = private.iter().enumerate().map(|(n, port)| (if n == 0 { "main".into() } else { format!("p{port}") }, *port));
-    route(project, service, &tcp_ports.chain(private_names).collect::<Vec<_>>());
+    let tcp_ports = named
+        .iter()
+        .filter(|(_, port)| port.tcp)
+        .map(|(name, port)| (name.clone(), port.target));
+    let private_names = private.iter().enumerate().map(|(n, port)| {
+        (
+            if n == 0 {
+                "main".into()
+            } else {
+                format!("p{port}")
+            },
+            *port,
+        )
+    });
+    route(
+        project,
+        service,
+        &tcp_ports.chain(private_names).collect::<Vec<_>>(),
+    );
     // The default check connects to the first port, which would block the deploy if that port is a wrong guess.
-    let is_image_default = known_images::lookup(service).0.first().copied() == first && !command::is_overridden(service);
-    let has_check = service.fields.contains_key("health") || service.commands.contains_key("health.command");
-    let is_certain = if named.is_empty() { is_image_default } else { named.len() == 1 || http.is_some() };
+    let is_image_default = known_images::lookup(service).0.first().copied() == first
+        && !command::is_overridden(service);
+    let has_check =
+        service.fields.contains_key("health") || service.commands.contains_key("health.command");
+    let is_certain = if named.is_empty() {
+        is_image_default
+    } else {
+        named.len() == 1 || http.is_some()
+    };
     if first.is_some() && !has_check && !is_certain {
         service.set("health", "none");
     }
@@ -81,21 +137,55 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
 }
 
 /// Returns the ports that the service is known or likely to listen on, the most certain first.
-fn private_ports(project: &Project<'_>, service: &Service<'_>, port_variable: Option<u16>, is_unpublished: bool) -> Vec<u16> {
-    let mut ports: Vec<u16> = port_variable.filter(|_| is_unpublished).into_iter().chain(service.routing.port).collect();
+fn private_ports(
+    project: &Project<'_>,
+    service: &Service<'_>,
+    port_variable: Option<u16>,
+    is_unpublished: bool,
+) -> Vec<u16> {
+    let mut ports: Vec<u16> = port_variable
+        .filter(|_| is_unpublished)
+        .into_iter()
+        .chain(service.routing.port)
+        .collect();
     for item in service.node.get("expose").items() {
-        ports.extend(item.read(|text| range(text.trim_end_matches("/tcp"))).into_iter().flatten());
+        ports.extend(
+            item.read(|text| range(text.trim_end_matches("/tcp")))
+                .into_iter()
+                .flatten(),
+        );
     }
     let has_peers = project.root.get("services").entries().len() > 1;
     // A private port moves the replica to a private network, so guesses are only added where they can be of use.
-    if (has_peers || !service.routing.domains.is_empty()) && (is_unpublished || !service.clients.is_empty()) {
-        ports.extend(known_images::lookup(service).0.iter().chain(&service.image_ports));
+    if (has_peers || !service.routing.domains.is_empty())
+        && (is_unpublished || !service.clients.is_empty())
+    {
+        ports.extend(
+            known_images::lookup(service)
+                .0
+                .iter()
+                .chain(&service.image_ports),
+        );
     }
     ports.extend(&service.requested_ports);
-    if ports.is_empty() && is_unpublished && !(service.clients.is_empty() && service.routing.domains.is_empty()) {
-        let check = service.commands.get("health.command").map(|arguments| arguments.join(" ")).unwrap_or_default();
-        let after_host = ["localhost:", "127.0.0.1:"].into_iter().find_map(|host| Some(check.split_once(host)?.1));
-        ports.extend(after_host.and_then(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse::<u16>().ok()));
+    if ports.is_empty()
+        && is_unpublished
+        && !(service.clients.is_empty() && service.routing.domains.is_empty())
+    {
+        let check = service
+            .commands
+            .get("health.command")
+            .map(|arguments| arguments.join(" "))
+            .unwrap_or_default();
+        let after_host = ["localhost:", "127.0.0.1:"]
+            .into_iter()
+            .find_map(|host| Some(check.split_once(host)?.1));
+        ports.extend(after_host.and_then(|rest| {
+            rest.split(|c: char| !c.is_ascii_digit())
+                .next()?
+                .parse::<u16>()
+                .ok()
+        }));
     }
     let mut seen = std::collections::BTreeSet::from([0]);
     ports.retain(|port| seen.insert(*port));
@@ -105,7 +195,8 @@ fn private_ports(project: &Project<'_>, service: &Service<'_>, port_variable: Op
 /// Parses `80` or `8000-8005`.
 fn range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| *range.start() > 0 && (1..=PORTS_MAX).contains(&range.len()))
+    Some(first.parse().ok()?..=last.parse().ok()?)
+        .filter(|range| *range.start() > 0 && (1..=PORTS_MAX).contains(&range.len()))
 }
 
 fn read_published(project: &mut Project<'_>, list: &Node<'_>) -> Vec<Published> {
@@ -114,8 +205,16 @@ fn read_published(project: &mut Project<'_>, list: &Node<'_>) -> Vec<Published> 
         let parsed = if item.peek().is_object() {
             let text = |key: &str| item.get(key).text().unwrap_or_default();
             // These keys describe a port, or concern Swarm's routing mesh.
-            ["name", "app_protocol", "mode"].into_iter().for_each(|key| item.get(key).mark_used());
-            parse(&format!("{}:{}:{}/{}", text("host_ip"), text("published"), text("target"), text("protocol")))
+            ["name", "app_protocol", "mode"]
+                .into_iter()
+                .for_each(|key| item.get(key).mark_used());
+            parse(&format!(
+                "{}:{}:{}/{}",
+                text("host_ip"),
+                text("published"),
+                text("target"),
+                text("protocol")
+            ))
         } else {
             item.read(parse)
         };
@@ -124,13 +223,22 @@ fn read_published(project: &mut Project<'_>, list: &Node<'_>) -> Vec<Published> 
             continue;
         };
         for port in parsed {
-            let shares_host_port = |other: &Published| port.host.is_some() && other.host == port.host;
-            match ports.iter_mut().find(|other| shares_host_port(other) || (other.target == port.target && other.tcp == port.tcp)) {
-                Some(same) if (same.target, same.host, same.address) == (port.target, port.host, port.address) => {
+            let shares_host_port =
+                |other: &Published| port.host.is_some() && other.host == port.host;
+            match ports.iter_mut().find(|other| {
+                shares_host_port(other) || (other.target == port.target && other.tcp == port.tcp)
+            }) {
+                Some(same)
+                    if (same.target, same.host, same.address)
+                        == (port.target, port.host, port.address) =>
+                {
                     same.tcp = same.tcp || port.tcp;
                     same.udp = same.udp || port.udp;
                 }
-                Some(_) => project.report(&item, "skipped, because its host port or container port is already published"),
+                Some(_) => project.report(
+                    &item,
+                    "skipped, because its host port or container port is already published",
+                ),
                 None => ports.push(port),
             }
         }
@@ -143,48 +251,100 @@ fn parse(text: &str) -> Option<Vec<Published>> {
     let (mapping, protocol) = text.split_once('/').unwrap_or((text, ""));
     let udp = protocol.eq_ignore_ascii_case("udp");
     let mut parts = mapping.rsplitn(3, ':');
-    let targets = range(parts.next()?).filter(|_| udp || protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp"))?;
+    let targets = range(parts.next()?)
+        .filter(|_| udp || protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp"))?;
     let mut hosts = match parts.next() {
         None | Some("" | "0") => None,
-        Some(hosts) => Some(range(hosts).filter(|hosts| targets.len() == 1 || hosts.len() == targets.len())?),
+        Some(hosts) => {
+            Some(range(hosts).filter(|hosts| targets.len() == 1 || hosts.len() == targets.len())?)
+        }
     };
     let address = match parts.next().unwrap_or("").trim_matches(['[', ']']) {
         "" => None,
-        address => Some(address.parse::<IpAddr>().ok()?).filter(|address| !address.is_unspecified()),
+        address => {
+            Some(address.parse::<IpAddr>().ok()?).filter(|address| !address.is_unspecified())
+        }
     };
-    Some(targets.map(|target| Published { target, host: hosts.as_mut().and_then(Iterator::next), address, tcp: !udp, udp }).collect())
+    Some(
+        targets
+            .map(|target| Published {
+                target,
+                host: hosts.as_mut().and_then(Iterator::next),
+                address,
+                tcp: !udp,
+                udp,
+            })
+            .collect(),
+    )
 }
 
 /// Sets `container.bind`. It applies to all host ports, so other ports with an address of their own become private.
-fn restrict_addresses(project: &mut Project<'_>, service: &mut Service<'_>, published: &mut Vec<Published>, private: &mut Vec<u16>) {
+fn restrict_addresses(
+    project: &mut Project<'_>,
+    service: &mut Service<'_>,
+    published: &mut Vec<Published>,
+    private: &mut Vec<u16>,
+) {
     let address = published.first().and_then(|port| port.address);
     if published.iter().all(|port| port.address == address) {
         return service.set_some("container.bind", address.map(|address| address.to_string()));
     }
     for port in published.extract_if(.., |port| port.address.is_some()) {
-        let why = format!("{} is not published, because all host ports share one address; use `optimus port-forward`", port.target);
+        let why = format!(
+            "{} is not published, because all host ports share one address; use `optimus port-forward`",
+            port.target
+        );
         project.warn(&service.node.get("ports"), why);
         private.extend(port.tcp.then_some(port.target));
     }
 }
 
-fn write(project: &mut Project<'_>, service: &mut Service<'_>, published: &[(String, &Published)], private: &[u16]) {
+fn write(
+    project: &mut Project<'_>,
+    service: &mut Service<'_>,
+    published: &[(String, &Published)],
+    private: &[u16],
+) {
     let mut host_ports = Vec::new();
     // A server with its own TLS needs the standard ports, unless the ingress takes over its routes.
-    let replaces_ingress = !project.has_domains && published.iter().any(|(_, port)| port.host == Some(443));
+    let replaces_ingress =
+        !project.has_domains && published.iter().any(|(_, port)| port.host == Some(443));
     if replaces_ingress {
         service.set("ingress.default_url", false);
-        project.warn(&service.node.get("ports"), "ports 80 and 443 are not free on a node whose ingress serves a domain");
+        project.warn(
+            &service.node.get("ports"),
+            "ports 80 and 443 are not free on a node whose ingress serves a domain",
+        );
     }
-    for (name, Published { target, host, tcp, udp, .. }) in published {
-        let inner = if *udp { json!(format!("{target}/{}", if *tcp { "tcp+udp" } else { "udp" })) } else { json!(target) };
+    for (
+        name,
+        Published {
+            target,
+            host,
+            tcp,
+            udp,
+            ..
+        },
+    ) in published
+    {
+        let inner = if *udp {
+            json!(format!("{target}/{}", if *tcp { "tcp+udp" } else { "udp" }))
+        } else {
+            json!(target)
+        };
         service.set(&format!("container.ports.{name}"), inner);
         let taken = host.filter(|host| *tcp && !replaces_ingress && INGRESS_PORTS.contains(host));
         if let Some(host) = taken {
-            let why = format!("host port {host} belongs to the ingress, so {target} gets a free host port; set `domain` to serve it");
+            let why = format!(
+                "host port {host} belongs to the ingress, so {target} gets a free host port; set `domain` to serve it"
+            );
             project.warn(&service.node.get("ports"), why);
         }
-        host_ports.push((name.clone(), host.filter(|_| taken.is_none()).map_or(json!("auto"), Value::from)));
+        host_ports.push((
+            name.clone(),
+            host.filter(|_| taken.is_none())
+                .map_or(json!("auto"), Value::from),
+        ));
     }
     match host_ports.as_slice() {
         [(name, port)] if name != "http" => service.set(&format!("ports.{name}"), port.clone()),
@@ -203,15 +363,29 @@ fn route(project: &mut Project<'_>, service: &mut Service<'_>, ports: &[(String,
         return;
     }
     let labels = service.node.get("labels");
-    let Some((name, port)) = ports.iter().find(|(_, port)| service.routing.port.is_none_or(|wanted| wanted == *port)) else {
+    let Some((name, port)) = ports
+        .iter()
+        .find(|(_, port)| service.routing.port.is_none_or(|wanted| wanted == *port))
+    else {
         let domains = service.routing.domains.join(", ");
-        return project.warn(&labels, format!("{domains} is not routed, because the port is unknown; list the port in `expose`"));
+        return project.warn(
+            &labels,
+            format!(
+                "{domains} is not routed, because the port is unknown; list the port in `expose`"
+            ),
+        );
     };
     if service.routing.port.is_none() && ports.len() > 1 {
-        project.warn(&labels, format!("no label names a port, so the domains lead to port {port}"));
+        project.warn(
+            &labels,
+            format!("no label names a port, so the domains lead to port {port}"),
+        );
     }
     service.set("domain", service.routing.domains.clone());
     service.set("ingress.port", name.as_str());
     service.set("ingress.default_url", false);
-    service.set_some("ingress.strip_prefix", service.routing.strip_prefix.then_some(true));
+    service.set_some(
+        "ingress.strip_prefix",
+        service.routing.strip_prefix.then_some(true),
+    );
 }

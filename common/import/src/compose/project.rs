@@ -82,8 +82,15 @@ impl Project<'_> {
     /// Adds a warning about a setting without accounting for the keys under it.
     pub fn warn(&mut self, node: &Node<'_>, why: impl Into<String>) {
         let path = node.path();
-        let path = if path.len() > 1 && path[0] == "services" { &path[1..] } else { path };
-        self.imported.warn(path.join(".").replace('\0', ""), why.into().replace('\0', ""));
+        let path = if path.len() > 1 && path[0] == "services" {
+            &path[1..]
+        } else {
+            path
+        };
+        self.imported.warn(
+            path.join(".").replace('\0', ""),
+            why.into().replace('\0', ""),
+        );
     }
 
     /// Renders secret placeholders as `{{ secret.NAME }}`, and the text between them with `escape`.
@@ -93,22 +100,37 @@ impl Project<'_> {
             out.push_str(&escape(piece));
             let Some(name) = name else { continue };
             // A value that is already known works unchanged in Compose, but a future password may need encoding.
-            let in_url = out.rsplit_once("://").is_some_and(|(_, user)| user.ends_with(':') && !user.contains(['/', '@']));
-            let needs_encoding = in_url && text.contains("\0@") && self.interpolator.secrets.value(name).is_none();
-            out.push_str(&format!("{{{{ secret.{name}{} }}}}", if needs_encoding { " | urlencode" } else { "" }));
+            let in_url = out
+                .rsplit_once("://")
+                .is_some_and(|(_, user)| user.ends_with(':') && !user.contains(['/', '@']));
+            let needs_encoding =
+                in_url && text.contains("\0@") && self.interpolator.secrets.value(name).is_none();
+            out.push_str(&format!(
+                "{{{{ secret.{name}{} }}}}",
+                if needs_encoding { " | urlencode" } else { "" }
+            ));
             self.use_secret(name);
         }
         out
     }
 
     pub fn use_secret(&mut self, name: &str) {
-        self.imported.secrets.extend(self.interpolator.secrets.found.get(name).map(|secret| (name.to_owned(), secret.clone())));
+        self.imported.secrets.extend(
+            self.interpolator
+                .secrets
+                .found
+                .get(name)
+                .map(|secret| (name.to_owned(), secret.clone())),
+        );
     }
 
     /// Returns the text of a setting that cannot refer to secrets, or reports it if it does.
     pub fn public_text(&mut self, node: &Node<'_>, text: String) -> Option<String> {
         if has_placeholder(&text) {
-            self.report(node, "skipped, because the value contains a secret or an unset required variable");
+            self.report(
+                node,
+                "skipped, because the value contains a secret or an unset required variable",
+            );
             return None;
         }
         Some(text)
@@ -117,7 +139,14 @@ impl Project<'_> {
 
 /// Reads a duration such as `1m30s` or `1.5s`, rounded up to milliseconds.
 pub(super) fn duration(node: &Node<'_>) -> Option<Span> {
-    const UNITS: [(&str, f64); 6] = [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6)];
+    const UNITS: [(&str, f64); 6] = [
+        ("ns", 1e-6),
+        ("us", 1e-3),
+        ("ms", 1.0),
+        ("s", 1e3),
+        ("m", 6e4),
+        ("h", 3.6e6),
+    ];
     node.read(|text| {
         let is_number = |c: char| c.is_ascii_digit() || c == '.';
         let mut rest = if text == "0" { "0s" } else { text };
@@ -125,10 +154,12 @@ pub(super) fn duration(node: &Node<'_>) -> Option<Span> {
         loop {
             let (number, after) = rest.split_at(rest.find(|c| !is_number(c))?);
             let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-            milliseconds += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
+            milliseconds +=
+                number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
             rest = after;
             if rest.is_empty() {
-                return Some(Span(milliseconds.ceil() as u64)).filter(|span| *span <= Span::secs(3600));
+                return Some(Span(milliseconds.ceil() as u64))
+                    .filter(|span| *span <= Span::secs(3600));
             }
         }
     })
@@ -139,5 +170,9 @@ pub(super) const FALSE: [&str; 4] = ["false", "no", "n", "off"];
 
 /// Reads a boolean.
 pub(super) fn flag(node: &Node<'_>) -> Option<bool> {
-    if node.accept(&TRUE) { Some(true) } else { node.accept(&FALSE).then_some(false) }
+    if node.accept(&TRUE) {
+        Some(true)
+    } else {
+        node.accept(&FALSE).then_some(false)
+    }
 }

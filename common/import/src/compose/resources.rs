@@ -25,27 +25,55 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service<'_>) {
     let reservations = resources.get("reservations");
     let (default_cpu, default_request, default_limit) = defaults(known_images::lookup(service).1);
 
-    let cores = |node: Node<'_>| node.parse::<f64>().filter(|cores| cores.is_finite() && *cores > 0.0);
+    let cores = |node: Node<'_>| {
+        node.parse::<f64>()
+            .filter(|cores| cores.is_finite() && *cores > 0.0)
+    };
     let cpu_limit = cores(limits.get("cpus")).or_else(|| cores(node.get("cpus")));
-    let cpu = cpu_limit.unwrap_or_else(|| cores(reservations.get("cpus")).unwrap_or(0.0).max(default_cpu));
+    let cpu = cpu_limit.unwrap_or_else(|| {
+        cores(reservations.get("cpus"))
+            .unwrap_or(0.0)
+            .max(default_cpu)
+    });
     service.set("cpu", (cpu * 1000.0).ceil() / 1000.0);
 
     let size = |node: Node<'_>| node.read(parse_size).filter(|bytes| *bytes > 0);
     let memory_limit = size(limits.get("memory")).or_else(|| size(node.get("mem_limit")));
-    let request = size(reservations.get("memory")).or_else(|| size(node.get("mem_reservation"))).unwrap_or(default_request);
+    let request = size(reservations.get("memory"))
+        .or_else(|| size(node.get("mem_reservation")))
+        .unwrap_or(default_request);
     let limit = memory_limit.unwrap_or(default_limit.max(request));
-    service.set("memory", if request < limit { format!("{}..{}", format_size(request), format_size(limit)) } else { format_size(limit) });
+    service.set(
+        "memory",
+        if request < limit {
+            format!("{}..{}", format_size(request), format_size(limit))
+        } else {
+            format_size(limit)
+        },
+    );
 
-    let pids = limits.get("pids").parse::<u32>().or_else(|| node.get("pids_limit").parse()).filter(|pids| *pids > 0);
+    let pids = limits
+        .get("pids")
+        .parse::<u32>()
+        .or_else(|| node.get("pids_limit").parse())
+        .filter(|pids| *pids > 0);
     service.set("pids", pids.unwrap_or(DEFAULT_PIDS));
 
     let chosen = [
         cpu_limit.is_none().then(|| format!("{cpu} cores")),
-        memory_limit.is_none().then(|| format!("{} of memory", format_size(limit))),
+        memory_limit
+            .is_none()
+            .then(|| format!("{} of memory", format_size(limit))),
         pids.is_none().then(|| format!("{DEFAULT_PIDS} processes")),
     ];
     let chosen: Vec<String> = chosen.into_iter().flatten().collect();
     if !chosen.is_empty() {
-        project.warn(&node, format!("limited to {}; change this with `cpus`, `mem_limit` and `pids_limit`", chosen.join(", ")));
+        project.warn(
+            &node,
+            format!(
+                "limited to {}; change this with `cpus`, `mem_limit` and `pids_limit`",
+                chosen.join(", ")
+            ),
+        );
     }
 }

@@ -21,21 +21,35 @@ const SETTING_WORDS: &str = "FILE PATH DIR LOCATION URL URI HOST PORT VERSION TT
 /// Returns whether a variable's name suggests a password, key or token.
 pub(super) fn is_secret_name(name: &str) -> bool {
     let name = name.to_uppercase();
-    let words: Vec<&str> = name.split(|c: char| !c.is_ascii_alphabetic()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = name
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .filter(|word| !word.is_empty())
+        .collect();
     let is_in = |list: &str, word: &str| list.split_whitespace().any(|known| known == word);
-    let is_secret_word = |word: &&str| !is_in(HARMLESS_WORDS, word) && SECRET_WORDS.split(' ').any(|end| word.ends_with(end));
-    let is_switch = words.first().is_some_and(|word| is_in("ALLOW ENABLE DISABLE USE", word));
+    let is_secret_word = |word: &&str| {
+        !is_in(HARMLESS_WORDS, word) && SECRET_WORDS.split(' ').any(|end| word.ends_with(end))
+    };
+    let is_switch = words
+        .first()
+        .is_some_and(|word| is_in("ALLOW ENABLE DISABLE USE", word));
     let is_public = name.contains("PUBLIC_KEY") || name == "PWD";
-    words.iter().any(is_secret_word) && !is_switch && !is_public && !words.last().is_some_and(|word| is_in(SETTING_WORDS, word))
+    words.iter().any(is_secret_word)
+        && !is_switch
+        && !is_public
+        && !words.last().is_some_and(|word| is_in(SETTING_WORDS, word))
 }
 
 /// Returns whether a value is a URL or connection string with a literal password.
 fn has_credentials(value: &str) -> bool {
     let is_literal = |text: &str| !text.is_empty() && !text.starts_with(DELIMITER);
-    let in_url = value.split_once('@').and_then(|(before, _)| before.rsplit("://").next()?.split_once(':'));
+    let in_url = value
+        .split_once('@')
+        .and_then(|(before, _)| before.rsplit("://").next()?.split_once(':'));
     let lower = value.to_lowercase();
     in_url.is_some_and(|(_, password)| is_literal(password))
-        || ["password=", "pwd=", "secret=", "token=", "key="].iter().any(|key| lower.split(key).skip(1).any(is_literal))
+        || ["password=", "pwd=", "secret=", "token=", "key="]
+            .iter()
+            .any(|key| lower.split(key).skip(1).any(is_literal))
 }
 
 pub(super) fn has_placeholder(text: &str) -> bool {
@@ -64,13 +78,34 @@ impl Secrets {
     /// Learns from an assignment before interpolation, such as `PASSWORD=${X}` or `URL=redis://:${X}@cache`, that `X`
     /// is a secret.
     pub fn learn(&mut self, name: &str, template: &str) {
-        let in_url = || Some(template.split_once("://")?.1.split_once('@')?.0.rsplit_once(":$")?.1);
-        let expression = template.strip_prefix('$').filter(|_| is_secret_name(name)).or_else(in_url).unwrap_or("");
+        let in_url = || {
+            Some(
+                template
+                    .split_once("://")?
+                    .1
+                    .split_once('@')?
+                    .0
+                    .rsplit_once(":$")?
+                    .1,
+            )
+        };
+        let expression = template
+            .strip_prefix('$')
+            .filter(|_| is_secret_name(name))
+            .or_else(in_url)
+            .unwrap_or("");
         let variable = match expression.strip_prefix('{') {
-            Some(braced) => braced.strip_suffix('}').and_then(|inner| inner.split([':', '-', '?']).next()).unwrap_or(""),
+            Some(braced) => braced
+                .strip_suffix('}')
+                .and_then(|inner| inner.split([':', '-', '?']).next())
+                .unwrap_or(""),
             None => expression,
         };
-        if !variable.is_empty() && variable.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        if !variable.is_empty()
+            && variable
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || c == '_')
+        {
             self.used_as_password.insert(variable.to_owned());
         }
     }
@@ -81,32 +116,63 @@ impl Secrets {
 
     /// Records a secret and returns its name. Variables with the same name but different values get different secrets.
     pub fn add(&mut self, variable: &str, value: Option<&str>, origin: &str) -> String {
-        let name: String = variable.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).take(100).collect();
-        let name = if secret_name_error(&name).is_some() { format!("APP_{name}") } else { name };
+        let name: String = variable
+            .chars()
+            .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
+            .take(100)
+            .collect();
+        let name = if secret_name_error(&name).is_some() {
+            format!("APP_{name}")
+        } else {
+            name
+        };
         let value = value.and_then(|value| SecretValue::new(value.to_owned()).ok());
-        let name = unused_name(&name, |name| self.found.get(name).is_some_and(|other| other.value != value));
-        self.found.entry(name.clone()).or_insert_with(|| ImportedSecret { value, origin: origin.to_owned() });
+        let name = unused_name(&name, |name| {
+            self.found
+                .get(name)
+                .is_some_and(|other| other.value != value)
+        });
+        self.found
+            .entry(name.clone())
+            .or_insert_with(|| ImportedSecret {
+                value,
+                origin: origin.to_owned(),
+            });
         name
     }
 
     /// Returns a placeholder if the variable holds a secret, and otherwise its value.
     pub fn protect(&mut self, variable: &str, value: &str, origin: &str) -> String {
-        let is_plain = ["", "true", "false", "yes", "no"].iter().any(|plain| value.eq_ignore_ascii_case(plain));
+        let is_plain = ["", "true", "false", "yes", "no"]
+            .iter()
+            .any(|plain| value.eq_ignore_ascii_case(plain));
         let only_placeholders = pieces(value).all(|(text, _)| text.is_empty());
-        let is_incomplete = pieces(value).filter_map(|(_, name)| name).any(|name| self.value(name).is_none());
-        if is_plain || only_placeholders || is_incomplete || !(self.is_secret(variable) || has_credentials(value)) {
+        let is_incomplete = pieces(value)
+            .filter_map(|(_, name)| name)
+            .any(|name| self.value(name).is_none());
+        if is_plain
+            || only_placeholders
+            || is_incomplete
+            || !(self.is_secret(variable) || has_credentials(value))
+        {
             return value.to_owned();
         }
         placeholder(&self.add(variable, Some(&self.reveal(value)), origin))
     }
 
     pub fn value(&self, name: &str) -> Option<&str> {
-        self.found.get(name)?.value.as_ref().map(SecretValue::reveal)
+        self.found
+            .get(name)?
+            .value
+            .as_ref()
+            .map(SecretValue::reveal)
     }
 
     /// Replaces placeholders with the values that are known.
     pub fn reveal(&self, text: &str) -> String {
-        pieces(text).flat_map(|(text, name)| [text, name.and_then(|name| self.value(name)).unwrap_or("")]).collect()
+        pieces(text)
+            .flat_map(|(text, name)| [text, name.and_then(|name| self.value(name)).unwrap_or("")])
+            .collect()
     }
 }
 
@@ -116,13 +182,45 @@ mod tests {
 
     #[test]
     fn secrets_are_recognised_by_name_or_value() {
-        for name in ["DB_PASSWORD", "PGPASSWORD", "SECRET_KEY_BASE", "apiKey", "mail__auth__pass", "SERVICE_PASSWORD_64_DB", "SENTRY_DSN"] {
+        for name in [
+            "DB_PASSWORD",
+            "PGPASSWORD",
+            "SECRET_KEY_BASE",
+            "apiKey",
+            "mail__auth__pass",
+            "SERVICE_PASSWORD_64_DB",
+            "SENTRY_DSN",
+        ] {
             assert!(is_secret_name(name), "{name}");
         }
-        for name in ["PWD", "KEYCLOAK_USER", "VALKEY_DB", "DB_PASSWORD_FILE", "TOKEN_TTL", "ALLOW_EMPTY_PASSWORD", "SSH_PUBLIC_KEY"] {
+        for name in [
+            "PWD",
+            "KEYCLOAK_USER",
+            "VALKEY_DB",
+            "DB_PASSWORD_FILE",
+            "TOKEN_TTL",
+            "ALLOW_EMPTY_PASSWORD",
+            "SSH_PUBLIC_KEY",
+        ] {
             assert!(!is_secret_name(name), "{name}");
         }
-        assert!(["postgres://app:x@db/shop", "app:x@tcp(db)/shop", "Host=db;Password=x"].into_iter().all(has_credentials));
-        assert!(!["postgres://app@db:5432/shop", "ana@shop.example", "redis://:\0PW\0@cache"].into_iter().any(has_credentials));
+        assert!(
+            [
+                "postgres://app:x@db/shop",
+                "app:x@tcp(db)/shop",
+                "Host=db;Password=x"
+            ]
+            .into_iter()
+            .all(has_credentials)
+        );
+        assert!(
+            ![
+                "postgres://app@db:5432/shop",
+                "ana@shop.example",
+                "redis://:\0PW\0@cache"
+            ]
+            .into_iter()
+            .any(has_credentials)
+        );
     }
 }

@@ -8,7 +8,15 @@ use super::secrets::{Secrets, placeholder};
 use crate::envfile;
 
 /// The keys whose values may contain secret placeholders. Anywhere else, a variable is replaced by its value.
-const PROTECTED_KEYS: [&str; 7] = ["environment", "command", "entrypoint", "test", "labels", "args", "content"];
+const PROTECTED_KEYS: [&str; 7] = [
+    "environment",
+    "command",
+    "entrypoint",
+    "test",
+    "labels",
+    "args",
+    "content",
+];
 const NESTING_MAX: usize = 16;
 /// Maximum size of a value after interpolation.
 const VALUE_MAX: usize = 256 << 10;
@@ -35,19 +43,36 @@ pub(super) struct Interpolator {
 impl Interpolator {
     /// Interpolates all values of a document.
     pub fn document(&mut self, document: &mut Value, scope: &Scope) -> Result<(), String> {
-        for service in document["services"].as_object().into_iter().flat_map(|services| services.values()) {
-            let listed = service["environment"].as_array().into_iter().flatten().filter_map(|item| item.as_str()?.split_once('='));
+        for service in document["services"]
+            .as_object()
+            .into_iter()
+            .flat_map(|services| services.values())
+        {
+            let listed = service["environment"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|item| item.as_str()?.split_once('='));
             let mapped = service["environment"].as_object().into_iter().flatten();
             let mapped = mapped.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
-            listed.chain(mapped).for_each(|(name, template)| self.secrets.learn(name, template));
+            listed
+                .chain(mapped)
+                .for_each(|(name, template)| self.secrets.learn(name, template));
         }
         self.value(document, &mut Vec::new(), scope)
     }
 
     /// Interpolates all values under `value`, which is at `path` in its document.
-    fn value(&mut self, value: &mut Value, path: &mut Vec<String>, scope: &Scope) -> Result<(), String> {
+    fn value(
+        &mut self,
+        value: &mut Value,
+        path: &mut Vec<String>,
+        scope: &Scope,
+    ) -> Result<(), String> {
         match value {
-            Value::Array(items) => items.iter_mut().try_for_each(|item| self.value(item, path, scope))?,
+            Value::Array(items) => items
+                .iter_mut()
+                .try_for_each(|item| self.value(item, path, scope))?,
             Value::Object(table) => {
                 for (key, value) in table {
                     path.push(key.clone());
@@ -57,8 +82,13 @@ impl Interpolator {
             }
             Value::String(text) => {
                 self.service = path.get(1).filter(|_| path[0] == "services").cloned();
-                let is_protected = path.iter().skip(2).any(|key| PROTECTED_KEYS.contains(&key.as_str()));
-                *text = self.expand(text, scope, is_protected, 0).map_err(|cause| format!("{}: {cause}", path.join(".")))?;
+                let is_protected = path
+                    .iter()
+                    .skip(2)
+                    .any(|key| PROTECTED_KEYS.contains(&key.as_str()));
+                *text = self
+                    .expand(text, scope, is_protected, 0)
+                    .map_err(|cause| format!("{}: {cause}", path.join(".")))?;
             }
             _ => {}
         }
@@ -70,15 +100,22 @@ impl Interpolator {
         self.service = None;
         let mut visible = outer.clone();
         let mut own = Scope::new();
-        for envfile::Entry { line, name, value } in envfile::parse_templates(bytes).map_err(|cause| format!("{origin}: {cause}"))? {
+        for envfile::Entry { line, name, value } in
+            envfile::parse_templates(bytes).map_err(|cause| format!("{origin}: {cause}"))?
+        {
             let value = match value {
-                Some(value) => self.expand(&value, &visible, true, 0).map_err(|cause| format!("{origin}: line {line}: {cause}"))?,
+                Some(value) => self
+                    .expand(&value, &visible, true, 0)
+                    .map_err(|cause| format!("{origin}: line {line}: {cause}"))?,
                 None => match self.inherit(&name, outer) {
                     Some(value) => value,
                     None => continue,
                 },
             };
-            let variable = Variable { value, origin: origin.to_owned() };
+            let variable = Variable {
+                value,
+                origin: origin.to_owned(),
+            };
             if !outer.contains_key(&name) {
                 visible.insert(name.clone(), variable.clone());
             }
@@ -99,16 +136,25 @@ impl Interpolator {
         placeholder(&self.secrets.add(name, None, &format!("${name}")))
     }
 
-    fn expand(&mut self, text: &str, scope: &Scope, is_protected: bool, depth: usize) -> Result<String, String> {
+    fn expand(
+        &mut self,
+        text: &str,
+        scope: &Scope,
+        is_protected: bool,
+        depth: usize,
+    ) -> Result<String, String> {
         if depth > NESTING_MAX {
-            return Err(format!("variables are nested more than {NESTING_MAX} levels deep"));
+            return Err(format!(
+                "variables are nested more than {NESTING_MAX} levels deep"
+            ));
         }
         let mut out = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
             out.push_str(before);
             let (expression, after) = match after.strip_prefix('{') {
-                Some(inner) => split_at_closing_brace(inner).ok_or("`${` has no closing `}`; write a literal `$` as `$$`")?,
+                Some(inner) => split_at_closing_brace(inner)
+                    .ok_or("`${` has no closing `}`; write a literal `$` as `$$`")?,
                 None if name_length(after) > 0 => after.split_at(name_length(after)),
                 None => {
                     out.push('$');
@@ -126,27 +172,49 @@ impl Interpolator {
     }
 
     /// Evaluates the text between `${` and `}`.
-    fn substitute(&mut self, expression: &str, scope: &Scope, is_protected: bool, depth: usize) -> Result<String, String> {
+    fn substitute(
+        &mut self,
+        expression: &str,
+        scope: &Scope,
+        is_protected: bool,
+        depth: usize,
+    ) -> Result<String, String> {
         let (name, modifier) = expression.split_at(name_length(expression));
-        let (empty_is_unset, modifier) = modifier.strip_prefix(':').map_or((false, modifier), |rest| (true, rest));
+        let (empty_is_unset, modifier) = modifier
+            .strip_prefix(':')
+            .map_or((false, modifier), |rest| (true, rest));
         let (operator, argument) = modifier.split_at_checked(1).unwrap_or(("", modifier));
         if name.is_empty() || !(matches!(operator, "-" | "+" | "?") || name == expression) {
             return Err("`${` must start a variable such as ${NAME} or ${NAME:-default}; write a literal `$` as `$$`".into());
         }
-        let variable = scope.get(name).filter(|variable| !(empty_is_unset && variable.value.is_empty()));
+        let variable = scope
+            .get(name)
+            .filter(|variable| !(empty_is_unset && variable.value.is_empty()));
         let value = match (operator, variable) {
             ("+", None) => return Ok(String::new()),
-            ("+", Some(_)) | ("-", None) => self.expand(argument, scope, is_protected, depth + 1)?,
-            (_, Some(Variable { value, origin })) if is_protected => self.secrets.protect(name, value, origin),
+            ("+", Some(_)) | ("-", None) => {
+                self.expand(argument, scope, is_protected, depth + 1)?
+            }
+            (_, Some(Variable { value, origin })) if is_protected => {
+                self.secrets.protect(name, value, origin)
+            }
             (_, Some(variable)) => self.secrets.reveal(&variable.value),
             // Like Compose, a deploy is then refused until the value is set.
-            (_, None) if is_protected && (operator == "?" || self.secrets.is_secret(name)) => self.require(name),
+            (_, None) if is_protected && (operator == "?" || self.secrets.is_secret(name)) => {
+                self.require(name)
+            }
             ("?", None) => {
-                return Err(format!("the required variable {name} is not set; set it in .env. {argument}").trim_end().to_owned());
+                return Err(format!(
+                    "the required variable {name} is not set; set it in .env. {argument}"
+                )
+                .trim_end()
+                .to_owned());
             }
             (_, None) => String::new(),
         };
-        if value.is_empty() && (self.secrets.is_secret(name) || (operator.is_empty() && variable.is_none())) {
+        if value.is_empty()
+            && (self.secrets.is_secret(name) || (operator.is_empty() && variable.is_none()))
+        {
             self.empty.insert((name.to_owned(), self.service.clone()));
         }
         Ok(value)
@@ -157,7 +225,8 @@ fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 0;
     }
-    text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len())
+    text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .unwrap_or(text.len())
 }
 
 /// Splits the text after `${` around the matching `}`. If a default has an unmatched `{`, the last `}` ends it.
@@ -177,7 +246,15 @@ mod tests {
 
     #[test]
     fn all_forms_of_the_specification_are_evaluated() {
-        let variable = |(name, value): (&str, &str)| (name.to_owned(), Variable { value: value.into(), origin: ".env".into() });
+        let variable = |(name, value): (&str, &str)| {
+            (
+                name.to_owned(),
+                Variable {
+                    value: value.into(),
+                    origin: ".env".into(),
+                },
+            )
+        };
         let scope = Scope::from([("A", "a"), ("EMPTY", "")].map(variable));
         let expand = |text| Interpolator::default().expand(text, &scope, false, 0);
         for (text, expected) in [
@@ -189,7 +266,14 @@ mod tests {
         ] {
             assert_eq!(expand(text).as_deref(), Ok(expected), "{text}");
         }
-        for text in ["${A", "${}", "${A:1}", "${A/x/y}", "${EMPTY:?needed}", "${UNSET?}"] {
+        for text in [
+            "${A",
+            "${}",
+            "${A:1}",
+            "${A/x/y}",
+            "${EMPTY:?needed}",
+            "${UNSET?}",
+        ] {
             assert!(expand(text).is_err(), "{text}");
         }
     }

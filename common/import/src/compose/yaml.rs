@@ -27,11 +27,22 @@ struct Reader<'t> {
 
 /// Returns the documents of a file.
 pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
-    let events = Parser::new_from_str(text).map(|event| event.map(|(event, span)| (event, span.start.line())));
-    let events = events.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    let mut reader = Reader { events: events.into_iter(), anchors: BTreeMap::new(), size: 0, line: 1 };
+    let events = Parser::new_from_str(text)
+        .map(|event| event.map(|(event, span)| (event, span.start.line())));
+    let events = events
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| error.to_string())?;
+    let mut reader = Reader {
+        events: events.into_iter(),
+        anchors: BTreeMap::new(),
+        size: 0,
+        line: 1,
+    };
     let mut documents = Vec::new();
-    while let Some((document, _)) = reader.value(0).map_err(|cause| format!("line {}: {cause}", reader.line))? {
+    while let Some((document, _)) = reader
+        .value(0)
+        .map_err(|cause| format!("line {}: {cause}", reader.line))?
+    {
         documents.push(document);
     }
     Ok(documents)
@@ -46,23 +57,35 @@ impl Reader<'_> {
         }
         let size_before = self.size;
         let (value, anchor, tag) = loop {
-            let Some((event, line)) = self.events.next() else { return Ok(None) };
+            let Some((event, line)) = self.events.next() else {
+                return Ok(None);
+            };
             self.line = line;
             match event {
                 Event::SequenceEnd | Event::MappingEnd => return Ok(None),
-                Event::Scalar(text, _, _, _) if text.contains('\0') => return Err("a value contains a NUL character".into()),
+                Event::Scalar(text, _, _, _) if text.contains('\0') => {
+                    return Err("a value contains a NUL character".into());
+                }
                 Event::Scalar(text, style, anchor, tag) => {
                     self.size += text.len();
-                    let is_plain = style == ScalarStyle::Plain && !tag.as_ref().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
+                    let is_plain = style == ScalarStyle::Plain
+                        && !tag
+                            .as_ref()
+                            .is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
                     let value = match &*text {
                         "" | "~" | "null" | "Null" | "NULL" if is_plain => Value::Null,
-                        "True" | "TRUE" | "False" | "FALSE" if is_plain => json!(text.to_lowercase()),
+                        "True" | "TRUE" | "False" | "FALSE" if is_plain => {
+                            json!(text.to_lowercase())
+                        }
                         text => json!(text),
                     };
                     break (value, anchor, tag);
                 }
                 Event::Alias(id) => {
-                    let (value, size) = self.anchors.get(&id).ok_or("an alias refers to a value that contains it")?;
+                    let (value, size) = self
+                        .anchors
+                        .get(&id)
+                        .ok_or("an alias refers to a value that contains it")?;
                     if depth + depth_of(value) > DEPTH_MAX {
                         return Err(too_deep());
                     }
@@ -76,18 +99,27 @@ impl Reader<'_> {
                     }
                     break (Value::Array(items), anchor, tag);
                 }
-                Event::MappingStart(_, anchor, tag) => break (self.mapping(depth + 1)?, anchor, tag),
+                Event::MappingStart(_, anchor, tag) => {
+                    break (self.mapping(depth + 1)?, anchor, tag);
+                }
                 _ => {}
             }
         };
         self.size += VALUE_SIZE;
         if self.size > EXPANDED_MAX {
-            return Err(format!("the aliases expand to more than {} MiB", EXPANDED_MAX >> 20));
+            return Err(format!(
+                "the aliases expand to more than {} MiB",
+                EXPANDED_MAX >> 20
+            ));
         }
         if anchor != 0 {
-            self.anchors.insert(anchor, (value.clone(), self.size - size_before));
+            self.anchors
+                .insert(anchor, (value.clone(), self.size - size_before));
         }
-        Ok(Some((value, tag.map(|tag| tag.suffix().to_owned()).unwrap_or_default())))
+        Ok(Some((
+            value,
+            tag.map(|tag| tag.suffix().to_owned()).unwrap_or_default(),
+        )))
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Value, String> {
@@ -95,7 +127,9 @@ impl Reader<'_> {
         let mut bases = Vec::new();
         let mut replaced = Vec::new();
         while let Some((key, _)) = self.value(depth)? {
-            let Value::String(key) = key else { return Err("a key must be text; quote a value that starts with `{`".into()) };
+            let Value::String(key) = key else {
+                return Err("a key must be text; quote a value that starts with `{`".into());
+            };
             if table.contains_key(&key) {
                 return Err(format!("the key `{key}` is defined twice"));
             }
@@ -111,7 +145,9 @@ impl Reader<'_> {
             }
         }
         for base in bases {
-            let Value::Object(base) = base else { return Err("`<<` can only merge mappings".into()) };
+            let Value::Object(base) = base else {
+                return Err("`<<` can only merge mappings".into());
+            };
             for (key, value) in base.into_iter().filter(|(key, _)| !replaced.contains(key)) {
                 table.entry(key).or_insert(value);
             }

@@ -10,16 +10,30 @@ use crate::model::{add_file, field_mut};
 
 pub(super) fn read(workload: &mut Workload<'_, '_>) {
     let task = workload.task;
-    for entry in task.node.get("env").items().iter().flat_map(|table| table.entries()) {
+    for entry in task
+        .node
+        .get("env")
+        .items()
+        .iter()
+        .flat_map(|table| table.entries())
+    {
         let Some(text) = entry.text() else { continue };
         // Nomad takes a process's other variables from the agent's environment.
-        for name in references(&text).filter_map(|(_, name)| name).filter(|name| !is_nomad_variable(name)) {
+        for name in references(&text)
+            .filter_map(|(_, name)| name)
+            .filter(|name| !is_nomad_variable(name))
+        {
             workload.warn(&entry, format!("`${{{name}}}` is not expanded"));
         }
         let value = workload.interpolate(&entry, &text, Workload::resolve);
         workload.env.insert(entry.key().to_owned(), (entry, value));
     }
-    for entry in task.scoped("meta").iter().rev().flat_map(|meta| meta.entries()) {
+    for entry in task
+        .scoped("meta")
+        .iter()
+        .rev()
+        .flat_map(|meta| meta.entries())
+    {
         if let Some(value) = workload.literal(&entry) {
             field_mut(&mut workload.fields, "labels")[entry.key()] = json!(value);
         }
@@ -28,7 +42,8 @@ pub(super) fn read(workload: &mut Workload<'_, '_>) {
 
 /// Returns whether the project file can set a variable.
 pub(super) fn is_settable(name: &str) -> bool {
-    let is_valid = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') && name.starts_with(|c: char| !c.is_ascii_digit());
+    let is_valid = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        && name.starts_with(|c: char| !c.is_ascii_digit());
     is_valid && name != "PORT" && !name.starts_with("PORT_") && !name.starts_with("OPTIMUS_")
 }
 
@@ -36,15 +51,22 @@ pub(super) fn is_settable(name: &str) -> bool {
 fn add_variables_of_scripts(workload: &mut Workload<'_, '_>) {
     let node = &workload.task.node;
     let text = json!(workload.fields).to_string();
-    let words = text
-        .split('$')
-        .skip(1)
-        .filter_map(|rest| rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next());
-    for name in words.filter(|name| name.starts_with("NOMAD_")).collect::<BTreeSet<_>>() {
+    let words = text.split('$').skip(1).filter_map(|rest| {
+        rest.trim_start_matches('{')
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .next()
+    });
+    for name in words
+        .filter(|name| name.starts_with("NOMAD_"))
+        .collect::<BTreeSet<_>>()
+    {
         match workload.resolve(name) {
             _ if workload.env.contains_key(name) => {}
             Some(value) => _ = workload.env.insert(name.to_owned(), (node.clone(), value)),
-            None => workload.warn(node, format!("a command or script reads ${name}, which is not set")),
+            None => workload.warn(
+                node,
+                format!("a command or script reads ${name}, which is not set"),
+            ),
         }
     }
 }
@@ -52,7 +74,9 @@ fn add_variables_of_scripts(workload: &mut Workload<'_, '_>) {
 /// Returns whether the value is what Optimus passes in PORT.
 fn is_first_port(workload: &mut Workload<'_, '_>, value: &[Piece]) -> bool {
     let first = workload.task.ports.first();
-    first.and_then(|port| workload.resolve(&format!("NOMAD_PORT_{}", port.label))).is_some_and(|port| port == value)
+    first
+        .and_then(|port| workload.resolve(&format!("NOMAD_PORT_{}", port.label)))
+        .is_some_and(|port| port == value)
 }
 
 pub(super) fn write(workload: &mut Workload<'_, '_>) {
@@ -65,7 +89,11 @@ pub(super) fn write(workload: &mut Workload<'_, '_>) {
         };
         let text = value.iter().map(inline).collect::<Option<String>>();
         // The final validation decides about names such as `discovery.type` in `env`.
-        if !is_settable(&if text.is_some() { name.replace(['.', '-'], "_") } else { name.clone() }) {
+        if !is_settable(&if text.is_some() {
+            name.replace(['.', '-'], "_")
+        } else {
+            name.clone()
+        }) {
             if name != "PORT" || !is_first_port(workload, &value) {
                 workload.warn(
                     &node,
@@ -74,13 +102,19 @@ pub(super) fn write(workload: &mut Workload<'_, '_>) {
             }
         } else if let Some(text) = text {
             field_mut(&mut workload.fields, "env")[name] = json!(text);
-        } else if let Some(template) = as_template(&value).filter(|template| !template.contains('\n')) {
+        } else if let Some(template) =
+            as_template(&value).filter(|template| !template.contains('\n'))
+        {
             lines.push_str(&format!("{name}=\"{template}\"\n"));
         } else {
             workload.warn(&node, format!("{name} is not set, because it has several lines or a job parameter; set it in the command"));
         }
     }
     if !lines.is_empty() {
-        add_file(&mut workload.fields, "runtime.env", json!({ "text": lines, "variables": true }));
+        add_file(
+            &mut workload.fields,
+            "runtime.env",
+            json!({ "text": lines, "variables": true }),
+        );
     }
 }

@@ -36,16 +36,32 @@ const PROCESS_DRIVERS: [&str; 4] = ["exec", "exec2", "raw_exec", "java"];
 
 pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
     let mut imported = Imported::default();
-    let source = Source::new(evaluate::document(&syntax::parse(text)?, dir, &mut imported));
+    let source = Source::new(evaluate::document(
+        &syntax::parse(text)?,
+        dir,
+        &mut imported,
+    ));
     let tasks = find_tasks(&source.root(), &mut imported)?;
     for task in &tasks {
         let fields = Map::new();
         let env = BTreeMap::new();
         let files = Vec::new();
-        let mut workload = Workload { task, all_tasks: &tasks, dir, imported: &mut imported, fields, env, files };
+        let mut workload = Workload {
+            task,
+            all_tasks: &tasks,
+            dir,
+            imported: &mut imported,
+            fields,
+            env,
+            files,
+        };
         convert(&mut workload).map_err(|cause| format!("task `{}`: {cause}", task.node.key()))?;
         let fields = workload.fields;
-        imported.workloads.push(ImportedWorkload { kind: task.kind, name: task.name.clone(), fields });
+        imported.workloads.push(ImportedWorkload {
+            kind: task.kind,
+            name: task.name.clone(),
+            fields,
+        });
     }
     report::unused_keys(&source, &mut imported);
     report::remove_invalid_fields(&mut imported)?;
@@ -64,8 +80,14 @@ fn convert(workload: &mut Workload<'_, '_>) -> Result<(), String> {
     policies::convert(workload);
     placement::convert(workload);
     environment::write(workload);
-    if serde_json::json!(workload.fields).to_string().contains(".service.consul") {
-        workload.warn(&workload.task.node, "names in .service.consul do not resolve; use the name of the workload");
+    if serde_json::json!(workload.fields)
+        .to_string()
+        .contains(".service.consul")
+    {
+        workload.warn(
+            &workload.task.node,
+            "names in .service.consul do not resolve; use the name of the workload",
+        );
     }
     Ok(())
 }
@@ -78,15 +100,28 @@ fn find_tasks<'s>(root: &Node<'s>, imported: &mut Imported) -> Result<Vec<Task<'
     let mut tasks = Vec::<Task<'s>>::new();
     let mut has_other_drivers = false;
     for job in &jobs {
-        let groups = job.get("group").entries().into_iter().map(|group| (group.get("task").entries(), group));
-        let ungrouped = job.get("task").entries().into_iter().map(|task| (vec![task], root.get("")));
+        let groups = job
+            .get("group")
+            .entries()
+            .into_iter()
+            .map(|group| (group.get("task").entries(), group));
+        let ungrouped = job
+            .get("task")
+            .entries()
+            .into_iter()
+            .map(|task| (vec![task], root.get("")));
         for (mut nodes, group) in groups.chain(ungrouped) {
             nodes.retain(|node| {
-                let is_supported = node.get("driver").accept(&[&CONTAINER_DRIVERS[..], &PROCESS_DRIVERS].concat());
+                let is_supported = node
+                    .get("driver")
+                    .accept(&[&CONTAINER_DRIVERS[..], &PROCESS_DRIVERS].concat());
                 if !is_supported {
                     has_other_drivers = true;
                     node.mark_used();
-                    imported.warn(location(node.path()), "the task is skipped, because its driver is not supported");
+                    imported.warn(
+                        location(node.path()),
+                        "the task is skipped, because its driver is not supported",
+                    );
                 }
                 is_supported
             });
@@ -97,13 +132,21 @@ fn find_tasks<'s>(root: &Node<'s>, imported: &mut Imported) -> Result<Vec<Task<'
         }
     }
     match (tasks.is_empty(), has_other_drivers) {
-        (true, true) => Err("no task has a supported driver: docker, podman, exec, raw_exec or java".into()),
+        (true, true) => {
+            Err("no task has a supported driver: docker, podman, exec, raw_exec or java".into())
+        }
         (true, false) => Err("the job has no task; `dynamic` blocks are not expanded".into()),
         _ => Ok(tasks),
     }
 }
 
-fn add_group<'s>(job: &Node<'s>, group: &Node<'s>, mut nodes: Vec<Node<'s>>, tasks: &mut Vec<Task<'s>>, imported: &mut Imported) {
+fn add_group<'s>(
+    job: &Node<'s>,
+    group: &Node<'s>,
+    mut nodes: Vec<Node<'s>>,
+    tasks: &mut Vec<Task<'s>>,
+    imported: &mut Imported,
+) {
     let is_container = |node: &Node<'_>| node.get("driver").accept(&CONTAINER_DRIVERS);
     let mut helpers = lifecycle::take_helpers(&mut nodes, is_container);
     let first = tasks.len();
@@ -114,12 +157,20 @@ fn add_group<'s>(job: &Node<'s>, group: &Node<'s>, mut nodes: Vec<Node<'s>>, tas
         imported.warn(location(group.path()), why);
     }
     for node in nodes {
-        let named_after = if is_alone && group.exists() && group.key() != job.key() { group } else { &node };
+        let named_after = if is_alone && group.exists() && group.key() != job.key() {
+            group
+        } else {
+            &node
+        };
         let name = named_after.key().to_owned();
         let group = group.clone();
         let kind = lifecycle::kind(job, &node);
         let job = job.clone();
-        let helpers = if node.get("lifecycle").exists() { Vec::new() } else { std::mem::take(&mut helpers) };
+        let helpers = if node.get("lifecycle").exists() {
+            Vec::new()
+        } else {
+            std::mem::take(&mut helpers)
+        };
         tasks.push(Task {
             job,
             group,
@@ -136,8 +187,16 @@ fn add_group<'s>(job: &Node<'s>, group: &Node<'s>, mut nodes: Vec<Node<'s>>, tas
     for index in first..tasks.len() {
         // Other jobs look a task up by its service name, so that name is preferred.
         let task = &tasks[index];
-        let service = task.services.iter().find_map(|service| service.get("name").peek().as_str().filter(|name| !name.contains("${")));
+        let service = task.services.iter().find_map(|service| {
+            service
+                .get("name")
+                .peek()
+                .as_str()
+                .filter(|name| !name.contains("${"))
+        });
         let base = sanitize_name(service.filter(|_| task.kind != "job").unwrap_or(&task.name));
-        tasks[index].name = unused_name(&base, |name| tasks[..index].iter().any(|task| task.name == name));
+        tasks[index].name = unused_name(&base, |name| {
+            tasks[..index].iter().any(|task| task.name == name)
+        });
     }
 }

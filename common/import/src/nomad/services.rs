@@ -17,8 +17,14 @@ pub(super) fn convert(workload: &mut Workload<'_, '_>) {
             continue;
         }
         service.get("provider").accept(&["nomad", "consul"]);
-        if let Some(name) = workload.literal(&service.get("name")).filter(|name| *name != task.name) {
-            workload.warn(&service.get("name"), format!("other workloads reach `{name}` by the name `{}`", task.name));
+        if let Some(name) = workload
+            .literal(&service.get("name"))
+            .filter(|name| *name != task.name)
+        {
+            workload.warn(
+                &service.get("name"),
+                format!("other workloads reach `{name}` by the name `{}`", task.name),
+            );
         }
         let port = service.get("port").read(|label| task.port(label));
         for check in service.get("check").items() {
@@ -31,20 +37,39 @@ pub(super) fn convert(workload: &mut Workload<'_, '_>) {
     }
     // Without a check, Nomad counts a running task as healthy, even if it does not listen on its first port.
     if workload.fields.contains_key("before") {
-        workload.set("health", if task.ports.is_empty() { json!({ "command": ["true"] }) } else { json!("tcp") });
-        workload.warn(&task.node, "`health` was added, because the `before` commands of a prestart task require a check");
+        workload.set(
+            "health",
+            if task.ports.is_empty() {
+                json!({ "command": ["true"] })
+            } else {
+                json!("tcp")
+            },
+        );
+        workload.warn(
+            &task.node,
+            "`health` was added, because the `before` commands of a prestart task require a check",
+        );
     } else if !task.ports.is_empty() {
         workload.set("health", "none");
     }
 }
 
-fn convert_check(workload: &mut Workload<'_, '_>, service: &Node<'_>, check: &Node<'_>, service_port: Option<&Port>) {
+fn convert_check(
+    workload: &mut Workload<'_, '_>,
+    service: &Node<'_>,
+    check: &Node<'_>,
+    service_port: Option<&Port>,
+) {
     if workload.fields.contains_key("health") {
         return workload.report(check, "skipped, because a workload has one `health` check");
     }
     let task = workload.task;
     let kind = check.get("type");
-    let port = if check.get("port").exists() { check.get("port").read(|label| task.port(label)) } else { service_port };
+    let port = if check.get("port").exists() {
+        check.get("port").read(|label| task.port(label))
+    } else {
+        service_port
+    };
     let mut probe = match (kind.text().unwrap_or_default().as_str(), port) {
         ("script", _) if check.peek()["task"].as_str().is_none_or(|name| name == task.node.key()) => {
             check.get("task").mark_used();
@@ -62,16 +87,49 @@ fn convert_check(workload: &mut Workload<'_, '_>, service: &Node<'_>, check: &No
         _ => return workload.report(check, "skipped, because it does not check a port of this task or run a command in it; set `health`"),
     };
     check.get("name").mark_used(); // It is only a label in Consul.
-    let port_name = port.filter(|_| task.ports.len() > 1 && probe.get("command").is_none()).map(|port| json!(port.name));
+    let port_name = port
+        .filter(|_| task.ports.len() > 1 && probe.get("command").is_none())
+        .map(|port| json!(port.name));
     set_present(&mut probe, "port", port_name);
-    set_present(&mut probe, "host", check.get("header").get("Host").items().first().and_then(Node::text));
+    set_present(
+        &mut probe,
+        "host",
+        check
+            .get("header")
+            .get("Host")
+            .items()
+            .first()
+            .and_then(Node::text),
+    );
     set_present(&mut probe, "interval", duration(&check.get("interval")));
     set_present(&mut probe, "timeout", duration(&check.get("timeout")));
-    set_present(&mut probe, "healthy_after", check.get("success_before_passing").parse::<u32>().map(|count| count.max(1)));
-    set_present(&mut probe, "unhealthy_after", check.get("failures_before_critical").parse::<u32>().map(|count| count.max(1)));
+    set_present(
+        &mut probe,
+        "healthy_after",
+        check
+            .get("success_before_passing")
+            .parse::<u32>()
+            .map(|count| count.max(1)),
+    );
+    set_present(
+        &mut probe,
+        "unhealthy_after",
+        check
+            .get("failures_before_critical")
+            .parse::<u32>()
+            .map(|count| count.max(1)),
+    );
     workload.set("health", probe.clone());
-    let restart = if check.get("check_restart").exists() { check.get("check_restart") } else { service.get("check_restart") };
-    if let Some(limit) = restart.get("limit").parse::<u32>().filter(|limit| *limit > 0) {
+    let restart = if check.get("check_restart").exists() {
+        check.get("check_restart")
+    } else {
+        service.get("check_restart")
+    };
+    if let Some(limit) = restart
+        .get("limit")
+        .parse::<u32>()
+        .filter(|limit| *limit > 0)
+    {
         restart.get("ignore_warnings").accept(&["false"]);
         probe["unhealthy_after"] = json!(limit);
         set_present(&mut probe, "grace", duration(&restart.get("grace")));
@@ -80,7 +138,9 @@ fn convert_check(workload: &mut Workload<'_, '_>, service: &Node<'_>, check: &No
 }
 
 fn set_present(table: &mut Value, key: &str, value: Option<impl Into<Value>>) {
-    value.into_iter().for_each(|value| table[key] = value.into());
+    value
+        .into_iter()
+        .for_each(|value| table[key] = value.into());
 }
 
 fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port>) {
@@ -88,30 +148,65 @@ fn route(workload: &mut Workload<'_, '_>, service: &Node<'_>, port: Option<&Port
     let mut labels = Vec::new();
     let mut routes = Vec::new();
     let mut others = Vec::new();
-    for tag in tags.items().iter().filter_map(|tag| workload.literal(tag)).collect::<Vec<_>>() {
+    for tag in tags
+        .items()
+        .iter()
+        .filter_map(|tag| workload.literal(tag))
+        .collect::<Vec<_>>()
+    {
         match (tag.strip_prefix(FABIO_PREFIX), tag.split_once('=')) {
             (Some(route), _) => match fabio_route(route) {
                 Ok(route) => routes.push(route),
                 Err(why) => workload.warn(&tags, format!("`{tag}` is skipped, because {why}")),
             },
-            (None, Some((key, value))) if routing::is_routing_label(key) => labels.push((key.to_owned(), value.to_owned())),
+            (None, Some((key, value))) if routing::is_routing_label(key) => {
+                labels.push((key.to_owned(), value.to_owned()))
+            }
             _ => others.push(tag.clone()),
         }
     }
     if !others.is_empty() {
-        workload.warn(&tags, format!("tags that define no route are skipped: {}", others.join(", ")));
+        workload.warn(
+            &tags,
+            format!(
+                "tags that define no route are skipped: {}",
+                others.join(", ")
+            ),
+        );
     }
     let routing = routing::convert(&labels);
-    routing.lost.iter().for_each(|(key, why)| workload.warn(&tags, format!("`{key}` is skipped: {why}")));
-    if routing.domains.is_empty() && routing.lost.is_empty() && labels.iter().any(|(key, value)| key == "traefik.enable" && value == "true")
+    routing
+        .lost
+        .iter()
+        .for_each(|(key, why)| workload.warn(&tags, format!("`{key}` is skipped: {why}")));
+    if routing.domains.is_empty()
+        && routing.lost.is_empty()
+        && labels
+            .iter()
+            .any(|(key, value)| key == "traefik.enable" && value == "true")
     {
-        workload.warn(&tags, "no tag gives a host name, so the workload has no domain; set `domain`");
+        workload.warn(
+            &tags,
+            "no tag gives a host name, so the workload has no domain; set `domain`",
+        );
     }
-    routes.extend(routing.domains.into_iter().map(|domain| (domain, routing.strip_prefix)));
-    let port = routing.port.map_or(port, |number| workload.task.port(&number.to_string()));
+    routes.extend(
+        routing
+            .domains
+            .into_iter()
+            .map(|domain| (domain, routing.strip_prefix)),
+    );
+    let port = routing
+        .port
+        .map_or(port, |number| workload.task.port(&number.to_string()));
     for (domain, strip_prefix) in routes {
-        let ingress =
-            port.map(|port| if strip_prefix { json!({ "port": port.name, "strip_prefix": true }) } else { json!({ "port": port.name }) });
+        let ingress = port.map(|port| {
+            if strip_prefix {
+                json!({ "port": port.name, "strip_prefix": true })
+            } else {
+                json!({ "port": port.name })
+            }
+        });
         match ingress.filter(|ingress| workload.fields.get("ingress").is_none_or(|earlier| earlier == ingress)) {
             Some(_) if workload.fields.get("domain").and_then(Value::as_array).is_some_and(|known| known.contains(&json!(domain))) => {}
             Some(ingress) => {
@@ -134,9 +229,19 @@ fn fabio_route(route: &str) -> Result<(String, bool), &'static str> {
         Err("it names a port; use `domain` for HTTP, or `publish` for TCP")
     } else if host.is_empty() {
         Err("it has no host name; set `domain = \"HOST/PATH\"`")
-    } else if options.iter().any(|option| option.strip_prefix("strip=").map(|strip| strip.trim_end_matches('/')) != Some(path)) {
-        Err("the only supported option is `strip` with the whole prefix; see `optimus explain ingress`")
+    } else if options.iter().any(|option| {
+        option
+            .strip_prefix("strip=")
+            .map(|strip| strip.trim_end_matches('/'))
+            != Some(path)
+    }) {
+        Err(
+            "the only supported option is `strip` with the whole prefix; see `optimus explain ingress`",
+        )
     } else {
-        Ok((format!("{}{path}", host.to_lowercase()), !options.is_empty()))
+        Ok((
+            format!("{}{path}", host.to_lowercase()),
+            !options.is_empty(),
+        ))
     }
 }

@@ -46,12 +46,20 @@ impl<'s> Task<'s> {
 
     /// Returns a key of the task, its group and its job, wherever it is set.
     pub fn scoped(&self, key: &str) -> Vec<Node<'s>> {
-        [&self.node, &self.group, &self.job].into_iter().map(|scope| scope.get(key)).filter(Node::exists).collect()
+        [&self.node, &self.group, &self.job]
+            .into_iter()
+            .map(|scope| scope.get(key))
+            .filter(Node::exists)
+            .collect()
     }
 
     /// Returns the innermost value of a block's key. It overrides the others, which therefore count as used.
     pub fn inherited(&self, block: &str, key: &str) -> Node<'s> {
-        let mut values = self.scoped(block).into_iter().map(|block| block.get(key)).filter(Node::exists);
+        let mut values = self
+            .scoped(block)
+            .into_iter()
+            .map(|block| block.get(key))
+            .filter(Node::exists);
         let innermost = values.next();
         values.for_each(|overridden| overridden.mark_used());
         innermost.unwrap_or_else(|| self.node.get(block).get(key))
@@ -68,8 +76,15 @@ impl<'s> Task<'s> {
 
     /// Finds a port by its label or number.
     pub fn port(&self, label: &str) -> Option<&Port> {
-        let by_number = || self.ports.iter().find(|port| port.inner.is_some() && port.inner == label.parse().ok());
-        self.ports.iter().find(|port| port.label.replace('-', "_") == label.replace('-', "_")).or_else(by_number)
+        let by_number = || {
+            self.ports
+                .iter()
+                .find(|port| port.inner.is_some() && port.inner == label.parse().ok())
+        };
+        self.ports
+            .iter()
+            .find(|port| port.label.replace('-', "_") == label.replace('-', "_"))
+            .or_else(by_number)
     }
 }
 
@@ -154,8 +169,13 @@ pub(super) fn duration(node: &Node<'_>) -> Option<String> {
 
 /// Reads a text file in or below the directory of the job file.
 pub(super) fn read_file(dir: &Path, path: &str) -> Result<String, String> {
-    if !Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+    if !Path::new(path)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+    {
         return Err(format!("{path} is outside of the job file's directory"));
     }
-    text::read_bytes(&dir.join(path)).and_then(|bytes| text::decode(&bytes)).map_err(|cause| format!("{path}: {cause}"))
+    text::read_bytes(&dir.join(path))
+        .and_then(|bytes| text::decode(&bytes))
+        .map_err(|cause| format!("{path}: {cause}"))
 }

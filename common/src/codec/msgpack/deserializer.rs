@@ -2,7 +2,10 @@
 
 use rmp::Marker;
 use serde::de::value::SeqDeserializer;
-use serde::de::{Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess, Visitor};
+use serde::de::{
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
+};
 
 use super::reader::{MsgpackReadError, Reader, Result, Token};
 
@@ -50,7 +53,11 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if self.skip(Marker::Null) { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.skip(Marker::Null) {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -65,22 +72,40 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         self.deserialize_seq(visitor)
     }
 
-    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &'static str, _: usize, visitor: V) -> Result<V::Value> {
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: usize,
+        visitor: V,
+    ) -> Result<V::Value> {
         self.deserialize_seq(visitor)
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value> {
         match self.token()? {
             Token::Nil | Token::Array(0) => visitor.visit_unit(),
             other => Err(other.mismatch(&visitor)),
         }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(self, _: &'static str, _: Names, visitor: V) -> Result<V::Value> {
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: Names,
+        visitor: V,
+    ) -> Result<V::Value> {
         match self.token()? {
             Token::Map(length) => visit_map(self, length, visitor),
             Token::Array(length) => visit_array(self, length, visitor),
@@ -88,24 +113,46 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         }
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(self, _: &'static str, _: Names, visitor: V) -> Result<V::Value> {
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: Names,
+        visitor: V,
+    ) -> Result<V::Value> {
         let has_value = self.skip(Marker::FixMap(1));
-        visitor.visit_enum(Variant { reader: self, has_value })
+        visitor.visit_enum(Variant {
+            reader: self,
+            has_value,
+        })
     }
 }
 
-fn visit_array<'de, V: Visitor<'de>>(reader: &mut Reader<'de>, mut unread: usize, visitor: V) -> Result<V::Value> {
+fn visit_array<'de, V: Visitor<'de>>(
+    reader: &mut Reader<'de>,
+    mut unread: usize,
+    visitor: V,
+) -> Result<V::Value> {
     reader.enter()?;
-    let value = visitor.visit_seq(Items { reader, unread: &mut unread });
+    let value = visitor.visit_seq(Items {
+        reader,
+        unread: &mut unread,
+    });
     if value.is_ok() {
         reader.leave(unread)?;
     }
     value
 }
 
-fn visit_map<'de, V: Visitor<'de>>(reader: &mut Reader<'de>, mut unread: usize, visitor: V) -> Result<V::Value> {
+fn visit_map<'de, V: Visitor<'de>>(
+    reader: &mut Reader<'de>,
+    mut unread: usize,
+    visitor: V,
+) -> Result<V::Value> {
     reader.enter()?;
-    let value = visitor.visit_map(Items { reader, unread: &mut unread });
+    let value = visitor.visit_map(Items {
+        reader,
+        unread: &mut unread,
+    });
     if value.is_ok() {
         reader.leave(unread)?;
     }
@@ -155,7 +202,11 @@ struct Variant<'a, 'de> {
 
 impl<'a, 'de> Variant<'a, 'de> {
     fn value(self) -> Result<&'a mut Reader<'de>> {
-        if self.has_value { Ok(self.reader) } else { Err(MsgpackReadError::custom("an enum variant lacks its value")) }
+        if self.has_value {
+            Ok(self.reader)
+        } else {
+            Err(MsgpackReadError::custom("an enum variant lacks its value"))
+        }
     }
 }
 
@@ -172,7 +223,11 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
     type Error = MsgpackReadError;
 
     fn unit_variant(self) -> Result<()> {
-        if self.has_value { <()>::deserialize(self.reader) } else { Ok(()) }
+        if self.has_value {
+            <()>::deserialize(self.reader)
+        } else {
+            Ok(())
+        }
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value> {

@@ -15,7 +15,10 @@ pub use reader::MsgpackReadError;
 use reader::Reader;
 
 /// Returns the first value in `bytes` and the number of bytes after it.
-pub(super) fn read<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<(T, usize), MsgpackReadError> {
+pub(super) fn read<T: DeserializeOwned>(
+    bytes: &[u8],
+    depth_max: usize,
+) -> Result<(T, usize), MsgpackReadError> {
     let mut reader = Reader::new(bytes, depth_max);
     let value = T::deserialize(&mut reader)?;
     Ok((value, reader.remaining()))

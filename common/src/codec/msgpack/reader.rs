@@ -56,7 +56,10 @@ pub(super) struct Reader<'de> {
 
 impl<'de> Reader<'de> {
     pub fn new(input: &'de [u8], depth_max: usize) -> Self {
-        Reader { input, depth_left: depth_max }
+        Reader {
+            input,
+            depth_left: depth_max,
+        }
     }
 
     pub fn remaining(&self) -> usize {
@@ -97,7 +100,11 @@ impl<'de> Reader<'de> {
             Marker::Map16 => Token::Map(self.length(2)?),
             Marker::Map32 => Token::Map(self.length(4)?),
             // Optimus writes no extension types.
-            _ => return Err(MsgpackReadError::custom(format_args!("unsupported marker {marker:#04x}"))),
+            _ => {
+                return Err(MsgpackReadError::custom(format_args!(
+                    "unsupported marker {marker:#04x}"
+                )));
+            }
         })
     }
 
@@ -118,7 +125,10 @@ impl<'de> Reader<'de> {
         match self.token()? {
             Token::Unsigned(value) => Ok(value.into()),
             Token::Signed(value) => Ok(value.into()),
-            Token::Bytes(bytes) => bytes.try_into().map(i128::from_be_bytes).map_err(MsgpackReadError::custom),
+            Token::Bytes(bytes) => bytes
+                .try_into()
+                .map(i128::from_be_bytes)
+                .map_err(MsgpackReadError::custom),
             other => Err(other.mismatch(&"a 128-bit integer")),
         }
     }
@@ -136,7 +146,9 @@ impl<'de> Reader<'de> {
     pub fn leave(&mut self, unread: usize) -> Result<()> {
         self.depth_left += 1;
         if unread > 0 {
-            return Err(MsgpackReadError::custom("an array or map has more items than expected"));
+            return Err(MsgpackReadError::custom(
+                "an array or map has more items than expected",
+            ));
         }
         Ok(())
     }
@@ -155,7 +167,10 @@ impl<'de> Reader<'de> {
 
     /// Reads a big-endian length of `width` bytes.
     fn length(&mut self, width: usize) -> Result<usize> {
-        Ok(self.take(width)?.iter().fold(0, |length, &byte| (length << 8) | usize::from(byte)))
+        Ok(self
+            .take(width)?
+            .iter()
+            .fold(0, |length, &byte| (length << 8) | usize::from(byte)))
     }
 
     /// Reads a length of `width` bytes, and then that many bytes.

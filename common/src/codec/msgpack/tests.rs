@@ -49,18 +49,23 @@ fn values() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Unit),
         Just(Value::Empty(Empty, ())),
-        (any::<(u8, u64, i64, u128, i128)>(), 0..64).prop_map(|((a, b, c, d, e), shift)| Value::Integers(a, b >> shift, c >> shift, d, e)),
+        (any::<(u8, u64, i64, u128, i128)>(), 0..64)
+            .prop_map(|((a, b, c, d, e), shift)| Value::Integers(a, b >> shift, c >> shift, d, e)),
         any::<(bool, char, f32, f64)>().prop_map(|(a, b, c, d)| Value::Scalars(a, b, c, d)),
         any::<(std::net::IpAddr, u16)>().prop_map(|address| Value::Address(address.into())),
         any::<String>().prop_map(Value::Text),
         any::<Vec<u8>>().prop_map(|bytes| Value::Bytes(bytes.into())),
-        any::<(i32, f32)>().prop_map(|(number, ratio)| Value::Flattened(Flattened { tagged: Tagged::One { number, ratio } })),
+        any::<(i32, f32)>().prop_map(|(number, ratio)| Value::Flattened(Flattened {
+            tagged: Tagged::One { number, ratio }
+        })),
     ];
     leaf.prop_recursive(3, 24, 4, |inner| {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Value::List),
             btree_map(any::<(u16, String)>(), inner.clone(), 0..4).prop_map(Value::Map),
-            proptest::option::of(inner).prop_map(|inner| Value::Struct { inner: inner.map(Box::new) }),
+            proptest::option::of(inner).prop_map(|inner| Value::Struct {
+                inner: inner.map(Box::new)
+            }),
         ]
     })
 }
@@ -71,7 +76,9 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// Returns the decoded value as text, so that NaN equals itself.
 fn ours<T: DeserializeOwned + std::fmt::Debug>(bytes: &[u8]) -> Option<String> {
-    read::<T>(bytes, DEPTH_MAX).ok().map(|decoded| format!("{decoded:?}"))
+    read::<T>(bytes, DEPTH_MAX)
+        .ok()
+        .map(|decoded| format!("{decoded:?}"))
 }
 
 fn reference<T: DeserializeOwned + std::fmt::Debug>(mut bytes: &[u8]) -> Option<String> {
@@ -113,7 +120,11 @@ fn lengths_of_every_width_decode() {
         assert_decodes(&Value::Text("a".repeat(length)));
         assert_decodes(&Value::Bytes(vec![7; length].into()));
         assert_decodes(&Value::List(vec![Value::Unit; length]));
-        assert_decodes(&Value::Map((0..length).map(|key| ((key as u16, String::new()), Value::Unit)).collect()));
+        assert_decodes(&Value::Map(
+            (0..length)
+                .map(|key| ((key as u16, String::new()), Value::Unit))
+                .collect(),
+        ));
     }
 }
 
@@ -121,7 +132,9 @@ fn lengths_of_every_width_decode() {
 fn depth_limit_is_that_of_the_reference() {
     let mut value = Value::Unit;
     for _ in 0..=DEPTH_MAX {
-        value = Value::Struct { inner: Some(Box::new(value)) };
+        value = Value::Struct {
+            inner: Some(Box::new(value)),
+        };
         let bytes = encode(&value);
         assert_eq!(ours::<Value>(&bytes), reference::<Value>(&bytes));
         assert_eq!(ours::<IgnoredAny>(&bytes), reference::<IgnoredAny>(&bytes));
@@ -140,8 +153,14 @@ fn compatible_changes_of_a_stored_type_decode() {
     fn convert<T: DeserializeOwned>(value: impl Serialize) -> T {
         read(&encode(&value), DEPTH_MAX).unwrap().0
     }
-    let row = Row { count: 3, added: false };
-    assert_eq!(convert::<Row>(BTreeMap::from([("count", 3u8), ("removed", 1)])), row);
+    let row = Row {
+        count: 3,
+        added: false,
+    };
+    assert_eq!(
+        convert::<Row>(BTreeMap::from([("count", 3u8), ("removed", 1)])),
+        row
+    );
     assert_eq!(convert::<Row>((3,)), row);
     assert_eq!(convert::<Vec<u8>>(ByteBuf::from([1, 200])), [1, 200]);
     assert_eq!(convert::<ByteBuf>([1, 200]).into_vec(), [1, 200]);

@@ -63,7 +63,12 @@ pub struct BackupPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Additional destinations, in the same format as `to`. Each backup is copied to them after it completes.
-    #[serde(rename = "copies_to", default, alias = "secondary_destinations", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        rename = "copies_to",
+        default,
+        alias = "secondary_destinations",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub secondary_destinations: Vec<String>,
     /// Also archive the WAL of this kind of database, for point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +80,12 @@ pub struct BackupPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<CommandLine>,
     /// Periodic restore drills, which verify that backups can be restored.
-    #[serde(rename = "drill", default, alias = "restore_test", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "drill",
+        default,
+        alias = "restore_test",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub restore_test: Option<DrillPolicy>,
     /// The recovery point objective: the maximum age of the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,7 +110,12 @@ impl BackupPolicy {
         let continuous = self.continuous;
         let to = self.to.clone();
         let volumes = self.volumes.clone();
-        continuous.is_some().then(|| BackupPolicy { continuous, to, volumes, ..BackupPolicy::default() })
+        continuous.is_some().then(|| BackupPolicy {
+            continuous,
+            to,
+            volumes,
+            ..BackupPolicy::default()
+        })
     }
 }
 
@@ -130,7 +145,11 @@ pub struct DrillPolicy {
 
 impl Default for DrillPolicy {
     fn default() -> Self {
-        DrillPolicy { every: Span::secs(7 * 24 * 3600), check: None, within: Span::secs(1800) }
+        DrillPolicy {
+            every: Span::secs(7 * 24 * 3600),
+            check: None,
+            within: Span::secs(1800),
+        }
     }
 }
 
@@ -169,18 +188,31 @@ pub struct RetentionPolicy {
 
 impl Default for RetentionPolicy {
     fn default() -> Self {
-        RetentionPolicy { last: 3, hourly: 0, daily: 7, weekly: 4, monthly: 6, yearly: 0, within: None }
+        RetentionPolicy {
+            last: 3,
+            hourly: 0,
+            daily: 7,
+            weekly: 4,
+            monthly: 6,
+            yearly: 0,
+            within: None,
+        }
     }
 }
 
 /// Returns the year and month of a timestamp, in UTC.
 pub fn month_of(at: Timestamp) -> (i16, i8) {
-    let civil = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
+    let civil = i64::try_from(at.0)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+        .unwrap_or_default();
     let civil = civil.to_zoned(jiff::tz::TimeZone::UTC);
     (civil.year(), civil.month())
 }
 
-const KEEP_KEYS: [&str; 7] = ["last", "hourly", "daily", "weekly", "monthly", "yearly", "within"];
+const KEEP_KEYS: [&str; 7] = [
+    "last", "hourly", "daily", "weekly", "monthly", "yearly", "within",
+];
 const DRILL_KEYS: [&str; 3] = ["every", "check", "within"];
 /// Minimum drill interval or RPO, and the maximum of the policy's durations.
 const EVERY_MIN: Span = Span::secs(60);
@@ -202,7 +234,10 @@ impl SpecReader<'_> {
         }
         let f = self.nested("backup", Some(node))?;
         self.within("backup", |r| {
-            policy.schedule = f.get("schedule").and_then(|n| r.text("schedule", n)).map(Schedule::from_cron);
+            policy.schedule = f
+                .get("schedule")
+                .and_then(|n| r.text("schedule", n))
+                .map(Schedule::from_cron);
             if let Some((schedule, zone)) = policy.schedule.as_mut().zip(f.get("timezone")) {
                 schedule.timezone = r.text("timezone", zone).unwrap_or_default();
             }
@@ -216,23 +251,52 @@ impl SpecReader<'_> {
                 let text = r.text("window", n)?;
                 r.parsed("window", n, &text)
             });
-            let names = f.get("volumes").map(|n| r.list("volumes", n)).unwrap_or_default();
-            policy.volumes = names.iter().filter_map(|name| Name::new(name.as_str()).ok()).collect();
-            if let Some(node) = f.get("volumes").filter(|_| policy.volumes.len() < names.len()) {
-                r.error(&node.span, Some("volumes"), "`backup.volumes` contains an invalid volume name");
+            let names = f
+                .get("volumes")
+                .map(|n| r.list("volumes", n))
+                .unwrap_or_default();
+            policy.volumes = names
+                .iter()
+                .filter_map(|name| Name::new(name.as_str()).ok())
+                .collect();
+            if let Some(node) = f
+                .get("volumes")
+                .filter(|_| policy.volumes.len() < names.len())
+            {
+                r.error(
+                    &node.span,
+                    Some("volumes"),
+                    "`backup.volumes` contains an invalid volume name",
+                );
             }
-            policy.directories = f.get("directories").map(|n| r.list("directories", n)).unwrap_or_default();
-            policy.tolerate = f.get("tolerate").map(|n| r.list("tolerate", n)).unwrap_or_default();
-            policy.exclude = f.get("exclude").map(|n| r.list("exclude", n)).unwrap_or_default();
-            policy.keep = f.get("keep").map(|n| r.retention_policy(n)).unwrap_or_default();
+            policy.directories = f
+                .get("directories")
+                .map(|n| r.list("directories", n))
+                .unwrap_or_default();
+            policy.tolerate = f
+                .get("tolerate")
+                .map(|n| r.list("tolerate", n))
+                .unwrap_or_default();
+            policy.exclude = f
+                .get("exclude")
+                .map(|n| r.list("exclude", n))
+                .unwrap_or_default();
+            policy.keep = f
+                .get("keep")
+                .map(|n| r.retention_policy(n))
+                .unwrap_or_default();
             policy.pre = f.get("pre").and_then(|n| r.command_line("pre", n));
             policy.post = f.get("post").and_then(|n| r.command_line("post", n));
             policy.to = f.get("to").and_then(|n| r.text("to", n));
-            policy.secondary_destinations =
-                f.aliased("backup", "secondary_destinations").map(|e| r.list(&e.key, &e.node)).unwrap_or_default();
+            policy.secondary_destinations = f
+                .aliased("backup", "secondary_destinations")
+                .map(|e| r.list(&e.key, &e.node))
+                .unwrap_or_default();
             policy.dump = f.get("dump").and_then(|n| r.command_line("dump", n));
             policy.load = f.get("load").and_then(|n| r.command_line("load", n));
-            policy.restore_test = f.aliased("backup", "restore_test").map(|e| r.drill(&e.key, &e.node));
+            policy.restore_test = f
+                .aliased("backup", "restore_test")
+                .map(|e| r.drill(&e.key, &e.node));
             policy.rpo = f.get("rpo").and_then(|n| r.span("rpo", n));
             policy.rto = f.get("rto").and_then(|n| r.span("rto", n));
             policy.rate = f.get("rate").and_then(|n| r.size("rate", n));
@@ -245,8 +309,12 @@ impl SpecReader<'_> {
                     "postgres" => policy.continuous = Some(ContinuousDatabase::Postgres),
                     "sqlite" => policy.continuous = Some(ContinuousDatabase::Sqlite),
                     other => {
-                        r.error(&node.span, Some("continuous"), format!("`backup.continuous` cannot be \"{}\"", printable(other))).hint =
-                            Some("valid values: postgres, sqlite".into());
+                        r.error(
+                            &node.span,
+                            Some("continuous"),
+                            format!("`backup.continuous` cannot be \"{}\"", printable(other)),
+                        )
+                        .hint = Some("valid values: postgres, sqlite".into());
                     }
                 }
             }
@@ -258,9 +326,15 @@ impl SpecReader<'_> {
                     "stopped" => policy.consistency = Consistency::Stopped,
                     "live" => policy.consistency = Consistency::Live,
                     other => {
-                        let suggestion = nearest(other, &CONSISTENCY).map(|k| format!("did you mean \"{k}\"?"));
-                        r.error(&node.span, Some("consistency"), format!("`backup.consistency` cannot be \"{}\"", printable(other))).hint =
-                            suggestion.or_else(|| Some("valid values: frozen, stopped, live".into()));
+                        let suggestion =
+                            nearest(other, &CONSISTENCY).map(|k| format!("did you mean \"{k}\"?"));
+                        r.error(
+                            &node.span,
+                            Some("consistency"),
+                            format!("`backup.consistency` cannot be \"{}\"", printable(other)),
+                        )
+                        .hint = suggestion
+                            .or_else(|| Some("valid values: frozen, stopped, live".into()));
                     }
                 }
             }
@@ -274,26 +348,54 @@ impl SpecReader<'_> {
             drill.every = self.span(key, node).unwrap_or(drill.every);
             return drill;
         }
-        let Some(entries) = self.table(key, node) else { return drill };
+        let Some(entries) = self.table(key, node) else {
+            return drill;
+        };
         self.within(key, |r| {
             r.reject_unknown_keys(entries, &DRILL_KEYS, "backup.restore_test");
             let f = Fields { entries };
-            drill.every = f.get("every").and_then(|n| r.span("every", n)).unwrap_or(drill.every);
+            drill.every = f
+                .get("every")
+                .and_then(|n| r.span("every", n))
+                .unwrap_or(drill.every);
             drill.check = f.get("check").and_then(|n| r.command_line("check", n));
-            drill.within = f.get("within").and_then(|n| r.span("within", n)).unwrap_or(drill.within);
+            drill.within = f
+                .get("within")
+                .and_then(|n| r.span("within", n))
+                .unwrap_or(drill.within);
         });
         drill
     }
 
     fn retention_policy(&mut self, node: &Node) -> RetentionPolicy {
-        let mut keep = RetentionPolicy { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
-        let Some(entries) = self.table("keep", node) else { return keep };
+        let mut keep = RetentionPolicy {
+            last: 1,
+            hourly: 0,
+            daily: 0,
+            weekly: 0,
+            monthly: 0,
+            yearly: 0,
+            within: None,
+        };
+        let Some(entries) = self.table("keep", node) else {
+            return keep;
+        };
         self.within("keep", |r| {
             r.reject_unknown_keys(entries, &KEEP_KEYS, "backup.keep");
             let f = Fields { entries };
-            let rules = [&mut keep.last, &mut keep.hourly, &mut keep.daily, &mut keep.weekly, &mut keep.monthly, &mut keep.yearly];
+            let rules = [
+                &mut keep.last,
+                &mut keep.hourly,
+                &mut keep.daily,
+                &mut keep.weekly,
+                &mut keep.monthly,
+                &mut keep.yearly,
+            ];
             for (name, rule) in KEEP_KEYS.iter().zip(rules) {
-                if let Some(n) = f.get(name).and_then(|n| r.integer(name, n, 0, i64::from(KEEP_MAX))) {
+                if let Some(n) = f
+                    .get(name)
+                    .and_then(|n| r.integer(name, n, 0, i64::from(KEEP_MAX)))
+                {
                     *rule = n as u32;
                 }
             }
@@ -329,16 +431,26 @@ impl Validator {
             cpu,
             io,
         } = policy;
-        let check = restore_test.as_ref().map_or(&None, |restore_test| &restore_test.check);
-        let commands =
-            [("backup.pre", pre), ("backup.post", post), ("backup.dump", dump), ("backup.load", load), ("backup.restore_test", check)];
+        let check = restore_test
+            .as_ref()
+            .map_or(&None, |restore_test| &restore_test.check);
+        let commands = [
+            ("backup.pre", pre),
+            ("backup.post", post),
+            ("backup.dump", dump),
+            ("backup.load", load),
+            ("backup.restore_test", check),
+        ];
         for (field, run) in commands {
             let Some(run) = run else { continue };
             let argv = run.argv();
-            let valid = argv.first().is_some_and(|program| !program.is_empty()) && argv.iter().all(|word| !word.contains('\0'));
-            self.require(valid && argv.iter().map(String::len).sum::<usize>() <= 16 << 10, field, || {
-                format!("`{field}` must be a command of at most 16 KiB")
-            });
+            let valid = argv.first().is_some_and(|program| !program.is_empty())
+                && argv.iter().all(|word| !word.contains('\0'));
+            self.require(
+                valid && argv.iter().map(String::len).sum::<usize>() <= 16 << 10,
+                field,
+                || format!("`{field}` must be a command of at most 16 KiB"),
+            );
         }
         self.require(!placement.volumes.is_empty() || !directories.is_empty() || dump.is_some(), "backup", || {
             "`backup` has nothing to back up: the workload has no volumes; add volumes = [\"data\"]".into()
@@ -351,16 +463,23 @@ impl Validator {
         });
         for path in directories {
             if let Err(why) = directory::check(path) {
-                self.require(false, "backup.directories", || format!("`backup.directories`: {why}"));
+                self.require(false, "backup.directories", || {
+                    format!("`backup.directories`: {why}")
+                });
             }
             let inside = |to: &&String| Path::new(to).starts_with(path);
             if let Some(to) = to.iter().chain(secondary_destinations).find(inside) {
-                self.require(false, "backup.directories", || format!("`backup.directories`: {path} contains the backup destination {to}"));
+                self.require(false, "backup.directories", || {
+                    format!("`backup.directories`: {path} contains the backup destination {to}")
+                });
             }
         }
         for (field, paths) in [("backup.tolerate", tolerate), ("backup.exclude", exclude)] {
             for path in paths {
-                let inside = path.strip_prefix('/').and_then(|path| path.split_once('/')).is_some_and(|(_, rest)| !rest.is_empty());
+                let inside = path
+                    .strip_prefix('/')
+                    .and_then(|path| path.split_once('/'))
+                    .is_some_and(|(_, rest)| !rest.is_empty());
                 self.require(inside && !path.split('/').any(|part| part == ".."), field, || {
                     format!(
                         "`{field}`: invalid path {}; use an absolute path inside a volume, starting with the volume name, such \
@@ -369,11 +488,15 @@ impl Validator {
                     )
                 });
             }
-            self.require(paths.len() <= PATHS_MAX, field, || format!("`{field}` can list at most {PATHS_MAX} paths"));
+            self.require(paths.len() <= PATHS_MAX, field, || {
+                format!("`{field}` can list at most {PATHS_MAX} paths")
+            });
         }
-        self.require(directories.len() <= DIRECTORIES_MAX, "backup.directories", || {
-            format!("`backup.directories` can list at most {DIRECTORIES_MAX} directories")
-        });
+        self.require(
+            directories.len() <= DIRECTORIES_MAX,
+            "backup.directories",
+            || format!("`backup.directories` can list at most {DIRECTORIES_MAX} directories"),
+        );
         self.require(load.is_none() || dump.is_some(), "backup.load", || {
             "`backup.load` requires `backup.dump`, whose output it restores".into()
         });
@@ -384,50 +507,110 @@ impl Validator {
         self.require(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
             "`backup.consistency` is \"stopped\", but commands need a running replica; remove `pre`, `post` and `dump`".into()
         });
-        let intervals = [("backup.restore_test", restore_test.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
+        let intervals = [
+            (
+                "backup.restore_test",
+                restore_test.as_ref().map(|d| d.every),
+            ),
+            ("backup.rpo", *rpo),
+        ];
         for (field, span) in intervals {
-            self.require(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
-                format!("`{field}` must be a duration from {EVERY_MIN} to {SPAN_MAX}")
-            });
+            self.require(
+                span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)),
+                field,
+                || format!("`{field}` must be a duration from {EVERY_MIN} to {SPAN_MAX}"),
+            );
         }
-        let jitter = schedule.as_ref().map(|schedule| schedule.jitter).filter(|jitter| *jitter > Span(0));
-        let max_durations =
-            [("backup.restore_test", restore_test.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
+        let jitter = schedule
+            .as_ref()
+            .map(|schedule| schedule.jitter)
+            .filter(|jitter| *jitter > Span(0));
+        let max_durations = [
+            (
+                "backup.restore_test",
+                restore_test.as_ref().map(|d| d.within),
+            ),
+            ("backup.rto", *rto),
+            ("backup.jitter", jitter),
+        ];
         for (field, span) in max_durations {
-            self.require(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
-                format!("`{field}` must be greater than 0 and at most {SPAN_MAX}")
-            });
+            self.require(
+                span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX),
+                field,
+                || format!("`{field}` must be greater than 0 and at most {SPAN_MAX}"),
+            );
         }
-        self.require(rate.is_none_or(|rate| rate >= RATE_MIN), "backup.rate", || {
-            format!("`backup.rate` must be at least {} per second", RATE_MIN.human())
-        });
+        self.require(
+            rate.is_none_or(|rate| rate >= RATE_MIN),
+            "backup.rate",
+            || {
+                format!(
+                    "`backup.rate` must be at least {} per second",
+                    RATE_MIN.human()
+                )
+            },
+        );
         self.require(window.is_none() || schedule.is_some(), "backup.window", || {
             "`backup.window` requires `schedule`: it restricts automatic tasks and uses the schedule's time zone".into()
         });
-        self.require(schedule.as_ref().is_none_or(|schedule| schedule.missed != MissedRunPolicy::RunAll), "backup.missed", || {
-            "`backup.missed` must be skip or run_once: one backup makes up for all missed ones".into()
-        });
-        self.require(cpu.is_none_or(|cpu| (Millicores(10)..=Millicores(4_096_000)).contains(&cpu)), "backup.cpu", || {
-            "`backup.cpu` must be from 0.01 to 4096 cores".into()
-        });
+        self.require(
+            schedule
+                .as_ref()
+                .is_none_or(|schedule| schedule.missed != MissedRunPolicy::RunAll),
+            "backup.missed",
+            || {
+                "`backup.missed` must be skip or run_once: one backup makes up for all missed ones"
+                    .into()
+            },
+        );
+        self.require(
+            cpu.is_none_or(|cpu| (Millicores(10)..=Millicores(4_096_000)).contains(&cpu)),
+            "backup.cpu",
+            || "`backup.cpu` must be from 0.01 to 4096 cores".into(),
+        );
         self.io("backup.io", io);
-        for name in volumes.iter().filter(|name| !placement.volumes.contains(name)) {
-            self.require(false, "backup.volumes", || format!("`backup.volumes`: the workload has no volume {name}"));
+        for name in volumes
+            .iter()
+            .filter(|name| !placement.volumes.contains(name))
+        {
+            self.require(false, "backup.volumes", || {
+                format!("`backup.volumes`: the workload has no volume {name}")
+            });
         }
         if let Some(Err(error)) = schedule.as_ref().map(super::cron::CronSchedule::parse) {
-            self.require(false, "backup.schedule", || format!("`backup.schedule`: {error}"));
+            self.require(false, "backup.schedule", || {
+                format!("`backup.schedule`: {error}")
+            });
         }
-        let RetentionPolicy { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
-        self.require(last >= 1, "backup.keep", || "`backup.keep.last` must be at least 1: the latest backup is always kept".into());
-        self.require([last, hourly, daily, weekly, monthly, yearly].iter().all(|n| *n <= KEEP_MAX), "backup.keep", || {
-            format!("each count in `backup.keep` must be at most {KEEP_MAX}")
+        let RetentionPolicy {
+            last,
+            hourly,
+            daily,
+            weekly,
+            monthly,
+            yearly,
+            within,
+        } = *keep;
+        self.require(last >= 1, "backup.keep", || {
+            "`backup.keep.last` must be at least 1: the latest backup is always kept".into()
         });
-        self.require(within.is_none_or(|within| within <= KEEP_WITHIN_MAX), "backup.keep", || {
-            format!("`backup.keep.within` must be at most {KEEP_WITHIN_MAX}")
-        });
-        for (field, to) in
-            to.iter().map(|to| ("backup.to", to)).chain(secondary_destinations.iter().map(|to| ("backup.secondary_destinations", to)))
-        {
+        self.require(
+            [last, hourly, daily, weekly, monthly, yearly]
+                .iter()
+                .all(|n| *n <= KEEP_MAX),
+            "backup.keep",
+            || format!("each count in `backup.keep` must be at most {KEEP_MAX}"),
+        );
+        self.require(
+            within.is_none_or(|within| within <= KEEP_WITHIN_MAX),
+            "backup.keep",
+            || format!("`backup.keep.within` must be at most {KEEP_WITHIN_MAX}"),
+        );
+        for (field, to) in to.iter().map(|to| ("backup.to", to)).chain(
+            secondary_destinations
+                .iter()
+                .map(|to| ("backup.secondary_destinations", to)),
+        ) {
             if let Err(why) = BackupDestination::parse(to) {
                 self.require(false, field, || format!("`{field}`: {why}"));
             }
@@ -435,7 +618,9 @@ impl Validator {
         let has_duplicate = secondary_destinations
             .iter()
             .enumerate()
-            .any(|(n, secondary)| secondary_destinations[..n].contains(secondary) || to.as_ref() == Some(secondary));
+            .any(|(n, secondary)| {
+                secondary_destinations[..n].contains(secondary) || to.as_ref() == Some(secondary)
+            });
         self.require(!has_duplicate, "backup.secondary_destinations", || {
             "`backup.secondary_destinations`: destinations must be unique and differ from `backup.to`".into()
         });

@@ -64,7 +64,12 @@ pub struct BuildPlan {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caches: Vec<Cache>,
     /// Files and directories to exclude from the artifact, relative to the source.
-    #[serde(rename = "leave_out", default, alias = "exclude", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        rename = "leave_out",
+        default,
+        alias = "exclude",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub exclude: Vec<String>,
     /// The network access of the steps.
     #[serde(default)]
@@ -218,9 +223,15 @@ impl Tool {
             AtRun::SameMajor => 1,
             AtRun::SameMinor => 2,
         };
-        let mut prefix: Vec<u64> = version.split('.').take(parts).map_while(|part| part.parse().ok()).collect();
+        let mut prefix: Vec<u64> = version
+            .split('.')
+            .take(parts)
+            .map_while(|part| part.parse().ok())
+            .collect();
         let lower_bound = dotted(&prefix);
-        let Some(last) = prefix.last_mut() else { return self.constraint() };
+        let Some(last) = prefix.last_mut() else {
+            return self.constraint();
+        };
         *last = last.saturating_add(1);
         self.version_constraint(Some(&format!(">= {lower_bound}, < {}", dotted(&prefix))))
     }
@@ -229,22 +240,38 @@ impl Tool {
         let attribute = format!("toolchain.{}", self.name);
         match range {
             Some(range) => format!("{attribute} version {range}").parse().ok(),
-            None => Some(Constraint { attribute: Attribute::Attr(attribute), test: super::placement::ValuePredicate::Exists }),
+            None => Some(Constraint {
+                attribute: Attribute::Attr(attribute),
+                test: super::placement::ValuePredicate::Exists,
+            }),
         }
     }
 }
 
 fn dotted(parts: &[u64]) -> String {
-    parts.iter().map(u64::to_string).collect::<Vec<_>>().join(".")
+    parts
+        .iter()
+        .map(u64::to_string)
+        .collect::<Vec<_>>()
+        .join(".")
 }
 
 impl BuildPlan {
     /// Returns the constraints for running an artifact that was built with these tool versions on architecture `arch`.
-    pub fn runtime_constraints(&self, tools: &BTreeMap<String, String>, arch: &str) -> Vec<Constraint> {
+    pub fn runtime_constraints(
+        &self,
+        tools: &BTreeMap<String, String>,
+        arch: &str,
+    ) -> Vec<Constraint> {
         let version = |tool: &Tool| tools.get(&tool.name).map_or("", String::as_str);
-        let needed = self.tools.iter().filter_map(|tool| tool.run_constraint(version(tool)));
+        let needed = self
+            .tools
+            .iter()
+            .filter_map(|tool| tool.run_constraint(version(tool)));
         // Compiled code runs only on the architecture that it was built for.
-        needed.chain(format!("arch = {}", architecture(arch)).parse()).collect()
+        needed
+            .chain(format!("arch = {}", architecture(arch)).parse())
+            .collect()
     }
 
     /// Returns the commands for display, in order. A Dockerfile build has one command.
@@ -289,62 +316,139 @@ impl BuildPlan {
             ("path", dirs.len()),
         ];
         for (field, count) in counts {
-            require(count <= ITEMS_MAX, field, &|| format!("`build.{field}` has {count} entries; the limit is {ITEMS_MAX}"));
+            require(count <= ITEMS_MAX, field, &|| {
+                format!("`build.{field}` has {count} entries; the limit is {ITEMS_MAX}")
+            });
         }
         for tool in tools {
-            let plain = !tool.name.is_empty() && tool.name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-            require(plain, "tools", &|| format!("`{}` is not a valid tool name", tool.name.escape_debug()));
+            let plain = !tool.name.is_empty()
+                && tool
+                    .name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+            require(plain, "tools", &|| {
+                format!("`{}` is not a valid tool name", tool.name.escape_debug())
+            });
             let version = tool.version.as_deref().unwrap_or_default();
             require(!plain || tool.constraint().is_some(), "tools", &|| {
-                format!("invalid version range `{}` for {}; expected a range such as `>= 3.11, < 3.13`", version.escape_debug(), tool.name)
+                format!(
+                    "invalid version range `{}` for {}; expected a range such as `>= 3.11, < 3.13`",
+                    version.escape_debug(),
+                    tool.name
+                )
             });
         }
         for step in steps {
-            require(!step.run.argv().iter().any(|word| word.contains('\0')), "steps", &|| "a step contains a NUL byte".into());
-            require(step.run.argv().first().is_some_and(|program| !program.is_empty()), "steps", &|| {
-                format!("step `{}` has no command", step.name.escape_debug())
-            });
+            require(
+                !step.run.argv().iter().any(|word| word.contains('\0')),
+                "steps",
+                &|| "a step contains a NUL byte".into(),
+            );
+            require(
+                step.run
+                    .argv()
+                    .first()
+                    .is_some_and(|program| !program.is_empty()),
+                "steps",
+                &|| format!("step `{}` has no command", step.name.escape_debug()),
+            );
             let fills = step.fills.as_deref();
-            require(fills.is_none_or(|name| caches.iter().any(|c| c.name == name && !c.key.is_empty())), "steps", &|| {
-                format!("step `{}` fills `{}`, which is not a cache with a key", step.name.escape_debug(), fills.unwrap_or(""))
-            });
+            require(
+                fills.is_none_or(|name| caches.iter().any(|c| c.name == name && !c.key.is_empty())),
+                "steps",
+                &|| {
+                    format!(
+                        "step `{}` fills `{}`, which is not a cache with a key",
+                        step.name.escape_debug(),
+                        fills.unwrap_or("")
+                    )
+                },
+            );
         }
-        require(dockerfile.is_none() || steps.is_empty(), "dockerfile", &|| "a build has steps or a Dockerfile, not both".into());
+        require(
+            dockerfile.is_none() || steps.is_empty(),
+            "dockerfile",
+            &|| "a build has steps or a Dockerfile, not both".into(),
+        );
         if let Some(target) = target {
-            let plain = (1..=128).contains(&target.len()) && target.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-            require(plain, "target", &|| format!("`{}` is not a valid name for a build stage", target.escape_debug()));
-            require(dockerfile.is_some(), "target", &|| "`build.target` requires `build.dockerfile`".into());
+            let plain = (1..=128).contains(&target.len())
+                && target
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            require(plain, "target", &|| {
+                format!(
+                    "`{}` is not a valid name for a build stage",
+                    target.escape_debug()
+                )
+            });
+            require(dockerfile.is_some(), "target", &|| {
+                "`build.target` requires `build.dockerfile`".into()
+            });
         }
         for (name, value) in env {
-            require(super::is_variable_name(name) && !value.contains('\0'), "env", &|| {
-                format!("`{}` is not a valid build environment variable", name.escape_debug())
-            });
+            require(
+                super::is_variable_name(name) && !value.contains('\0'),
+                "env",
+                &|| {
+                    format!(
+                        "`{}` is not a valid build environment variable",
+                        name.escape_debug()
+                    )
+                },
+            );
         }
         for (n, cache) in caches.iter().enumerate() {
-            require(!caches[..n].iter().any(|other| other.name == cache.name), "caches", &|| {
-                format!("two caches are named `{}`", cache.name.escape_debug())
-            });
+            require(
+                !caches[..n].iter().any(|other| other.name == cache.name),
+                "caches",
+                &|| format!("two caches are named `{}`", cache.name.escape_debug()),
+            );
         }
         let cached = caches.iter().flat_map(|cache| {
             let (CacheLocation::Home(at) | CacheLocation::Source(at)) = &cache.at;
-            std::iter::once(at).chain(&cache.key).map(|path| ("caches", path))
+            std::iter::once(at)
+                .chain(&cache.key)
+                .map(|path| ("caches", path))
         });
-        let paths = exclude.iter().map(|path| ("exclude", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
-        for (field, path) in paths.chain(cached).chain(dirs.iter().map(|path| ("path", path))) {
+        let paths = exclude
+            .iter()
+            .map(|path| ("exclude", path))
+            .chain(dockerfile.iter().map(|path| ("dockerfile", path)));
+        for (field, path) in paths
+            .chain(cached)
+            .chain(dirs.iter().map(|path| ("path", path)))
+        {
             require(is_safe_relative_path(path), field, &|| {
-                format!("`{}` must be a relative path that stays inside its directory", path.escape_debug())
+                format!(
+                    "`{}` must be a relative path that stays inside its directory",
+                    path.escape_debug()
+                )
             });
         }
-        require((Span::secs(1)..=Span::secs(24 * 3600)).contains(timeout), "timeout", &|| "`build.timeout` must be from 1s to 24h".into());
-        require((Millicores(10)..=Millicores(4_096_000)).contains(cpu), "cpu", &|| "`build.cpu` must be from 0.01 to 4096 cores".into());
-        require((Bytes::mib(16).0..=1 << 50).contains(&memory.0), "memory", &|| "`build.memory` must be at least 16M".into());
+        require(
+            (Span::secs(1)..=Span::secs(24 * 3600)).contains(timeout),
+            "timeout",
+            &|| "`build.timeout` must be from 1s to 24h".into(),
+        );
+        require(
+            (Millicores(10)..=Millicores(4_096_000)).contains(cpu),
+            "cpu",
+            &|| "`build.cpu` must be from 0.01 to 4096 cores".into(),
+        );
+        require(
+            (Bytes::mib(16).0..=1 << 50).contains(&memory.0),
+            "memory",
+            &|| "`build.memory` must be at least 16M".into(),
+        );
         errors
     }
 }
 
 /// Returns whether `path` is relative and has no `.`, `..` or empty components.
 fn is_safe_relative_path(path: &str) -> bool {
-    path.len() <= 4096 && !path.contains(char::is_control) && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+    path.len() <= 4096
+        && !path.contains(char::is_control)
+        && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 #[cfg(test)]
@@ -352,7 +456,12 @@ mod tests {
     use super::*;
 
     fn python(version: Option<&str>, at_run: AtRun) -> Tool {
-        Tool { name: "python".into(), version: version.map(str::to_owned), why: String::new(), at_run }
+        Tool {
+            name: "python".into(),
+            version: version.map(str::to_owned),
+            why: String::new(),
+            at_run,
+        }
     }
 
     #[test]
@@ -360,9 +469,18 @@ mod tests {
         let rule = |rule: Option<Constraint>| rule.map(|r| r.to_string()).unwrap_or_default();
         let tool = python(Some(">= 3.10"), AtRun::SameMinor);
         assert_eq!(rule(tool.constraint()), "toolchain.python version >= 3.10");
-        assert_eq!(rule(tool.run_constraint("3.11.7")), "toolchain.python version >= 3.11, < 3.12");
-        assert_eq!(rule(python(None, AtRun::SameMajor).run_constraint("20.11.1")), "toolchain.python version >= 20, < 21");
-        assert_eq!(rule(python(None, AtRun::Any).run_constraint("3.11")), "toolchain.python exists");
+        assert_eq!(
+            rule(tool.run_constraint("3.11.7")),
+            "toolchain.python version >= 3.11, < 3.12"
+        );
+        assert_eq!(
+            rule(python(None, AtRun::SameMajor).run_constraint("20.11.1")),
+            "toolchain.python version >= 20, < 21"
+        );
+        assert_eq!(
+            rule(python(None, AtRun::Any).run_constraint("3.11")),
+            "toolchain.python exists"
+        );
         assert_eq!(tool.run_constraint("what"), tool.constraint());
         assert_eq!(python(None, AtRun::No).run_constraint("3"), None);
     }
@@ -370,15 +488,37 @@ mod tests {
     #[test]
     fn plan_with_escaping_paths_is_rejected() {
         assert_eq!(BuildPlan::default().validation_errors(), []);
-        let step = Step { name: "x".into(), run: CommandLine::Argv(vec![]), fills: Some("none".into()) };
+        let step = Step {
+            name: "x".into(),
+            run: CommandLine::Argv(vec![]),
+            fills: Some("none".into()),
+        };
         let plan = BuildPlan {
             tools: vec![python(Some("three"), AtRun::No)],
             steps: vec![step],
-            exclude: vec!["../etc".into(), "/etc".into(), "a//b".into(), "fine/too".into()],
-            caches: vec![Cache { name: "c".into(), at: CacheLocation::Home("..".into()), key: vec!["./a".into()] }],
+            exclude: vec![
+                "../etc".into(),
+                "/etc".into(),
+                "a//b".into(),
+                "fine/too".into(),
+            ],
+            caches: vec![Cache {
+                name: "c".into(),
+                at: CacheLocation::Home("..".into()),
+                key: vec!["./a".into()],
+            }],
             ..BuildPlan::default()
         };
-        let fields: Vec<&str> = plan.validation_errors().into_iter().map(|(field, _)| field).collect();
-        assert_eq!(fields, ["tools", "steps", "steps", "exclude", "exclude", "exclude", "caches", "caches"]);
+        let fields: Vec<&str> = plan
+            .validation_errors()
+            .into_iter()
+            .map(|(field, _)| field)
+            .collect();
+        assert_eq!(
+            fields,
+            [
+                "tools", "steps", "steps", "exclude", "exclude", "exclude", "caches", "caches"
+            ]
+        );
     }
 }

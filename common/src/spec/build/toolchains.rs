@@ -31,14 +31,20 @@ pub fn versions_attribute(tool: &str) -> String {
 /// Returns whether an attribute may be stored only from [`SINCE_VERSION`], because older servers would place workloads
 /// differently.
 pub fn is_extended_attribute(name: &str) -> bool {
-    name.strip_prefix("toolchain.").is_some_and(|rest| rest.contains('.'))
+    name.strip_prefix("toolchain.")
+        .is_some_and(|rest| rest.contains('.'))
 }
 
 /// Returns the tool that a constraint requires, if it has the form `toolchain.NAME exists` or `toolchain.NAME version
 /// RANGE`. Other constraints apply only to the node's default version.
 pub fn required_tool(rule: &Constraint) -> Option<&str> {
-    let (Attribute::Attr(name), ValuePredicate::Exists | ValuePredicate::Version(_)) = (&rule.attribute, &rule.test) else { return None };
-    name.strip_prefix("toolchain.").filter(|tool| !tool.contains('.'))
+    let (Attribute::Attr(name), ValuePredicate::Exists | ValuePredicate::Version(_)) =
+        (&rule.attribute, &rule.test)
+    else {
+        return None;
+    };
+    name.strip_prefix("toolchain.")
+        .filter(|tool| !tool.contains('.'))
 }
 
 /// How a node can provide a tool, from worst to best.
@@ -71,34 +77,61 @@ impl Requirement {
         if spec.artifact.is_none() || spec.driver != Driver::Process {
             return vec![];
         }
-        match spec.build.as_ref().and_then(|plan| plan.provenance.as_ref()) {
-            Some(made) => Self::from_rules(made.constraints.iter().chain(&spec.placement.constraints), &made.tools),
+        match spec
+            .build
+            .as_ref()
+            .and_then(|plan| plan.provenance.as_ref())
+        {
+            Some(made) => Self::from_rules(
+                made.constraints.iter().chain(&spec.placement.constraints),
+                &made.tools,
+            ),
             None => Self::from_rules(&spec.placement.constraints, &BTreeMap::new()),
         }
     }
 
-    fn from_rules<'a>(rules: impl IntoIterator<Item = &'a Constraint>, built_with: &BTreeMap<String, String>) -> Vec<Requirement> {
+    fn from_rules<'a>(
+        rules: impl IntoIterator<Item = &'a Constraint>,
+        built_with: &BTreeMap<String, String>,
+    ) -> Vec<Requirement> {
         let mut all: Vec<Requirement> = Vec::new();
         for rule in rules {
-            let Some(tool) = required_tool(rule) else { continue };
+            let Some(tool) = required_tool(rule) else {
+                continue;
+            };
             match all.iter_mut().find(|known| known.tool == tool) {
                 Some(known) => known.rules.push(rule.clone()),
-                None => all.push(Requirement { tool: tool.into(), rules: vec![rule.clone()], preferred: built_with.get(tool).cloned() }),
+                None => all.push(Requirement {
+                    tool: tool.into(),
+                    rules: vec![rule.clone()],
+                    preferred: built_with.get(tool).cloned(),
+                }),
             }
         }
         all
     }
 
     pub fn accepts(&self, version: &str) -> bool {
-        self.rules.iter().all(|rule| rule.test.evaluate(Some(version)))
+        self.rules
+            .iter()
+            .all(|rule| rule.test.evaluate(Some(version)))
     }
 
     /// Returns how a node with these attributes can provide the tool.
     pub fn availability(&self, attributes: &BTreeMap<String, String>) -> Availability {
-        let list = |name: &str| attributes.get(name).map(|value| value.split(',')).into_iter().flatten();
+        let list = |name: &str| {
+            attributes
+                .get(name)
+                .map(|value| value.split(','))
+                .into_iter()
+                .flatten()
+        };
         let default = format!("toolchain.{}", self.tool);
         let all = versions_attribute(&self.tool);
-        if list(&default).chain(list(&all)).any(|version| self.accepts(version)) {
+        if list(&default)
+            .chain(list(&all))
+            .any(|version| self.accepts(version))
+        {
             Availability::Installed
         } else if list(FETCHES_ATTRIBUTE).any(|tool| tool == self.tool) {
             Availability::Fetchable
@@ -111,7 +144,11 @@ impl Requirement {
 /// Formats the requirement as in `build.tools`: `python >= 3.11, < 3.12`.
 impl std::fmt::Display for Requirement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let range = |rule: &Constraint| rule.to_string().split_once(" version ").map(|(_, range)| range.to_owned());
+        let range = |rule: &Constraint| {
+            rule.to_string()
+                .split_once(" version ")
+                .map(|(_, range)| range.to_owned())
+        };
         let ranges: Vec<String> = self.rules.iter().filter_map(range).collect();
         f.write_str(format!("{} {}", self.tool, ranges.join(", ")).trim_end())
     }
@@ -124,14 +161,32 @@ mod tests {
 
     #[test]
     fn one_version_must_meet_all_rules_of_a_tool() {
-        let rules = ["toolchain.node version >= 20", "toolchain.node version < 22", "toolchain.go >= 1", "arch = amd64"];
-        let required = Requirement::from_rules(&rules.map(|rule| rule.parse::<Constraint>().unwrap()), &BTreeMap::new());
-        let [node] = required.as_slice() else { panic!("{required:?}") };
+        let rules = [
+            "toolchain.node version >= 20",
+            "toolchain.node version < 22",
+            "toolchain.go >= 1",
+            "arch = amd64",
+        ];
+        let required = Requirement::from_rules(
+            &rules.map(|rule| rule.parse::<Constraint>().unwrap()),
+            &BTreeMap::new(),
+        );
+        let [node] = required.as_slice() else {
+            panic!("{required:?}")
+        };
         assert_eq!(node.to_string(), "node >= 20, < 22");
-        let on = |name: &str, value: &str| node.availability(&BTreeMap::from([(name.to_owned(), value.to_owned())]));
+        let on = |name: &str, value: &str| {
+            node.availability(&BTreeMap::from([(name.to_owned(), value.to_owned())]))
+        };
         assert_eq!(on("toolchain.node", "20.1.0"), Availability::Installed);
-        assert_eq!(on("toolchain.node.versions", "22.0.0,20.1.0"), Availability::Installed);
-        assert_eq!(on("toolchain.node.versions", "22.0.0,18.1.0"), Availability::Missing);
+        assert_eq!(
+            on("toolchain.node.versions", "22.0.0,20.1.0"),
+            Availability::Installed
+        );
+        assert_eq!(
+            on("toolchain.node.versions", "22.0.0,18.1.0"),
+            Availability::Missing
+        );
         assert_eq!(on(FETCHES_ATTRIBUTE, "go,node"), Availability::Fetchable);
         assert_eq!(on(FETCHES_ATTRIBUTE, "go"), Availability::Missing);
     }

@@ -47,13 +47,20 @@ impl CronSchedule {
     pub fn parse(schedule: &Schedule) -> Result<Self, CronError> {
         let line = schedule.cron.trim();
         if line.len() > LINE_MAX {
-            return Err(CronError::Line(format!("a cron expression must be at most {LINE_MAX} bytes")));
+            return Err(CronError::Line(format!(
+                "a cron expression must be at most {LINE_MAX} bytes"
+            )));
         }
         if !line.starts_with('@') && line.split_whitespace().count() != 5 {
             return Err(CronError::Line("a cron expression must have five fields: minute, hour, day of month, month, day of week".into()));
         }
-        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        let cron = parser.parse(line).map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
+        let parser = CronParser::builder()
+            .seconds(Seconds::Disallowed)
+            .year(Year::Disallowed)
+            .build();
+        let cron = parser
+            .parse(line)
+            .map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
         let zone = zone(&schedule.timezone)?;
         let parsed = CronSchedule { cron, zone };
         // An expression such as `0 0 30 2 *` is well formed but never matches.
@@ -72,7 +79,10 @@ impl CronSchedule {
             let next: Zoned = self.cron.find_next_occurrence(&from, false).ok()?;
             let millis = u64::try_from(next.timestamp().as_millisecond()).ok()?;
             if millis > at.0 {
-                return Some(CronOccurrence { at: Timestamp(millis), local: next.to_string() });
+                return Some(CronOccurrence {
+                    at: Timestamp(millis),
+                    local: next.to_string(),
+                });
             }
             from = next;
         }
@@ -81,7 +91,12 @@ impl CronSchedule {
 
     /// Returns the newest `keep` occurrences after `after` and up to `until` inclusive, in order, and whether there
     /// were more.
-    pub fn between(&self, after: Timestamp, until: Timestamp, keep: usize) -> (Vec<CronOccurrence>, bool) {
+    pub fn between(
+        &self,
+        after: Timestamp,
+        until: Timestamp,
+        keep: usize,
+    ) -> (Vec<CronOccurrence>, bool) {
         // Search backwards from the end, widening only while there are too few results, because one of the clocks may
         // have been wrong by years.
         let mut lookback = INITIAL_LOOKBACK_MS;
@@ -110,7 +125,9 @@ impl CronSchedule {
 
     fn occurrences(&self, after: Timestamp, until: Timestamp) -> Vec<CronOccurrence> {
         let first = self.after(after);
-        std::iter::successors(first, |last| self.after(last.at)).take_while(|next| next.at <= until).collect()
+        std::iter::successors(first, |last| self.after(last.at))
+            .take_while(|next| next.at <= until)
+            .collect()
     }
 }
 
@@ -120,7 +137,10 @@ fn zone(name: &str) -> Result<TimeZone, CronError> {
     }
     // Use the bundled data, so that all servers agree regardless of what their hosts have installed.
     TimeZoneDatabase::bundled().get(name).map_err(|_| {
-        CronError::Zone(format!("unknown time zone `{}`; use an IANA name such as Europe/Berlin", super::error::printable(name)))
+        CronError::Zone(format!(
+            "unknown time zone `{}`; use an IANA name such as Europe/Berlin",
+            super::error::printable(name)
+        ))
     })
 }
 

@@ -7,7 +7,11 @@ use proptest::prelude::*;
 use super::*;
 
 fn cron_schedule(cron: &str, zone: &str) -> CronSchedule {
-    CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap()
+    CronSchedule::parse(&Schedule {
+        timezone: zone.into(),
+        ..Schedule::from_cron(cron)
+    })
+    .unwrap()
 }
 
 fn at(text: &str) -> Timestamp {
@@ -17,7 +21,10 @@ fn at(text: &str) -> Timestamp {
 fn locals(cron: &str, zone: &str, after: &str, n: usize) -> Vec<String> {
     let table = cron_schedule(cron, zone);
     let first = table.after(at(after));
-    std::iter::successors(first, |last| table.after(last.at)).take(n).map(|i| i.local).collect()
+    std::iter::successors(first, |last| table.after(last.at))
+        .take(n)
+        .map(|i| i.local)
+        .collect()
 }
 
 #[test]
@@ -36,39 +43,62 @@ fn fixed_time_in_dst_gap_runs_after_the_gap() {
 fn a_fixed_time_in_the_repeated_hour_runs_once() {
     assert_eq!(
         locals("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00Z", 2),
-        ["2026-10-25T02:30:00+02:00[Europe/Berlin]", "2026-10-26T02:30:00+01:00[Europe/Berlin]"]
+        [
+            "2026-10-25T02:30:00+02:00[Europe/Berlin]",
+            "2026-10-26T02:30:00+01:00[Europe/Berlin]"
+        ]
     );
 }
 
 #[test]
 fn interval_continues_through_repeated_dst_hour() {
     let found = locals("*/30 * * * *", "Europe/Berlin", "2026-10-24T23:59:00Z", 5);
-    assert_eq!(found[..4].iter().map(|l| &l[11..22]).collect::<Vec<_>>(), ["02:00:00+02", "02:30:00+02", "02:00:00+01", "02:30:00+01"]);
+    assert_eq!(
+        found[..4].iter().map(|l| &l[11..22]).collect::<Vec<_>>(),
+        ["02:00:00+02", "02:30:00+02", "02:00:00+01", "02:30:00+01"]
+    );
     assert!(found[4].contains("T03:00"));
 }
 
 #[test]
 fn invalid_expression_or_zone_is_rejected() {
-    let refused =
-        |cron: &str, zone: &str| CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap_err();
+    let refused = |cron: &str, zone: &str| {
+        CronSchedule::parse(&Schedule {
+            timezone: zone.into(),
+            ..Schedule::from_cron(cron)
+        })
+        .unwrap_err()
+    };
     assert!(matches!(refused("* * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("* * * * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("61 * * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("0 0 30 2 *", "UTC"), CronError::Line(_)));
-    assert!(matches!(refused("0 0 * * *", "Europe/Berln"), CronError::Zone(_)));
-    assert!(matches!(refused("0 0 * * *", "../../etc/passwd"), CronError::Zone(_)));
+    assert!(matches!(
+        refused("0 0 * * *", "Europe/Berln"),
+        CronError::Zone(_)
+    ));
+    assert!(matches!(
+        refused("0 0 * * *", "../../etc/passwd"),
+        CronError::Zone(_)
+    ));
 }
 
 #[test]
 fn between_returns_newest_occurrences_without_a_full_scan() {
     let table = cron_schedule("* * * * *", "UTC");
-    let (newest, truncated) = table.between(at("2020-01-01T00:00:00Z"), at("2026-01-01T00:00:30Z"), 3);
+    let (newest, truncated) =
+        table.between(at("2020-01-01T00:00:00Z"), at("2026-01-01T00:00:30Z"), 3);
     assert!(truncated);
     assert_eq!(
         newest.iter().map(|i| i.at).collect::<Vec<_>>(),
-        ["23:58", "23:59"].map(|t| at(&format!("2025-12-31T{t}:00Z"))).into_iter().chain([at("2026-01-01T00:00:00Z")]).collect::<Vec<_>>()
+        ["23:58", "23:59"]
+            .map(|t| at(&format!("2025-12-31T{t}:00Z")))
+            .into_iter()
+            .chain([at("2026-01-01T00:00:00Z")])
+            .collect::<Vec<_>>()
     );
-    let (none, truncated) = table.between(at("2026-01-01T00:00:00Z"), at("2026-01-01T00:00:59Z"), 3);
+    let (none, truncated) =
+        table.between(at("2026-01-01T00:00:00Z"), at("2026-01-01T00:00:59Z"), 3);
     assert!(none.is_empty() && !truncated);
 }
 
@@ -90,10 +120,14 @@ fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -
     let mut seen: Option<jiff::civil::Date> = None;
     let mut before: Option<Zoned> = None;
     for n in 0..=days * 24 * 60 {
-        let now = Instant::from_millisecond((from.0 + n * 60_000) as i64).unwrap().to_zoned(zone.clone());
+        let now = Instant::from_millisecond((from.0 + n * 60_000) as i64)
+            .unwrap()
+            .to_zoned(zone.clone());
         let wanted = now.date().at(hour, minute, 0, 0);
         // The local clock shows the time or has just jumped over it.
-        let jumped = before.as_ref().is_some_and(|b| b.date() == now.date() && b.datetime() < wanted && now.datetime() > wanted);
+        let jumped = before.as_ref().is_some_and(|b| {
+            b.date() == now.date() && b.datetime() < wanted && now.datetime() > wanted
+        });
         if (now.datetime() == wanted || jumped) && seen != Some(now.date()) {
             seen = Some(now.date());
             if n > 0 {

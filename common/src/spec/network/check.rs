@@ -15,7 +15,13 @@ const INGRESS_PORTS: [u16; 2] = [80, 443];
 const RATE_LIMIT_MAX: u32 = 1_000_000;
 
 pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
-    let NetworkSpec { expose, allow_from, domains, publish, ingress } = &spec.network;
+    let NetworkSpec {
+        expose,
+        allow_from,
+        domains,
+        publish,
+        ingress,
+    } = &spec.network;
     let lists = [
         ("expose", expose.len(), PORTS_MAX),
         ("allow_from", allow_from.len(), ENTRIES_MAX),
@@ -23,31 +29,54 @@ pub(in crate::spec) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         ("publish", publish.len(), PORTS_MAX),
     ];
     if spec.kind == Kind::Job {
-        let used = lists.into_iter().map(|(field, count, _)| (field, count > 0)).chain([("ingress", !ingress.is_default())]);
+        let used = lists
+            .into_iter()
+            .map(|(field, count, _)| (field, count > 0))
+            .chain([("ingress", !ingress.is_default())]);
         for (field, is_used) in used {
-            rules.require(!is_used, field, || format!("`{field}` is only valid for a service or a daemon, not for a job"));
+            rules.require(!is_used, field, || {
+                format!("`{field}` is only valid for a service or a daemon, not for a job")
+            });
         }
         return;
     }
     for (field, count, max) in lists {
-        rules.require(count <= max, field, || format!("`{field}` has {count} entries; at most {max} are allowed"));
+        rules.require(count <= max, field, || {
+            format!("`{field}` has {count} entries; at most {max} are allowed")
+        });
     }
-    for (field, is_used) in [("domain", !domains.is_empty()), ("allow_from", !allow_from.is_empty())] {
+    for (field, is_used) in [
+        ("domain", !domains.is_empty()),
+        ("allow_from", !allow_from.is_empty()),
+    ] {
         rules.require(!is_used || spec.has_ports(), field, || {
             format!("`{field}` needs a port, but the workload has none; add `port` or `expose`")
         });
     }
     for (at, route) in domains.iter().enumerate().take(ENTRIES_MAX) {
         if let Err(why) = route.validate() {
-            rules.require_entry(false, "domain", &at.to_string(), || format!("`domain`: {why}"));
+            rules.require_entry(false, "domain", &at.to_string(), || {
+                format!("`domain`: {why}")
+            });
         } else {
-            rules.require_entry(!domains[..at].contains(route), "domain", &at.to_string(), || format!("domain `{route}` is listed twice"));
+            rules.require_entry(
+                !domains[..at].contains(route),
+                "domain",
+                &at.to_string(),
+                || format!("domain `{route}` is listed twice"),
+            );
         }
     }
     for (at, grant) in allow_from.iter().enumerate().take(ENTRIES_MAX) {
-        rules.require_entry(grant.workload.is_none() || grant.environment.is_some(), "allow_from", &at.to_string(), || {
-            "an entry of `allow_from` that names a workload must also name its environment".into()
-        });
+        rules.require_entry(
+            grant.workload.is_none() || grant.environment.is_some(),
+            "allow_from",
+            &at.to_string(),
+            || {
+                "an entry of `allow_from` that names a workload must also name its environment"
+                    .into()
+            },
+        );
     }
     check_exposed(rules, spec);
     check_published(rules, spec);
@@ -62,14 +91,30 @@ fn check_exposed(rules: &mut Validator, spec: &WorkloadSpec) {
         });
     }
     for (at, ExposedPort { name, port }) in expose.iter().enumerate().take(PORTS_MAX) {
-        let host = spec.ports.iter().map(|host| (&host.name, spec.listen_port(host)));
-        let mut earlier = host.chain(expose[..at].iter().map(|other| (&other.name, Some(other.port))));
+        let host = spec
+            .ports
+            .iter()
+            .map(|host| (&host.name, spec.listen_port(host)));
+        let mut earlier = host.chain(
+            expose[..at]
+                .iter()
+                .map(|other| (&other.name, Some(other.port))),
+        );
         let conflict = earlier.find(|(other, number)| *other == name || *number == Some(*port));
-        rules.require_entry(*port != 0, "expose", name.as_str(), || "a port must be from 1 to 65535".into());
-        rules.require_entry(conflict.is_none(), "expose", name.as_str(), || match conflict {
-            Some((other, _)) if other != name => format!("port {port} is assigned to both `{other}` and `{name}`"),
-            _ => format!("two ports are named `{name}`"),
+        rules.require_entry(*port != 0, "expose", name.as_str(), || {
+            "a port must be from 1 to 65535".into()
         });
+        rules.require_entry(
+            conflict.is_none(),
+            "expose",
+            name.as_str(),
+            || match conflict {
+                Some((other, _)) if other != name => {
+                    format!("port {port} is assigned to both `{other}` and `{name}`")
+                }
+                _ => format!("two ports are named `{name}`"),
+            },
+        );
     }
 }
 
@@ -77,14 +122,24 @@ fn check_published(rules: &mut Validator, spec: &WorkloadSpec) {
     let publish = &spec.network.publish;
     for (at, (name, number)) in publish.iter().enumerate().take(PORTS_MAX) {
         let key = name.as_str();
-        rules.require_key(spec.port_names().any(|port| port == name), "publish", key, || unknown_port("publish", name, spec));
-        rules.require_entry(*number != 0, "publish", key, || "a port must be from 1 to 65535".into());
+        rules.require_key(
+            spec.port_names().any(|port| port == name),
+            "publish",
+            key,
+            || unknown_port("publish", name, spec),
+        );
+        rules.require_entry(*number != 0, "publish", key, || {
+            "a port must be from 1 to 65535".into()
+        });
         rules.require_entry(!INGRESS_PORTS.contains(number), "publish", key, || {
             format!("port {number} is reserved for the ingress; use `domain` to receive HTTP and HTTPS requests")
         });
-        rules.require_entry(!publish.values().take(at).any(|other| other == number), "publish", key, || {
-            format!("port {number} is published twice")
-        });
+        rules.require_entry(
+            !publish.values().take(at).any(|other| other == number),
+            "publish",
+            key,
+            || format!("port {number} is published twice"),
+        );
         rules.require_entry(spec.ports.iter().all(|port| port.fixed != Some(*number)), "publish", key, || {
             format!("port {number} cannot be both a fixed host port and a published port; use `expose` instead of the fixed port")
         });
@@ -92,30 +147,56 @@ fn check_published(rules: &mut Validator, spec: &WorkloadSpec) {
 }
 
 fn check_policy(rules: &mut Validator, spec: &WorkloadSpec) {
-    let IngressPolicy { port, timeout, hold, max_body, rate_limit, allow, .. } = &spec.network.ingress;
+    let IngressPolicy {
+        port,
+        timeout,
+        hold,
+        max_body,
+        rate_limit,
+        allow,
+        ..
+    } = &spec.network.ingress;
     if let Some(name) = port {
-        rules.require(spec.port_names().any(|port| port == name), "ingress.port", || unknown_port("ingress.port", name, spec));
+        rules.require(
+            spec.port_names().any(|port| port == name),
+            "ingress.port",
+            || unknown_port("ingress.port", name, spec),
+        );
     }
-    rules.require((Span(100)..=Span::secs(24 * 3600)).contains(timeout), "ingress.timeout", || {
-        "`ingress.timeout` must be from 100ms to 24h".into()
+    rules.require(
+        (Span(100)..=Span::secs(24 * 3600)).contains(timeout),
+        "ingress.timeout",
+        || "`ingress.timeout` must be from 100ms to 24h".into(),
+    );
+    rules.require(*hold <= Span::secs(300), "ingress.hold", || {
+        "`ingress.hold` must be at most 5m".into()
     });
-    rules.require(*hold <= Span::secs(300), "ingress.hold", || "`ingress.hold` must be at most 5m".into());
-    rules.require(max_body.is_none_or(|size| (1..=1 << 40).contains(&size.0)), "ingress.max_body", || {
-        "`ingress.max_body` must be from 1 byte to 1T; omit it for no limit".into()
-    });
+    rules.require(
+        max_body.is_none_or(|size| (1..=1 << 40).contains(&size.0)),
+        "ingress.max_body",
+        || "`ingress.max_body` must be from 1 byte to 1T; omit it for no limit".into(),
+    );
     if let Some(limit) = rate_limit {
-        let valid = (1..=RATE_LIMIT_MAX).contains(&limit.requests) && (Span::secs(1)..=Span::secs(3600)).contains(&limit.per);
+        let valid = (1..=RATE_LIMIT_MAX).contains(&limit.requests)
+            && (Span::secs(1)..=Span::secs(3600)).contains(&limit.per);
         rules.require(valid, "ingress.rate_limit", || {
             format!("`ingress.rate_limit` must allow 1 to {RATE_LIMIT_MAX} requests in a period of 1s to 1h")
         });
     }
     rules.require(allow.len() <= ENTRIES_MAX, "ingress.allow", || {
-        format!("`ingress.allow` has {} entries; at most {ENTRIES_MAX} are allowed", allow.len())
+        format!(
+            "`ingress.allow` has {} entries; at most {ENTRIES_MAX} are allowed",
+            allow.len()
+        )
     });
 }
 
 fn unknown_port(field: &str, name: &Name, spec: &WorkloadSpec) -> String {
     let names: Vec<String> = spec.port_names().map(|name| format!("`{name}`")).collect();
-    let known = if names.is_empty() { "the workload has no ports".to_owned() } else { format!("defined ports: {}", names.join(", ")) };
+    let known = if names.is_empty() {
+        "the workload has no ports".to_owned()
+    } else {
+        format!("defined ports: {}", names.join(", "))
+    };
     format!("`{field}`: unknown port `{name}`; {known}")
 }

@@ -47,7 +47,10 @@ impl NetworkSpec {
 
     /// Returns the settings that need a restart to change. The proxies apply all others in place.
     pub(super) fn restart_fields(&self) -> NetworkSpec {
-        NetworkSpec { expose: self.expose.clone(), ..NetworkSpec::default() }
+        NetworkSpec {
+            expose: self.expose.clone(),
+            ..NetworkSpec::default()
+        }
     }
 }
 
@@ -80,8 +83,14 @@ pub struct AccessGrant {
 impl AccessGrant {
     pub fn admits(&self, caller: &WorkloadKey) -> bool {
         self.project == caller.project
-            && self.environment.as_ref().is_none_or(|name| *name == caller.environment)
-            && self.workload.as_ref().is_none_or(|name| *name == caller.workload)
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|name| *name == caller.environment)
+            && self
+                .workload
+                .as_ref()
+                .is_none_or(|name| *name == caller.workload)
     }
 }
 

@@ -17,20 +17,38 @@ impl WorkloadSpec {
 
     /// Returns the names of the host ports, then those of the exposed ports.
     pub fn port_names(&self) -> impl Iterator<Item = &Name> {
-        self.ports.iter().map(|port| &port.name).chain(self.network.expose.iter().map(|port| &port.name))
+        self.ports
+            .iter()
+            .map(|port| &port.name)
+            .chain(self.network.expose.iter().map(|port| &port.name))
     }
 
     /// Returns whether the ingress can route HTTP requests to the workload. An exposed port alone stays private.
     pub fn is_web_service(&self) -> bool {
-        let NetworkSpec { domains, ingress, .. } = &self.network;
-        let has_http_host_port = self.ports.iter().any(|port| port.name.as_str() == HTTP_PORT_NAME);
-        self.kind != Kind::Job && (!domains.is_empty() || ingress.port.is_some() || has_http_host_port)
+        let NetworkSpec {
+            domains, ingress, ..
+        } = &self.network;
+        let has_http_host_port = self
+            .ports
+            .iter()
+            .any(|port| port.name.as_str() == HTTP_PORT_NAME);
+        self.kind != Kind::Job
+            && (!domains.is_empty() || ingress.port.is_some() || has_http_host_port)
     }
 
     /// Returns the port that HTTP requests go to: `ingress.port`, the port named `http`, or else the first port.
     pub fn http_port(&self) -> Option<Name> {
-        let named_http = || self.port_names().find(|name| name.as_str() == HTTP_PORT_NAME);
-        self.network.ingress.port.as_ref().or_else(named_http).or_else(|| self.port_names().next()).cloned()
+        let named_http = || {
+            self.port_names()
+                .find(|name| name.as_str() == HTTP_PORT_NAME)
+        };
+        self.network
+            .ingress
+            .port
+            .as_ref()
+            .or_else(named_http)
+            .or_else(|| self.port_names().next())
+            .cloned()
     }
 
     /// Returns the exposed port with this name. `None` stands for the workload's first port, which may be a host port.
@@ -41,15 +59,35 @@ impl WorkloadSpec {
 
     /// Returns the port numbers that clients use with the service's name. The first is the default.
     pub fn service_ports(&self) -> Vec<ServicePort> {
-        let http = self.http_port().filter(|name| self.is_web_service() || name.as_str() == HTTP_PORT_NAME);
-        let first_auto = || self.ports.iter().find(|port| self.listen_port(port).is_none()).map(|port| &port.name);
-        let host = self.ports.iter().filter_map(|port| Some((self.listen_port(port)?, &port.name)));
-        let exposed = self.network.expose.iter().map(|port| (port.port, &port.name));
-        let alias = http.as_ref().or_else(first_auto).map(|name| (HTTP_PORT, name));
+        let http = self
+            .http_port()
+            .filter(|name| self.is_web_service() || name.as_str() == HTTP_PORT_NAME);
+        let first_auto = || {
+            self.ports
+                .iter()
+                .find(|port| self.listen_port(port).is_none())
+                .map(|port| &port.name)
+        };
+        let host = self
+            .ports
+            .iter()
+            .filter_map(|port| Some((self.listen_port(port)?, &port.name)));
+        let exposed = self
+            .network
+            .expose
+            .iter()
+            .map(|port| (port.port, &port.name));
+        let alias = http
+            .as_ref()
+            .or_else(first_auto)
+            .map(|name| (HTTP_PORT, name));
         let mut ports: Vec<ServicePort> = Vec::new();
         for (number, name) in host.chain(exposed).chain(alias) {
             if ports.iter().all(|port| port.number != number) {
-                ports.push(ServicePort { number, name: name.clone() });
+                ports.push(ServicePort {
+                    number,
+                    name: name.clone(),
+                });
             }
         }
         let default = http.as_ref().or_else(|| self.port_names().next());
@@ -60,7 +98,11 @@ impl WorkloadSpec {
     /// Returns the number that the program listens on for a host port, if it is the same for every replica.
     pub(super) fn listen_port(&self, port: &Port) -> Option<u16> {
         match &self.driver {
-            Driver::Container(container) => container.ports.get(port.name.as_str()).copied().or(port.fixed),
+            Driver::Container(container) => container
+                .ports
+                .get(port.name.as_str())
+                .copied()
+                .or(port.fixed),
             Driver::Process => port.fixed,
         }
     }

@@ -16,19 +16,42 @@ const MAIN_PORT_NAME: &str = "main";
 
 impl SpecReader<'_> {
     pub(in crate::spec) fn network(&mut self, f: &Fields<'_>, host_ports: &[Port]) -> NetworkSpec {
-        let expose = f.get("expose").map(|node| self.expose(node)).unwrap_or_default();
-        let first_port = host_ports.first().map(|port| &port.name).or(expose.first().map(|port| &port.name));
+        let expose = f
+            .get("expose")
+            .map(|node| self.expose(node))
+            .unwrap_or_default();
+        let first_port = host_ports
+            .first()
+            .map(|port| &port.name)
+            .or(expose.first().map(|port| &port.name));
         NetworkSpec {
-            publish: f.get("publish").map(|node| self.publish(node, first_port)).unwrap_or_default(),
-            allow_from: f.get("allow_from").map(|node| self.one_or_many("allow_from", node, parse_grant)).unwrap_or_default(),
-            domains: f.get("domain").map(|node| self.one_or_many("domain", node, parse_route)).unwrap_or_default(),
-            ingress: f.get("ingress").map(|node| self.ingress(node)).unwrap_or_default(),
+            publish: f
+                .get("publish")
+                .map(|node| self.publish(node, first_port))
+                .unwrap_or_default(),
+            allow_from: f
+                .get("allow_from")
+                .map(|node| self.one_or_many("allow_from", node, parse_grant))
+                .unwrap_or_default(),
+            domains: f
+                .get("domain")
+                .map(|node| self.one_or_many("domain", node, parse_route))
+                .unwrap_or_default(),
+            ingress: f
+                .get("ingress")
+                .map(|node| self.ingress(node))
+                .unwrap_or_default(),
             expose,
         }
     }
 
     /// Parses a string or a list of strings.
-    fn one_or_many<T>(&mut self, key: &str, node: &Node, parse_item: fn(&str) -> Result<T, Invalid>) -> Vec<T> {
+    fn one_or_many<T>(
+        &mut self,
+        key: &str,
+        node: &Node,
+        parse_item: fn(&str) -> Result<T, Invalid>,
+    ) -> Vec<T> {
         let label = self.label(key);
         let items = match &node.value {
             Value::List(items) => items.as_slice(),
@@ -37,19 +60,30 @@ impl SpecReader<'_> {
         let mut found = Vec::new();
         for item in items {
             let Value::Text(text) = &item.value else {
-                self.error(&item.span, Some(key), format!("`{label}` must be a string or a list of strings, not {}", item.value.kind()));
+                self.error(
+                    &item.span,
+                    Some(key),
+                    format!(
+                        "`{label}` must be a string or a list of strings, not {}",
+                        item.value.kind()
+                    ),
+                );
                 continue;
             };
             match parse_item(text) {
                 Ok(value) => found.push(value),
-                Err(Invalid { message, hint }) => self.error(&item.span, Some(key), format!("`{label}`: {message}")).hint = hint,
+                Err(Invalid { message, hint }) => {
+                    self.error(&item.span, Some(key), format!("`{label}`: {message}"))
+                        .hint = hint
+                }
             }
         }
         found
     }
 
     fn port_number(&mut self, key: &str, node: &Node) -> Option<u16> {
-        self.integer(key, node, 1, i64::from(u16::MAX)).map(|number| number as u16)
+        self.integer(key, node, 1, i64::from(u16::MAX))
+            .map(|number| number as u16)
     }
 
     /// Parses a table of port numbers by port name.
@@ -57,25 +91,43 @@ impl SpecReader<'_> {
         let read = |r: &mut Self, entry: &Entry| match parse::<Name>(&entry.key) {
             Ok(name) => Some((name, r.port_number(&entry.key, &entry.node)?)),
             Err(error) => {
-                r.error(&entry.key_span, Some(&entry.key), format!("invalid port name: {error}")).hint = name_hint(&entry.key);
+                r.error(
+                    &entry.key_span,
+                    Some(&entry.key),
+                    format!("invalid port name: {error}"),
+                )
+                .hint = name_hint(&entry.key);
                 None
             }
         };
-        self.within(key, |r| entries.iter().filter_map(|entry| read(r, entry)).collect())
+        self.within(key, |r| {
+            entries.iter().filter_map(|entry| read(r, entry)).collect()
+        })
     }
 
     fn expose(&mut self, node: &Node) -> Vec<ExposedPort> {
         let items = match &node.value {
             Value::Table(entries) => {
-                return self.port_table("expose", entries).into_iter().map(|(name, port)| ExposedPort { name, port }).collect();
+                return self
+                    .port_table("expose", entries)
+                    .into_iter()
+                    .map(|(name, port)| ExposedPort { name, port })
+                    .collect();
             }
             Value::List(items) => items.as_slice(),
             _ => std::slice::from_ref(node),
         };
         let read = |(at, item): (usize, &Node)| {
             let port = self.port_number("expose", item)?;
-            let name = if at == 0 { MAIN_PORT_NAME.to_owned() } else { format!("p{port}") };
-            Some(ExposedPort { name: name.parse().ok()?, port })
+            let name = if at == 0 {
+                MAIN_PORT_NAME.to_owned()
+            } else {
+                format!("p{port}")
+            };
+            Some(ExposedPort {
+                name: name.parse().ok()?,
+                port,
+            })
         };
         items.iter().enumerate().filter_map(read).collect()
     }
@@ -84,42 +136,75 @@ impl SpecReader<'_> {
         if let Value::Table(entries) = &node.value {
             return self.port_table("publish", entries).into_iter().collect();
         }
-        let Some(number) = self.port_number("publish", node) else { return BTreeMap::new() };
+        let Some(number) = self.port_number("publish", node) else {
+            return BTreeMap::new();
+        };
         if first_port.is_none() {
-            self.error(&node.span, Some("publish"), "`publish` needs a port to forward to, but the workload has none").hint =
-                Some("add `expose` with the port that the program listens on".into());
+            self.error(
+                &node.span,
+                Some("publish"),
+                "`publish` needs a port to forward to, but the workload has none",
+            )
+            .hint = Some("add `expose` with the port that the program listens on".into());
         }
-        first_port.map(|name| (name.clone(), number)).into_iter().collect()
+        first_port
+            .map(|name| (name.clone(), number))
+            .into_iter()
+            .collect()
     }
 
     fn ingress(&mut self, node: &Node) -> IngressPolicy {
         let default = IngressPolicy::default();
         if let Value::Bool(default_url) = node.value {
-            return IngressPolicy { default_url, ..default };
+            return IngressPolicy {
+                default_url,
+                ..default
+            };
         }
-        let Some(f) = self.nested("ingress", Some(node)) else { return default };
+        let Some(f) = self.nested("ingress", Some(node)) else {
+            return default;
+        };
         self.within("ingress", |r| {
-            let mut flag = |key: &str, default: bool| f.get(key).and_then(|n| r.flag(key, n)).unwrap_or(default);
+            let mut flag = |key: &str, default: bool| {
+                f.get(key).and_then(|n| r.flag(key, n)).unwrap_or(default)
+            };
             IngressPolicy {
                 default_url: flag("default_url", default.default_url),
                 sticky: flag("sticky", default.sticky),
                 strip_prefix: flag("strip_prefix", default.strip_prefix),
                 access_log: flag("access_log", default.access_log),
                 port: f.get("port").and_then(|n| r.name("port", n)),
-                timeout: f.get("timeout").and_then(|n| r.span("timeout", n)).unwrap_or(default.timeout),
-                hold: f.get("hold").and_then(|n| r.span("hold", n)).unwrap_or(default.hold),
+                timeout: f
+                    .get("timeout")
+                    .and_then(|n| r.span("timeout", n))
+                    .unwrap_or(default.timeout),
+                hold: f
+                    .get("hold")
+                    .and_then(|n| r.span("hold", n))
+                    .unwrap_or(default.hold),
                 max_body: f.get("max_body").and_then(|n| r.size("max_body", n)),
                 rate_limit: f.get("rate_limit").and_then(|n| r.rate_limit(n)),
-                allow: f.get("allow").map(|n| r.one_or_many("allow", n, |text| parse(text).map_err(Invalid::new))).unwrap_or_default(),
+                allow: f
+                    .get("allow")
+                    .map(|n| r.one_or_many("allow", n, |text| parse(text).map_err(Invalid::new)))
+                    .unwrap_or_default(),
             }
         })
     }
 
     fn rate_limit(&mut self, node: &Node) -> Option<RateLimit> {
-        let limit = if let Value::Text(text) = &node.value { parse_rate_limit(text) } else { None };
+        let limit = if let Value::Text(text) = &node.value {
+            parse_rate_limit(text)
+        } else {
+            None
+        };
         if limit.is_none() {
-            self.error(&node.span, Some("rate_limit"), "`ingress.rate_limit` must be a number of requests per period").hint =
-                Some("for example \"100/s\", \"600/m\" or \"20/10s\"".into());
+            self.error(
+                &node.span,
+                Some("rate_limit"),
+                "`ingress.rate_limit` must be a number of requests per period",
+            )
+            .hint = Some("for example \"100/s\", \"600/m\" or \"20/10s\"".into());
         }
         limit
     }
@@ -133,20 +218,37 @@ struct Invalid {
 
 impl Invalid {
     fn new(message: String) -> Self {
-        Invalid { message, hint: None }
+        Invalid {
+            message,
+            hint: None,
+        }
     }
 }
 
 fn parse_route(text: &str) -> Result<Route, Invalid> {
-    text.parse().map_err(|message| Invalid { message, hint: Route::suggest(text).map(|route| format!("write \"{route}\"")) })
+    text.parse().map_err(|message| Invalid {
+        message,
+        hint: Route::suggest(text).map(|route| format!("write \"{route}\"")),
+    })
 }
 
 fn parse_grant(text: &str) -> Result<AccessGrant, Invalid> {
     let mut names = text.splitn(3, '/').map(str::parse::<Name>);
-    match (names.next(), names.next().transpose(), names.next().transpose()) {
-        (Some(Ok(project)), Ok(environment), Ok(workload)) => Ok(AccessGrant { project, environment, workload }),
+    match (
+        names.next(),
+        names.next().transpose(),
+        names.next().transpose(),
+    ) {
+        (Some(Ok(project)), Ok(environment), Ok(workload)) => Ok(AccessGrant {
+            project,
+            environment,
+            workload,
+        }),
         _ => Err(Invalid {
-            message: format!("`{}` is not a project, an environment or a workload", printable(text)),
+            message: format!(
+                "`{}` is not a project, an environment or a workload",
+                printable(text)
+            ),
             hint: Some("write PROJECT, PROJECT/ENVIRONMENT or PROJECT/ENVIRONMENT/WORKLOAD".into()),
         }),
     }
@@ -160,5 +262,8 @@ fn parse_rate_limit(text: &str) -> Option<RateLimit> {
         "h" | "hour" => Span::secs(3600),
         duration => duration.parse().ok()?,
     };
-    Some(RateLimit { requests: requests.trim().parse().ok()?, per })
+    Some(RateLimit {
+        requests: requests.trim().parse().ok()?,
+        per,
+    })
 }

@@ -17,25 +17,46 @@ const PATH_MAX: usize = 255;
 /// # Errors
 /// Returns a message that names the host and the cause.
 pub fn validate_host(host: &str) -> Result<(), String> {
-    host_error(host).map_or(Ok(()), |cause| Err(format!("`{}` is not a valid host name: {cause}", printable(host))))
+    host_error(host).map_or(Ok(()), |cause| {
+        Err(format!(
+            "`{}` is not a valid host name: {cause}",
+            printable(host)
+        ))
+    })
 }
 
 fn host_error(host: &str) -> Option<&'static str> {
     let name = host.strip_prefix("*.").unwrap_or(host);
-    let is_label = |label: &str| (1..=LABEL_MAX).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-');
-    let ends_in_number = name.rsplit('.').next().is_some_and(|last| !last.is_empty() && last.bytes().all(|b| b.is_ascii_digit()));
+    let is_label = |label: &str| {
+        (1..=LABEL_MAX).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-')
+    };
+    let ends_in_number = name
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| !last.is_empty() && last.bytes().all(|b| b.is_ascii_digit()));
     Some(match () {
         () if host.is_empty() => "it is empty",
         () if host.contains("://") => "it is a URL; remove the scheme",
         () if !host.is_ascii() => "write an internationalized name in its Punycode form (xn--...)",
-        () if ends_in_number || host.parse::<std::net::IpAddr>().is_ok() => "use a DNS name, not an IP address",
+        () if ends_in_number || host.parse::<std::net::IpAddr>().is_ok() => {
+            "use a DNS name, not an IP address"
+        }
         () if host.contains(':') => "it must not have a port",
         () if host.bytes().any(|b| b.is_ascii_uppercase()) => "it must be lowercase",
         () if name.contains('*') => "`*` can only be the whole first label, as in *.example.com",
-        () if !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-.".contains(&b)) => "use only letters, digits, - and .",
+        () if !name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-.".contains(&b)) =>
+        {
+            "use only letters, digits, - and ."
+        }
         () if host.len() > HOST_MAX => "it is longer than 253 characters",
-        () if !name.split('.').all(is_label) => "each label must have 1 to 63 characters and must not start or end with -",
-        () if name != host && !name.contains('.') && name != "localhost" => "a wildcard cannot cover a top-level domain",
+        () if !name.split('.').all(is_label) => {
+            "each label must have 1 to 63 characters and must not start or end with -"
+        }
+        () if name != host && !name.contains('.') && name != "localhost" => {
+            "a wildcard cannot cover a top-level domain"
+        }
         () => return None,
     })
 }
@@ -45,8 +66,13 @@ impl Route {
     pub(super) fn validate(&self) -> Result<(), String> {
         validate_host(&self.host)?;
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~@:+".contains(&b);
-        let is_segment = |segment: &str| !matches!(segment, "" | "." | "..") && segment.bytes().all(is_plain);
-        let is_prefix = self.path.len() <= PATH_MAX && self.path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
+        let is_segment =
+            |segment: &str| !matches!(segment, "" | "." | "..") && segment.bytes().all(is_plain);
+        let is_prefix = self.path.len() <= PATH_MAX
+            && self
+                .path
+                .strip_prefix('/')
+                .is_some_and(|rest| rest.split('/').all(is_segment));
         if self.path.is_empty() || is_prefix {
             return Ok(());
         }
@@ -58,10 +84,23 @@ impl Route {
 
     /// Returns the route that an invalid text, such as a URL, most likely means.
     pub(super) fn suggest(text: &str) -> Option<Route> {
-        let address = text.split_once("://").map_or(text, |(_, rest)| rest).split(['?', '#']).next()?;
-        let (authority, path) = address.trim().split_once('/').unwrap_or((address.trim(), ""));
-        let host = authority.split(':').next()?.trim_end_matches('.').to_ascii_lowercase();
-        format!("{host}/{}", path.trim_end_matches('*')).parse().ok()
+        let address = text
+            .split_once("://")
+            .map_or(text, |(_, rest)| rest)
+            .split(['?', '#'])
+            .next()?;
+        let (authority, path) = address
+            .trim()
+            .split_once('/')
+            .unwrap_or((address.trim(), ""));
+        let host = authority
+            .split(':')
+            .next()?
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        format!("{host}/{}", path.trim_end_matches('*'))
+            .parse()
+            .ok()
     }
 }
 
@@ -72,7 +111,10 @@ impl FromStr for Route {
     fn from_str(text: &str) -> Result<Self, String> {
         let path_start = text.find('/').filter(|_| !text.contains("://"));
         let (host, path) = text.split_at(path_start.unwrap_or(text.len()));
-        let route = Route { host: host.to_owned(), path: path.strip_suffix('/').unwrap_or(path).to_owned() };
+        let route = Route {
+            host: host.to_owned(),
+            path: path.strip_suffix('/').unwrap_or(path).to_owned(),
+        };
         route.validate().map(|()| route)
     }
 }

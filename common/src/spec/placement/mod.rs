@@ -170,13 +170,23 @@ const NODE_FIELDS: [(&str, NodeField); 9] = [
 ];
 
 /// The prefixes of detected attributes, before which `attr.` may be omitted.
-const DETECTED_PREFIXES: [&str; 7] = ["kernel", "os", "cpu", "cgroup", "driver", "hostname", "toolchain"];
+const DETECTED_PREFIXES: [&str; 7] = [
+    "kernel",
+    "os",
+    "cpu",
+    "cgroup",
+    "driver",
+    "hostname",
+    "toolchain",
+];
 
 impl Attribute {
     /// Returns whether the attribute can differ between nodes of the same class.
     pub fn is_node_specific(&self) -> bool {
         match self {
-            Attribute::Node(field) => matches!(field, NodeField::Name | NodeField::Id | NodeField::Address),
+            Attribute::Node(field) => {
+                matches!(field, NodeField::Name | NodeField::Id | NodeField::Address)
+            }
             Attribute::Attr(name) => name == "hostname",
             Attribute::Label(_) => false,
         }
@@ -189,25 +199,37 @@ impl FromStr for Attribute {
         let shown = printable(text);
         let (root, rest) = text.split_once('.').unwrap_or((text, ""));
         match (root, rest) {
-            ("label" | "attr" | "node", "") => {
-                Err(RuleError::new(format!("`{shown}` is an incomplete attribute")).hint(format!("write `{root}.NAME`")))
-            }
+            ("label" | "attr" | "node", "") => Err(RuleError::new(format!(
+                "`{shown}` is an incomplete attribute"
+            ))
+            .hint(format!("write `{root}.NAME`"))),
             ("label", name) => Ok(Attribute::Label(name.into())),
             ("attr", name) => Ok(Attribute::Attr(name.into())),
-            ("node", name) => NODE_FIELDS.iter().find(|(known, _)| *known == name).map(|(_, f)| Attribute::Node(*f)).ok_or_else(|| {
-                let known: Vec<&str> = NODE_FIELDS.iter().map(|(name, _)| *name).collect();
-                let suggestion = nearest(name, &known)
-                    .map_or_else(|| format!("valid fields: {}", known.join(", ")), |k| format!("did you mean `node.{k}`?"));
-                RuleError::new(format!("unknown node field `{}`", printable(name))).hint(suggestion)
-            }),
+            ("node", name) => NODE_FIELDS
+                .iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, f)| Attribute::Node(*f))
+                .ok_or_else(|| {
+                    let known: Vec<&str> = NODE_FIELDS.iter().map(|(name, _)| *name).collect();
+                    let suggestion = nearest(name, &known).map_or_else(
+                        || format!("valid fields: {}", known.join(", ")),
+                        |k| format!("did you mean `node.{k}`?"),
+                    );
+                    RuleError::new(format!("unknown node field `{}`", printable(name)))
+                        .hint(suggestion)
+                }),
             ("arch", "") => Ok(Attribute::Node(NodeField::Arch)),
             ("hostname", "") => Ok(Attribute::Attr("hostname".into())),
-            (root, rest) if DETECTED_PREFIXES.contains(&root) && !rest.is_empty() => Ok(Attribute::Attr(text.into())),
+            (root, rest) if DETECTED_PREFIXES.contains(&root) && !rest.is_empty() => {
+                Ok(Attribute::Attr(text.into()))
+            }
             _ => {
                 let hint = if rest.is_empty() && nearest(root, &["arch"]).is_some() {
                     "did you mean `arch`?".to_owned()
                 } else {
-                    format!("write `label.{shown}` for a label, or `attr.{shown}` for an attribute that the agent detects")
+                    format!(
+                        "write `label.{shown}` for a label, or `attr.{shown}` for an attribute that the agent detects"
+                    )
                 };
                 Err(RuleError::new(format!("unknown node attribute `{shown}`")).hint(hint))
             }
@@ -219,11 +241,22 @@ impl fmt::Display for Attribute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Attribute::Label(name) => write!(f, "label.{name}"),
-            Attribute::Attr(name) if DETECTED_PREFIXES.contains(&name.split('.').next().unwrap_or("")) => write!(f, "{name}"),
+            Attribute::Attr(name)
+                if DETECTED_PREFIXES.contains(&name.split('.').next().unwrap_or("")) =>
+            {
+                write!(f, "{name}")
+            }
             Attribute::Attr(name) => write!(f, "attr.{name}"),
             Attribute::Node(NodeField::Arch) => write!(f, "arch"),
             Attribute::Node(field) => {
-                write!(f, "node.{}", NODE_FIELDS.iter().find(|(_, f)| f == field).map_or("", |(name, _)| name))
+                write!(
+                    f,
+                    "node.{}",
+                    NODE_FIELDS
+                        .iter()
+                        .find(|(_, f)| f == field)
+                        .map_or("", |(name, _)| name)
+                )
             }
         }
     }
@@ -277,7 +310,10 @@ impl ComparisonOperator {
         }
     }
     fn symbol(self) -> &'static str {
-        COMPARISON_OPERATORS.iter().find(|(_, operator)| *operator == self).map_or("", |(symbol_text, _)| symbol_text)
+        COMPARISON_OPERATORS
+            .iter()
+            .find(|(_, operator)| *operator == self)
+            .map_or("", |(symbol_text, _)| symbol_text)
     }
 }
 
@@ -309,24 +345,44 @@ fn compare(left: &str, right: &str) -> Option<Ordering> {
     let right = quantity(right)?;
     let parts = left.len().max(right.len());
     let at = |list: &[u64], n: usize| list.get(n).copied().unwrap_or(0);
-    Some((0..parts).map(|n| at(&left, n).cmp(&at(&right, n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))
+    Some(
+        (0..parts)
+            .map(|n| at(&left, n).cmp(&at(&right, n)))
+            .find(|o| o.is_ne())
+            .unwrap_or(Ordering::Equal),
+    )
 }
 
 /// Compiles a pattern as ASCII only, so that all servers agree regardless of their Unicode tables.
 fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
-    regex::bytes::RegexBuilder::new(text).unicode(false).size_limit(PATTERN_SIZE_MAX).build().map_err(|error| match error {
-        regex::Error::CompiledTooBig(_) => "the pattern is too large".to_owned(),
-        other => other.to_string().lines().last().unwrap_or("").trim_start_matches("error: ").to_owned(),
-    })
+    regex::bytes::RegexBuilder::new(text)
+        .unicode(false)
+        .size_limit(PATTERN_SIZE_MAX)
+        .build()
+        .map_err(|error| match error {
+            regex::Error::CompiledTooBig(_) => "the pattern is too large".to_owned(),
+            other => other
+                .to_string()
+                .lines()
+                .last()
+                .unwrap_or("")
+                .trim_start_matches("error: ")
+                .to_owned(),
+        })
 }
 
 impl ValuePredicate {
     /// Evaluates the predicate. `None` means that the node does not have the attribute.
     pub fn evaluate(&self, value: Option<&str>) -> bool {
         let is = |expected: &String| value == Some(expected.as_str());
-        let matches = |text: &str| value.is_some_and(|v| pattern(text).is_ok_and(|p| p.is_match(v.as_bytes())));
-        let compares =
-            |operator: &ComparisonOperator, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| operator.accepts(found));
+        let matches = |text: &str| {
+            value.is_some_and(|v| pattern(text).is_ok_and(|p| p.is_match(v.as_bytes())))
+        };
+        let compares = |operator: &ComparisonOperator, to: &str| {
+            value
+                .and_then(|v| compare(v, to))
+                .is_some_and(|found| operator.accepts(found))
+        };
         match self {
             ValuePredicate::Equal(expected) => is(expected),
             ValuePredicate::NotEqual(other) => !is(other),
@@ -335,8 +391,14 @@ impl ValuePredicate {
             ValuePredicate::DoesNotMatch(text) => !matches(text),
             ValuePredicate::In(list) => list.iter().any(is),
             ValuePredicate::NotIn(list) => !list.iter().any(is),
-            ValuePredicate::Contains(expected) => value.is_some_and(|v| expected.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
-            ValuePredicate::Version(range) => range.iter().all(|(operator, to)| compares(operator, to)),
+            ValuePredicate::Contains(expected) => value.is_some_and(|v| {
+                expected
+                    .iter()
+                    .all(|w| v.split(',').any(|part| part.trim() == w))
+            }),
+            ValuePredicate::Version(range) => {
+                range.iter().all(|(operator, to)| compares(operator, to))
+            }
             ValuePredicate::Exists => value.is_some(),
             ValuePredicate::NotExists => value.is_none(),
         }
@@ -415,12 +477,28 @@ impl FromStr for VolumeEntry {
             Some((name, path)) => (name.trim(), Some(path.trim())),
             None => (text.trim(), None),
         };
-        let (name, shared) = name.strip_prefix("shared ").map_or((name, false), |name| (name.trim(), true));
-        let (name, size) = name.split_once(' ').map_or((name, None), |(name, size)| (name, Some(size.trim())));
-        let usage = |error: String| RuleError::new(error).hint("write `NAME`, `NAME SIZE` or `NAME at /PATH`");
-        let size = size.map(|size| size.parse::<Bytes>().map_err(|error| usage(error.to_string()))).transpose()?;
+        let (name, shared) = name
+            .strip_prefix("shared ")
+            .map_or((name, false), |name| (name.trim(), true));
+        let (name, size) = name
+            .split_once(' ')
+            .map_or((name, None), |(name, size)| (name, Some(size.trim())));
+        let usage = |error: String| {
+            RuleError::new(error).hint("write `NAME`, `NAME SIZE` or `NAME at /PATH`")
+        };
+        let size = size
+            .map(|size| {
+                size.parse::<Bytes>()
+                    .map_err(|error| usage(error.to_string()))
+            })
+            .transpose()?;
         let name = Name::new(name).map_err(|error| usage(error.to_string()))?;
-        Ok(VolumeEntry { name, shared, size, path: path.map(str::to_owned) })
+        Ok(VolumeEntry {
+            name,
+            shared,
+            size,
+            path: path.map(str::to_owned),
+        })
     }
 }
 
@@ -428,13 +506,22 @@ impl FromStr for VolumeEntry {
 pub(super) fn mount_path_error(path: &str) -> Option<&'static str> {
     const SYSTEM_DIRS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
-    let is_under = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_under = |root: &str| {
+        path.strip_prefix(root)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
     match path {
         path if !path.starts_with('/') => Some("the path must start with /"),
-        path if path.len() > RULE_MAX || path.contains(char::is_control) => Some("the path is too long or contains control characters"),
+        path if path.len() > RULE_MAX || path.contains(char::is_control) => {
+            Some("the path is too long or contains control characters")
+        }
         _ if parts.is_empty() => Some("the root directory cannot be a mount point"),
-        _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => Some("the path must not contain `.`, `..` or double slashes"),
-        _ if SYSTEM_DIRS.iter().any(|root| is_under(root)) => Some("/proc, /sys, /dev and /run are reserved for the system"),
+        _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => {
+            Some("the path must not contain `.`, `..` or double slashes")
+        }
+        _ if SYSTEM_DIRS.iter().any(|root| is_under(root)) => {
+            Some("/proc, /sys, /dev and /run are reserved for the system")
+        }
         _ => None,
     }
 }
@@ -449,7 +536,10 @@ pub struct RuleError {
 
 impl RuleError {
     fn new(message: impl Into<String>) -> Self {
-        RuleError { message: message.into(), hint: None }
+        RuleError {
+            message: message.into(),
+            hint: None,
+        }
     }
     fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -459,7 +549,9 @@ impl RuleError {
 
 /// Splits a rule into its leading name and the rest.
 fn split_name(text: &str) -> (&str, &str) {
-    let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "._-/".contains(c))).unwrap_or(text.len());
+    let end = text
+        .find(|c: char| !(c.is_ascii_alphanumeric() || "._-/".contains(c)))
+        .unwrap_or(text.len());
     (&text[..end], text[end..].trim_start())
 }
 
@@ -467,8 +559,12 @@ fn check_rule_text(text: &str) -> Result<&str, RuleError> {
     let text = text.trim();
     match text {
         "" => Err(RuleError::new("the rule is empty")),
-        long if long.len() > RULE_MAX => Err(RuleError::new(format!("the rule is longer than {RULE_MAX} bytes"))),
-        text if text.chars().any(char::is_control) => Err(RuleError::new("the rule contains control characters")),
+        long if long.len() > RULE_MAX => Err(RuleError::new(format!(
+            "the rule is longer than {RULE_MAX} bytes"
+        ))),
+        text if text.chars().any(char::is_control) => {
+            Err(RuleError::new("the rule contains control characters"))
+        }
         text => Ok(text),
     }
 }
@@ -476,20 +572,23 @@ fn check_rule_text(text: &str) -> Result<&str, RuleError> {
 fn split_list(text: &str) -> Result<Vec<String>, RuleError> {
     let list: Vec<String> = text.split(',').map(|part| part.trim().to_owned()).collect();
     match list.iter().any(String::is_empty) {
-        true => Err(RuleError::new("the list has an empty item").hint("separate the values with commas: a, b")),
+        true => Err(RuleError::new("the list has an empty item")
+            .hint("separate the values with commas: a, b")),
         false => Ok(list),
     }
 }
 
-const OPERATORS: &str = "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, version, exists, not exists";
+const OPERATORS: &str =
+    "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, version, exists, not exists";
 
 /// Parses `OPERATOR VALUE`.
 fn parse_predicate(subject: &str, text: &str) -> Result<ValuePredicate, RuleError> {
     let shown = printable(subject);
     let required_value = |value: &str, symbol_text: &str| match value.trim() {
-        "" => {
-            Err(RuleError::new(format!("missing value after `{shown} {symbol_text}`")).hint(format!("write `{shown} {symbol_text} VALUE`")))
-        }
+        "" => Err(
+            RuleError::new(format!("missing value after `{shown} {symbol_text}`"))
+                .hint(format!("write `{shown} {symbol_text} VALUE`")),
+        ),
         value => Ok(value.to_owned()),
     };
     let number = |value: &str, symbol_text: &str| {
@@ -507,7 +606,10 @@ fn parse_predicate(subject: &str, text: &str) -> Result<ValuePredicate, RuleErro
         let value = required_value(value, symbol_text)?;
         match pattern(&value) {
             Ok(_) => Ok(value),
-            Err(why) => Err(RuleError::new(format!("`{}` is not a valid regular expression: {why}", printable(&value)))),
+            Err(why) => Err(RuleError::new(format!(
+                "`{}` is not a valid regular expression: {why}",
+                printable(&value)
+            ))),
         }
     };
     let words: Vec<&str> = text.splitn(3, char::is_whitespace).collect();
@@ -516,13 +618,28 @@ fn parse_predicate(subject: &str, text: &str) -> Result<ValuePredicate, RuleErro
         ["exists"] => return Ok(ValuePredicate::Exists),
         ["not", "exists"] => return Ok(ValuePredicate::NotExists),
         ["exists", ..] | ["not", "exists", ..] => {
-            return Err(RuleError::new(format!("`{shown} exists` does not take a value")));
+            return Err(RuleError::new(format!(
+                "`{shown} exists` does not take a value"
+            )));
         }
-        ["in", ..] => return Ok(ValuePredicate::In(split_list(&required_value(after("in"), "in")?)?)),
+        ["in", ..] => {
+            return Ok(ValuePredicate::In(split_list(&required_value(
+                after("in"),
+                "in",
+            )?)?));
+        }
         ["not", "in", ..] => {
-            return Ok(ValuePredicate::NotIn(split_list(&required_value(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?));
+            return Ok(ValuePredicate::NotIn(split_list(&required_value(
+                after("not").strip_prefix("in").unwrap_or(""),
+                "not in",
+            )?)?));
         }
-        ["contains", ..] => return Ok(ValuePredicate::Contains(split_list(&required_value(after("contains"), "contains")?)?)),
+        ["contains", ..] => {
+            return Ok(ValuePredicate::Contains(split_list(&required_value(
+                after("contains"),
+                "contains",
+            )?)?));
+        }
         ["version", ..] => {
             let mut range = Vec::new();
             for part in split_list(&required_value(after("version"), "version")?)? {
@@ -537,7 +654,10 @@ fn parse_predicate(subject: &str, text: &str) -> Result<ValuePredicate, RuleErro
         _ => {}
     }
     let signs = ["==", "!=", "!~", "<=", ">=", "=", "<", ">", "~"];
-    let Some(symbol_text) = signs.into_iter().find(|symbol_text| text.starts_with(symbol_text)) else {
+    let Some(symbol_text) = signs
+        .into_iter()
+        .find(|symbol_text| text.starts_with(symbol_text))
+    else {
         let first = words.first().copied().unwrap_or("");
         let message = match first {
             "" => format!("missing operator after `{shown}`"),
@@ -573,7 +693,10 @@ impl fmt::Display for ValuePredicate {
             ValuePredicate::NotIn(list) => write!(f, "not in {}", list.join(", ")),
             ValuePredicate::Contains(list) => write!(f, "contains {}", list.join(", ")),
             ValuePredicate::Version(range) => {
-                let parts: Vec<String> = range.iter().map(|(operator, value)| format!("{} {value}", operator.symbol())).collect();
+                let parts: Vec<String> = range
+                    .iter()
+                    .map(|(operator, value)| format!("{} {value}", operator.symbol()))
+                    .collect();
                 write!(f, "version {}", parts.join(", "))
             }
             ValuePredicate::Exists => write!(f, "exists"),
@@ -588,11 +711,16 @@ impl FromStr for Constraint {
         let text = check_rule_text(text)?;
         let (name, rest) = split_name(text);
         if name.is_empty() {
-            return Err(
-                RuleError::new(format!("`{}` does not begin with an attribute", printable(text))).hint("for example \"label.zone = a\"")
-            );
+            return Err(RuleError::new(format!(
+                "`{}` does not begin with an attribute",
+                printable(text)
+            ))
+            .hint("for example \"label.zone = a\""));
         }
-        Ok(Constraint { attribute: name.parse()?, test: parse_predicate(name, rest)? })
+        Ok(Constraint {
+            attribute: name.parse()?,
+            test: parse_predicate(name, rest)?,
+        })
     }
 }
 
@@ -608,14 +736,25 @@ impl FromStr for Affinity {
         let text = check_rule_text(text)?;
         let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let weight = word.parse::<i32>().map_err(|_| {
-            RuleError::new(format!("`{}` does not begin with a weight", printable(text)))
-                .hint(format!("write \"+50 {}\"; the weight is from -100 to 100", printable(text)))
+            RuleError::new(format!(
+                "`{}` does not begin with a weight",
+                printable(text)
+            ))
+            .hint(format!(
+                "write \"+50 {}\"; the weight is from -100 to 100",
+                printable(text)
+            ))
         })?;
         if weight == 0 || !(-100..=100).contains(&weight) {
             let message = format!("the weight must be from -100 to 100 and not 0; got {weight}");
-            return Err(RuleError::new(message).hint("use 100 to strongly prefer matching nodes, or -100 to strongly avoid them"));
+            return Err(RuleError::new(message).hint(
+                "use 100 to strongly prefer matching nodes, or -100 to strongly avoid them",
+            ));
         }
-        Ok(Affinity { weight: weight as i8, rule: rest.parse()? })
+        Ok(Affinity {
+            weight: weight as i8,
+            rule: rest.parse()?,
+        })
     }
 }
 
@@ -632,23 +771,43 @@ impl FromStr for Spread {
         let (name, rest) = split_name(text);
         let attribute = name.parse()?;
         let mut targets: Vec<(String, u8)> = Vec::new();
-        for part in if rest.is_empty() { vec![] } else { split_list(rest)? } {
-            let target = part.rsplit_once(char::is_whitespace).and_then(|(value, share)| {
-                let share = share.strip_suffix('%')?.parse().ok().filter(|s| (1..=100).contains(s))?;
-                Some((value.trim().to_owned(), share))
-            });
+        for part in if rest.is_empty() {
+            vec![]
+        } else {
+            split_list(rest)?
+        } {
+            let target = part
+                .rsplit_once(char::is_whitespace)
+                .and_then(|(value, share)| {
+                    let share = share
+                        .strip_suffix('%')?
+                        .parse()
+                        .ok()
+                        .filter(|s| (1..=100).contains(s))?;
+                    Some((value.trim().to_owned(), share))
+                });
             let Some(target) = target else {
-                return Err(RuleError::new(format!("`{}` is not a valid spread target", printable(&part)))
-                    .hint(format!("write `{name} VALUE 70%, OTHER 30%`, or only `{name}` for an even spread")));
+                return Err(RuleError::new(format!(
+                    "`{}` is not a valid spread target",
+                    printable(&part)
+                ))
+                .hint(format!(
+                    "write `{name} VALUE 70%, OTHER 30%`, or only `{name}` for an even spread"
+                )));
             };
             if targets.iter().any(|(value, _)| *value == target.0) {
-                return Err(RuleError::new(format!("`{}` has more than one percentage", printable(&target.0))));
+                return Err(RuleError::new(format!(
+                    "`{}` has more than one percentage",
+                    printable(&target.0)
+                )));
             }
             targets.push(target);
         }
         let sum: u32 = targets.iter().map(|(_, share)| u32::from(*share)).sum();
         if sum > 100 {
-            return Err(RuleError::new(format!("the percentages for `{name}` add up to {sum}%, which is more than 100%")));
+            return Err(RuleError::new(format!(
+                "the percentages for `{name}` add up to {sum}%, which is more than 100%"
+            )));
         }
         Ok(Spread { attribute, targets })
     }
@@ -675,24 +834,38 @@ impl FromStr for DeviceRequest {
         };
         let (kind, rest) = split_name(named);
         if !(1..=64).contains(&count) {
-            return Err(RuleError::new(format!("a replica can request 1 to 64 devices of a kind, not {count}")));
+            return Err(RuleError::new(format!(
+                "a replica can request 1 to 64 devices of a kind, not {count}"
+            )));
         }
         if kind.is_empty() || kind.split('/').count() > 3 || kind.split('/').any(str::is_empty) {
-            return Err(RuleError::new(format!("`{}` does not specify a valid device kind", printable(text)))
-                .hint("write \"gpu\", \"nvidia/gpu\" or \"2 nvidia/gpu/a100\""));
+            return Err(RuleError::new(format!(
+                "`{}` does not specify a valid device kind",
+                printable(text)
+            ))
+            .hint("write \"gpu\", \"nvidia/gpu\" or \"2 nvidia/gpu/a100\""));
         }
         let mut rules = Vec::new();
         if !rest.is_empty() {
             let Some(conditions) = rest.strip_prefix("where ") else {
-                return Err(RuleError::new(format!("unexpected `{}` after the device kind", printable(rest)))
-                    .hint(format!("write \"{kind} where memory >= 16G and model ~ A100\"")));
+                return Err(RuleError::new(format!(
+                    "unexpected `{}` after the device kind",
+                    printable(rest)
+                ))
+                .hint(format!(
+                    "write \"{kind} where memory >= 16G and model ~ A100\""
+                )));
             };
             for condition in conditions.split(" and ") {
                 let (name, rest) = split_name(condition.trim());
                 rules.push((name.to_owned(), parse_predicate(name, rest)?));
             }
         }
-        Ok(DeviceRequest { count, kind: kind.into(), rules })
+        Ok(DeviceRequest {
+            count,
+            kind: kind.into(),
+            rules,
+        })
     }
 }
 

@@ -22,7 +22,16 @@ trait Policy: Default {
 impl Policy for Scaler {
     const PERIOD: u64 = 10_000;
     fn replicas(&mut self, now: u64, current: u32, demand: f64) -> u32 {
-        self.decide(now, &Input { current, demand: Some(demand), min: RANGE.0, max: RANGE.1, down_after: DOWN_AFTER })
+        self.decide(
+            now,
+            &Input {
+                current,
+                demand: Some(demand),
+                min: RANGE.0,
+                max: RANGE.1,
+                down_after: DOWN_AFTER,
+            },
+        )
     }
 }
 
@@ -34,11 +43,25 @@ struct Hpa(VecDeque<(u64, u32)>);
 impl Policy for Hpa {
     const PERIOD: u64 = 15_000;
     fn replicas(&mut self, now: u64, current: u32, demand: f64) -> u32 {
-        let wanted = if (demand / f64::from(current) - 1.0).abs() <= 0.1 { current } else { demand.ceil() as u32 };
+        let wanted = if (demand / f64::from(current) - 1.0).abs() <= 0.1 {
+            current
+        } else {
+            demand.ceil() as u32
+        };
         self.0.retain(|(at, _)| at + DOWN_AFTER > now);
         self.0.push_back((now, wanted));
-        let stable = self.0.iter().map(|(_, count)| *count).fold(wanted, u32::max).min(current);
-        if wanted > current { wanted.min((2 * current).max(current + 4)) } else { stable }.clamp(RANGE.0, RANGE.1)
+        let stable = self
+            .0
+            .iter()
+            .map(|(_, count)| *count)
+            .fold(wanted, u32::max)
+            .min(current);
+        if wanted > current {
+            wanted.min((2 * current).max(current + 4))
+        } else {
+            stable
+        }
+        .clamp(RANGE.0, RANGE.1)
     }
 }
 
@@ -55,7 +78,8 @@ fn replay<P: Policy>(jobs: &[&Job], size: f64) -> Totals {
         let scale = size * job.cpu.len() as f64 / job.cpu.iter().sum::<f64>();
         let mut policy = P::default();
         // The time at which each replica is ready, in the order of their starts.
-        let mut replicas = vec![0; ((job.cpu[0] * scale / TARGET).ceil() as usize).max(RANGE.0 as usize)];
+        let mut replicas =
+            vec![0; ((job.cpu[0] * scale / TARGET).ceil() as usize).max(RANGE.0 as usize)];
         for now in (0..job.cpu.len() as u64 * JOB_STEP).step_by(TICK as usize) {
             let load = job.cpu[(now / JOB_STEP) as usize] * scale;
             let ready = replicas.partition_point(|at| *at <= now) as f64;
@@ -64,7 +88,8 @@ fn replay<P: Policy>(jobs: &[&Job], size: f64) -> Totals {
             totals.replica_hours += replicas.len() as f64 * minutes / 60.0;
             // Both policies first see a new load one tick after it began.
             if now % P::PERIOD == TICK {
-                let count = policy.replicas(now, replicas.len() as u32, load.min(ready) / TARGET) as usize;
+                let count =
+                    policy.replicas(now, replicas.len() as u32, load.min(ready) / TARGET) as usize;
                 totals.changes += u32::from(count != replicas.len());
                 replicas.resize(count, now + START_TIME);
             }

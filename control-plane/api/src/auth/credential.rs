@@ -56,7 +56,9 @@ impl Credential {
     /// Parses a credential of the given kind and verifies its checksum.
     pub fn parse(kind: CredentialKind, text: &str) -> Option<Self> {
         let (payload, checksum) = text.rsplit_once('_')?;
-        if !is_hex(checksum, 8) || u32::from_str_radix(checksum, 16).ok()? != crc32fast::hash(payload.as_bytes()) {
+        if !is_hex(checksum, 8)
+            || u32::from_str_radix(checksum, 16).ok()? != crc32fast::hash(payload.as_bytes())
+        {
             return None;
         }
         let (id, secret) = payload.strip_prefix(kind.prefix())?.split_once('_')?;
@@ -67,7 +69,10 @@ impl Credential {
         for (byte, at) in bytes.iter_mut().zip((0..).step_by(2)) {
             *byte = u8::from_str_radix(&secret[at..at + 2], 16).ok()?;
         }
-        Some(Credential { id: Uuid::try_parse(id).ok()?, secret: bytes })
+        Some(Credential {
+            id: Uuid::try_parse(id).ok()?,
+            secret: bytes,
+        })
     }
 
     pub fn expose(&self, kind: CredentialKind) -> Zeroizing<String> {
@@ -131,12 +136,23 @@ mod tests {
         let key = Credential::generate(Uuid::from_u128(7), &CountingEntropy);
         let text = key.expose(CredentialKind::Key);
         let read = Credential::parse(CredentialKind::Key, &text).unwrap();
-        assert!(read.id == key.id && read.matches(&key.hash()) && !read.matches(&[0; 32]) && !read.matches(&[]));
-        assert!(Credential::parse(CredentialKind::Refresh, &text).is_none() && Credential::parse(CredentialKind::Session, &text).is_none());
+        assert!(
+            read.id == key.id
+                && read.matches(&key.hash())
+                && !read.matches(&[0; 32])
+                && !read.matches(&[])
+        );
+        assert!(
+            Credential::parse(CredentialKind::Refresh, &text).is_none()
+                && Credential::parse(CredentialKind::Session, &text).is_none()
+        );
         for at in 0..text.len() {
             for other in ["0", "f", "_", "é"] {
                 let mut typo = text[..at].to_owned() + other + &text[at + 1..];
-                assert!(typo == **text || Credential::parse(CredentialKind::Key, &typo).is_none(), "{typo}");
+                assert!(
+                    typo == **text || Credential::parse(CredentialKind::Key, &typo).is_none(),
+                    "{typo}"
+                );
                 typo.truncate(at);
                 assert!(Credential::parse(CredentialKind::Key, &typo).is_none());
             }

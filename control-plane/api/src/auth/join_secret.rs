@@ -48,9 +48,13 @@ pub struct JoinExchangeResponse {
 /// The reason a secret or a request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JoinSecretError {
-    #[error("the secret must have at least {SECRET_MIN} characters; create one with `openssl rand -hex 32`")]
+    #[error(
+        "the secret must have at least {SECRET_MIN} characters; create one with `openssl rand -hex 32`"
+    )]
     TooShort,
-    #[error("the server secret and the agent secret are identical, so any agent could join as a server; use two different secrets")]
+    #[error(
+        "the server secret and the agent secret are identical, so any agent could join as a server; use two different secrets"
+    )]
     Identical,
     #[error("the secret does not match the server's secret for this role")]
     Mismatch,
@@ -77,57 +81,112 @@ impl JoinSecret {
         if text.chars().count() < SECRET_MIN {
             return Err(JoinSecretError::TooShort);
         }
-        Ok(JoinSecret(hkdf::Salt::new(hkdf::HKDF_SHA256, SALT).extract(text.as_bytes())))
+        Ok(JoinSecret(
+            hkdf::Salt::new(hkdf::HKDF_SHA256, SALT).extract(text.as_bytes()),
+        ))
     }
 
     /// Builds a request with a new nonce.
-    pub fn request(&self, role: Role, time: Timestamp, entropy: &dyn Entropy) -> JoinExchangeRequest {
+    pub fn request(
+        &self,
+        role: Role,
+        time: Timestamp,
+        entropy: &dyn Entropy,
+    ) -> JoinExchangeRequest {
         let mut nonce = [0; NONCE_BYTES];
         entropy.fill(&mut nonce);
-        let mut request = JoinExchangeRequest { role, nonce: URL_SAFE_NO_PAD.encode(nonce), time, proof: String::new() };
-        request.proof = URL_SAFE_NO_PAD.encode(hmac::sign(&self.proof_key(), &transcript(&request)));
+        let mut request = JoinExchangeRequest {
+            role,
+            nonce: URL_SAFE_NO_PAD.encode(nonce),
+            time,
+            proof: String::new(),
+        };
+        request.proof =
+            URL_SAFE_NO_PAD.encode(hmac::sign(&self.proof_key(), &transcript(&request)));
         request
     }
 
     /// Checks the proof in constant time, and then the clock. Returns the request's nonce.
-    pub fn verify(&self, request: &JoinExchangeRequest, now: Timestamp) -> Result<[u8; NONCE_BYTES], JoinSecretError> {
-        let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| JoinSecretError::Mismatch);
-        hmac::verify(&self.proof_key(), &transcript(request), &decode(&request.proof)?).map_err(|_| JoinSecretError::Mismatch)?;
+    pub fn verify(
+        &self,
+        request: &JoinExchangeRequest,
+        now: Timestamp,
+    ) -> Result<[u8; NONCE_BYTES], JoinSecretError> {
+        let decode = |text: &str| {
+            URL_SAFE_NO_PAD
+                .decode(text)
+                .map_err(|_| JoinSecretError::Mismatch)
+        };
+        hmac::verify(
+            &self.proof_key(),
+            &transcript(request),
+            &decode(&request.proof)?,
+        )
+        .map_err(|_| JoinSecretError::Mismatch)?;
         if now.0.abs_diff(request.time.0) > SKEW_MAX.0 {
             return Err(JoinSecretError::ClockSkew);
         }
-        decode(&request.nonce)?.try_into().map_err(|_| JoinSecretError::Mismatch)
+        decode(&request.nonce)?
+            .try_into()
+            .map_err(|_| JoinSecretError::Mismatch)
     }
 
     /// Encrypts a token for the sender of `request`.
-    pub fn seal(&self, request: &JoinExchangeRequest, token: &str, entropy: &dyn Entropy) -> JoinExchangeResponse {
+    pub fn seal(
+        &self,
+        request: &JoinExchangeRequest,
+        token: &str,
+        entropy: &dyn Entropy,
+    ) -> JoinExchangeResponse {
         // Two servers may answer the same request, and so use the same key. The cipher's nonce must therefore be random.
         let mut nonce = [0; aead::NONCE_LEN];
         entropy.fill(&mut nonce);
         let mut sealed = token.as_bytes().to_vec();
         self.response_key(request)
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::empty(),
+                &mut sealed,
+            )
             .expect("a token is far below the cipher's size limit");
-        JoinExchangeResponse { sealed_token: URL_SAFE_NO_PAD.encode([nonce.as_slice(), &sealed].concat()) }
+        JoinExchangeResponse {
+            sealed_token: URL_SAFE_NO_PAD.encode([nonce.as_slice(), &sealed].concat()),
+        }
     }
 
     /// Decrypts the token. Returns `None` unless a holder of the secret sealed it for `request`.
-    pub fn open(&self, request: &JoinExchangeRequest, response: &JoinExchangeResponse) -> Option<String> {
-        let mut bytes = zeroize::Zeroizing::new(URL_SAFE_NO_PAD.decode(&response.sealed_token).ok()?);
+    pub fn open(
+        &self,
+        request: &JoinExchangeRequest,
+        response: &JoinExchangeResponse,
+    ) -> Option<String> {
+        let mut bytes =
+            zeroize::Zeroizing::new(URL_SAFE_NO_PAD.decode(&response.sealed_token).ok()?);
         let (nonce, sealed) = bytes.split_at_mut_checked(aead::NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let token = self.response_key(request).open_in_place(nonce, Aad::empty(), sealed).ok()?;
+        let token = self
+            .response_key(request)
+            .open_in_place(nonce, Aad::empty(), sealed)
+            .ok()?;
         String::from_utf8(token.to_vec()).ok()
     }
 
     fn proof_key(&self) -> hmac::Key {
-        self.0.expand(&[b"proof"], hmac::HMAC_SHA256).expect("one key is within HKDF's output limit").into()
+        self.0
+            .expand(&[b"proof"], hmac::HMAC_SHA256)
+            .expect("one key is within HKDF's output limit")
+            .into()
     }
 
     fn response_key(&self, request: &JoinExchangeRequest) -> LessSafeKey {
         let transcript = transcript(request);
         let info = [b"response ".as_slice(), &transcript];
-        LessSafeKey::new(self.0.expand(&info, &aead::CHACHA20_POLY1305).expect("one key is within HKDF's output limit").into())
+        LessSafeKey::new(
+            self.0
+                .expand(&info, &aead::CHACHA20_POLY1305)
+                .expect("one key is within HKDF's output limit")
+                .into(),
+        )
     }
 }
 
@@ -145,9 +204,17 @@ pub struct JoinSecrets {
 
 impl JoinSecrets {
     /// Fails if both roles have the same secret.
-    pub fn new(server: Option<JoinSecret>, agent: Option<JoinSecret>) -> Result<Self, JoinSecretError> {
+    pub fn new(
+        server: Option<JoinSecret>,
+        agent: Option<JoinSecret>,
+    ) -> Result<Self, JoinSecretError> {
         if let (Some(server), Some(agent)) = (&server, &agent)
-            && hmac::verify(&server.proof_key(), &[], hmac::sign(&agent.proof_key(), &[]).as_ref()).is_ok()
+            && hmac::verify(
+                &server.proof_key(),
+                &[],
+                hmac::sign(&agent.proof_key(), &[]).as_ref(),
+            )
+            .is_ok()
         {
             return Err(JoinSecretError::Identical);
         }
@@ -177,9 +244,15 @@ mod tests {
 
     #[test]
     fn short_and_identical_secrets_are_rejected() {
-        assert_eq!(JoinSecret::new(&format!("{}\n", "a".repeat(SECRET_MIN - 1))).unwrap_err(), JoinSecretError::TooShort);
+        assert_eq!(
+            JoinSecret::new(&format!("{}\n", "a".repeat(SECRET_MIN - 1))).unwrap_err(),
+            JoinSecretError::TooShort
+        );
         let padded = JoinSecret::new(&format!(" {}\r\n", "a".repeat(SECRET_MIN))).unwrap();
-        assert_eq!(JoinSecrets::new(Some(secret("a")), Some(padded)).unwrap_err(), JoinSecretError::Identical);
+        assert_eq!(
+            JoinSecrets::new(Some(secret("a")), Some(padded)).unwrap_err(),
+            JoinSecretError::Identical
+        );
         assert!(JoinSecrets::new(Some(secret("a")), Some(secret("b"))).is_ok());
     }
 
@@ -187,24 +260,52 @@ mod tests {
     fn proof_covers_every_field() {
         let request = secret("a").request(Role::Agent, NOW, &*HostEnv::new().entropy);
         assert!(secret("a").verify(&request, NOW).is_ok());
-        assert_eq!(secret("b").verify(&request, NOW), Err(JoinSecretError::Mismatch));
+        assert_eq!(
+            secret("b").verify(&request, NOW),
+            Err(JoinSecretError::Mismatch)
+        );
         for changed in [
-            JoinExchangeRequest { role: Role::Server, ..request.clone() },
-            JoinExchangeRequest { time: NOW + Span(1), ..request.clone() },
-            JoinExchangeRequest { nonce: URL_SAFE_NO_PAD.encode([0; NONCE_BYTES]), ..request.clone() },
-            JoinExchangeRequest { proof: "not base64!".into(), ..request.clone() },
-            JoinExchangeRequest { proof: String::new(), ..request.clone() },
+            JoinExchangeRequest {
+                role: Role::Server,
+                ..request.clone()
+            },
+            JoinExchangeRequest {
+                time: NOW + Span(1),
+                ..request.clone()
+            },
+            JoinExchangeRequest {
+                nonce: URL_SAFE_NO_PAD.encode([0; NONCE_BYTES]),
+                ..request.clone()
+            },
+            JoinExchangeRequest {
+                proof: "not base64!".into(),
+                ..request.clone()
+            },
+            JoinExchangeRequest {
+                proof: String::new(),
+                ..request.clone()
+            },
         ] {
-            assert_eq!(secret("a").verify(&changed, NOW), Err(JoinSecretError::Mismatch), "{changed:?}");
+            assert_eq!(
+                secret("a").verify(&changed, NOW),
+                Err(JoinSecretError::Mismatch),
+                "{changed:?}"
+            );
         }
     }
 
     #[test]
     fn clock_skew_is_limited_in_both_directions() {
         let request = secret("a").request(Role::Agent, NOW, &*HostEnv::new().entropy);
-        for (inside, outside) in [(NOW + SKEW_MAX, NOW + SKEW_MAX + Span(1)), (NOW - SKEW_MAX, NOW - SKEW_MAX - Span(1))] {
+        for (inside, outside) in [
+            (NOW + SKEW_MAX, NOW + SKEW_MAX + Span(1)),
+            (NOW - SKEW_MAX, NOW - SKEW_MAX - Span(1)),
+        ] {
             assert!(secret("a").verify(&request, inside).is_ok());
-            assert_eq!(secret("a").verify(&request, outside), Err(JoinSecretError::ClockSkew));
+            assert_eq!(
+                secret("a").verify(&request, outside),
+                Err(JoinSecretError::ClockSkew)
+            );
         }
     }
 
@@ -213,12 +314,23 @@ mod tests {
         let entropy = HostEnv::new().entropy;
         let [request, other] = [(); 2].map(|()| secret("a").request(Role::Agent, NOW, &*entropy));
         let response = secret("a").seal(&request, "token", &*entropy);
-        assert_eq!(secret("a").open(&request, &response).as_deref(), Some("token"));
+        assert_eq!(
+            secret("a").open(&request, &response).as_deref(),
+            Some("token")
+        );
         assert_ne!(secret("a").seal(&request, "token", &*entropy), response);
         assert_eq!(secret("b").open(&request, &response), None);
         assert_eq!(secret("a").open(&other, &response), None);
         for length in 0..response.sealed_token.len() {
-            assert_eq!(secret("a").open(&request, &JoinExchangeResponse { sealed_token: response.sealed_token[..length].into() }), None);
+            assert_eq!(
+                secret("a").open(
+                    &request,
+                    &JoinExchangeResponse {
+                        sealed_token: response.sealed_token[..length].into()
+                    }
+                ),
+                None
+            );
         }
     }
 }

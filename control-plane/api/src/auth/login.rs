@@ -78,8 +78,14 @@ pub fn device_code_hash(secret: &str) -> Vec<u8> {
 
 /// Parses the hex form of a device secret's hash, as users pass it on.
 pub fn parse_device_code(code: &str) -> Option<Vec<u8>> {
-    let digits = code.len() == 2 * DEVICE_CODE_BYTES && code.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    digits.then(|| (0..code.len()).step_by(2).filter_map(|at| u8::from_str_radix(&code[at..at + 2], 16).ok()).collect())
+    let digits = code.len() == 2 * DEVICE_CODE_BYTES
+        && code.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    digits.then(|| {
+        (0..code.len())
+            .step_by(2)
+            .filter_map(|at| u8::from_str_radix(&code[at..at + 2], 16).ok())
+            .collect()
+    })
 }
 
 /// A program's access token and refresh token.
@@ -103,13 +109,25 @@ impl Auth {
         attempt: AuthRequest<'_>,
     ) -> Result<UserName, LoginError> {
         let client_network = throttle_key(attempt.address);
-        let account = (user.chars().take(ACCOUNT_MAX).collect::<String>(), client_network);
+        let account = (
+            user.chars().take(ACCOUNT_MAX).collect::<String>(),
+            client_network,
+        );
         let throttled_error = |retry_after| AuthError::Throttled { retry_after };
-        self.failures.lock().take(client_network, attempt.now).map_err(throttled_error)?;
-        self.password_failures.lock().take(account.clone(), attempt.now).map_err(throttled_error)?;
+        self.failures
+            .lock()
+            .take(client_network, attempt.now)
+            .map_err(throttled_error)?;
+        self.password_failures
+            .lock()
+            .take(account.clone(), attempt.now)
+            .map_err(throttled_error)?;
         let name = UserName::new(user).ok();
         let state = store.read().await?;
-        let row = name.as_ref().and_then(|name| state.access.users.get(name)).filter(|row| !row.disabled);
+        let row = name
+            .as_ref()
+            .and_then(|name| state.access.users.get(name))
+            .filter(|row| !row.disabled);
         let password = row.and_then(|row| row.password.clone());
         if !self.passwords.matches(plaintext, password).await? {
             return Err(LoginError::WrongCredentials);
@@ -120,7 +138,11 @@ impl Auth {
     }
 
     /// Validates a new password and returns the hash to store.
-    pub async fn hash_new_password(&self, store: &Store, plaintext: PlainPassword) -> Result<PasswordHash, LoginError> {
+    pub async fn hash_new_password(
+        &self,
+        store: &Store,
+        plaintext: PlainPassword,
+    ) -> Result<PasswordHash, LoginError> {
         validate_new_password(&plaintext)?;
         Ok(self.passwords.hash(plaintext, &*store.env.entropy).await?)
     }
@@ -133,7 +155,10 @@ impl Auth {
         log_in: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let client_network = throttle_key(attempt.address);
-        self.failures.lock().take(client_network, attempt.now).map_err(|retry_after| AuthError::Throttled { retry_after })?;
+        self.failures
+            .lock()
+            .take(client_network, attempt.now)
+            .map_err(|retry_after| AuthError::Throttled { retry_after })?;
         let outcome = log_in.await;
         if outcome.is_ok() {
             self.failures.lock().refund(&client_network);
@@ -143,18 +168,46 @@ impl Auth {
 
     /// Creates or updates the user for a verified identity, including its groups. The user keeps its name even if it
     /// later changes at the provider.
-    pub async fn provision_user(&self, store: &Store, verified: VerifiedIdentity) -> Result<UserName, LoginError> {
-        let VerifiedIdentity { issuer, subject, name, groups, has_group_overage } = verified;
+    pub async fn provision_user(
+        &self,
+        store: &Store,
+        verified: VerifiedIdentity,
+    ) -> Result<UserName, LoginError> {
+        let VerifiedIdentity {
+            issuer,
+            subject,
+            name,
+            groups,
+            has_group_overage,
+        } = verified;
         let state = store.read().await?;
         let identity = Some((issuer.clone(), subject.clone()));
-        let existing = state.access.users.iter().find(|(_, row)| row.identity == identity).map(|(existing, _)| existing.clone());
+        let existing = state
+            .access
+            .users
+            .iter()
+            .find(|(_, row)| row.identity == identity)
+            .map(|(existing, _)| existing.clone());
         let name = existing.unwrap_or(name);
         check_applied(
-            store.propose(Command::Access(AccessChange::SetFederatedUser { name: name.clone(), issuer, subject, groups })).await?,
+            store
+                .propose(Command::Access(AccessChange::SetFederatedUser {
+                    name: name.clone(),
+                    issuer,
+                    subject,
+                    groups,
+                }))
+                .await?,
         )?;
         // Without groups or a role of their own, the user would get a session that can do nothing.
         let user = optimus_core::state::access::Subject::User(name.clone());
-        if has_group_overage && !state.access.bindings.keys().any(|binding| binding.subject == user) {
+        if has_group_overage
+            && !state
+                .access
+                .bindings
+                .keys()
+                .any(|binding| binding.subject == user)
+        {
             return Err(ProviderError::group_overage().into());
         }
         Ok(name)
@@ -167,7 +220,9 @@ impl Auth {
     pub fn device_approver(&self, store: &Store, secret: &str) -> Result<UserName, LoginError> {
         let state = store.state();
         let admission = state.access.approved_logins.get(&device_code_hash(secret));
-        admission.map(|admission| admission.user.clone()).ok_or(LoginError::NotAdmitted)
+        admission
+            .map(|admission| admission.user.clone())
+            .ok_or(LoginError::NotAdmitted)
     }
 
     /// Opens a browser session with a cookie, or a program session with a refresh token. A device login consumes its
@@ -200,34 +255,77 @@ impl Auth {
             client,
         };
         let change = match device_secret {
-            Some(secret) => AccessChange::OpenApprovedSession { hash: device_code_hash(secret), id: SessionId(id), session },
-            None => AccessChange::OpenSession { id: SessionId(id), session },
+            Some(secret) => AccessChange::OpenApprovedSession {
+                hash: device_code_hash(secret),
+                id: SessionId(id),
+                session,
+            },
+            None => AccessChange::OpenSession {
+                id: SessionId(id),
+                session,
+            },
         };
         check_applied(store.propose(Command::Access(change)).await?)?;
         // Use the stored expiry time, which is shorter for users from an identity provider.
-        let expires_at = store.read().await?.access.sessions.get(&SessionId(id)).map_or(expires_at, |session| session.expires_at);
-        let kind = if browser { CredentialKind::Session } else { CredentialKind::Refresh };
-        Ok(NewSession { session: SessionId(id), credential: credential.expose(kind), expires_at })
+        let expires_at = store
+            .read()
+            .await?
+            .access
+            .sessions
+            .get(&SessionId(id))
+            .map_or(expires_at, |session| session.expires_at);
+        let kind = if browser {
+            CredentialKind::Session
+        } else {
+            CredentialKind::Refresh
+        };
+        Ok(NewSession {
+            session: SessionId(id),
+            credential: credential.expose(kind),
+            expires_at,
+        })
     }
 
     /// Issues the tokens for a newly opened session.
-    pub async fn issue_tokens(&self, store: &Store, user: &UserName, opened: NewSession) -> Result<TokenPair, LoginError> {
+    pub async fn issue_tokens(
+        &self,
+        store: &Store,
+        user: &UserName,
+        opened: NewSession,
+    ) -> Result<TokenPair, LoginError> {
         let (signer, cluster) = signing::ensure_signer(&*self.tokens, store).await?;
-        let (access, access_expires_at) = signer.sign(cluster, user, opened.session, store.env.clock.now());
-        Ok(TokenPair { access, access_expires_at, refresh: opened.credential, refresh_expires_at: opened.expires_at })
+        let (access, access_expires_at) =
+            signer.sign(cluster, user, opened.session, store.env.clock.now());
+        Ok(TokenPair {
+            access,
+            access_expires_at,
+            refresh: opened.credential,
+            refresh_expires_at: opened.expires_at,
+        })
     }
 
     /// Exchanges a refresh token for new tokens. The old refresh token is consumed.
-    pub async fn refresh(&self, store: &Store, text: &str, attempt: AuthRequest<'_>) -> Result<(UserName, TokenPair), LoginError> {
+    pub async fn refresh(
+        &self,
+        store: &Store,
+        text: &str,
+        attempt: AuthRequest<'_>,
+    ) -> Result<(UserName, TokenPair), LoginError> {
         let invalid_token = || match self.record_failure(attempt) {
             AuthError::Invalid => LoginError::InvalidRefreshToken,
             throttled => throttled.into(),
         };
-        let presented_token = Credential::parse(CredentialKind::Refresh, text).ok_or_else(invalid_token)?;
+        let presented_token =
+            Credential::parse(CredentialKind::Refresh, text).ok_or_else(invalid_token)?;
         let id = SessionId(presented_token.id);
         // Anyone can forge a well-formed token, so check it before writing to the Raft log.
-        let has_session =
-            |state: &State| state.access.sessions.get(&id).is_some_and(|row| row.family_hash == presented_token.family_hash());
+        let has_session = |state: &State| {
+            state
+                .access
+                .sessions
+                .get(&id)
+                .is_some_and(|row| row.family_hash == presented_token.family_hash())
+        };
         if !has_session(&store.state()) && !has_session(&*store.read().await?) {
             return Err(invalid_token());
         }
@@ -243,16 +341,36 @@ impl Auth {
         check_applied(store.propose(Command::Access(change)).await?)?;
         // The stored session shows whether the refresh was accepted.
         let state = store.read().await?;
-        let session = state.access.sessions.get(&id).filter(|session| session.secret_hash == next.hash());
-        let session = session.filter(|s| state.access.users.get(&s.user).is_some_and(|row| !row.disabled)).ok_or_else(invalid_token)?;
-        let opened = NewSession { session: id, credential: next.expose(CredentialKind::Refresh), expires_at: session.expires_at };
-        Ok((session.user.clone(), self.issue_tokens(store, &session.user, opened).await?))
+        let session = state
+            .access
+            .sessions
+            .get(&id)
+            .filter(|session| session.secret_hash == next.hash());
+        let session = session
+            .filter(|s| {
+                state
+                    .access
+                    .users
+                    .get(&s.user)
+                    .is_some_and(|row| !row.disabled)
+            })
+            .ok_or_else(invalid_token)?;
+        let opened = NewSession {
+            session: id,
+            credential: next.expose(CredentialKind::Refresh),
+            expires_at: session.expires_at,
+        };
+        Ok((
+            session.user.clone(),
+            self.issue_tokens(store, &session.user, opened).await?,
+        ))
     }
 
     /// Returns a change that replaces all signing keys with new ones.
     pub fn replace_signing_keys(&self, store: &Store) -> Result<AccessChange, LoginError> {
         let key = signing::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
-        let identity_key = workload_identity::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
+        let identity_key =
+            workload_identity::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
         Ok(AccessChange::ReplaceSigningKeys { key, identity_key })
     }
 }

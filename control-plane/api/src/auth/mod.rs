@@ -113,28 +113,68 @@ impl fmt::Display for AuthMethod {
 
 impl Principal {
     pub fn anonymous() -> Self {
-        Principal { name: "anonymous".into(), kind: PrincipalKind::Anonymous, grants: Arc::default(), key: None }
+        Principal {
+            name: "anonymous".into(),
+            kind: PrincipalKind::Anonymous,
+            grants: Arc::default(),
+            key: None,
+        }
     }
 
     pub fn admin_token() -> Self {
-        Principal { name: "admin".into(), kind: PrincipalKind::AdminToken, grants: Arc::default(), key: None }
+        Principal {
+            name: "admin".into(),
+            kind: PrincipalKind::AdminToken,
+            grants: Arc::default(),
+            key: None,
+        }
     }
 
     /// Creates the principal for root on the named server's host.
     pub fn root(server: &str) -> Self {
-        Principal { name: format!("root@{server}").into(), kind: PrincipalKind::Root, grants: Arc::default(), key: None }
+        Principal {
+            name: format!("root@{server}").into(),
+            kind: PrincipalKind::Root,
+            grants: Arc::default(),
+            key: None,
+        }
     }
 
     /// Creates the principal for a project's pipeline. Whatever its role, it cannot approve or act outside the project.
-    pub(crate) fn pipeline(project: &Name, permissions: Permissions, mut scopes: Vec<Scope>) -> Self {
+    pub(crate) fn pipeline(
+        project: &Name,
+        permissions: Permissions,
+        mut scopes: Vec<Scope>,
+    ) -> Self {
         scopes.retain(|scope| scope.project() == Some(project));
-        let permissions = permissions.iter().filter(|permission| *permission != Permission::Approve).collect();
-        let kind = PrincipalKind::Pipeline { permissions, scopes };
-        Principal { name: format!("pipeline:{project}").into(), kind, grants: Arc::default(), key: None }
+        let permissions = permissions
+            .iter()
+            .filter(|permission| *permission != Permission::Approve)
+            .collect();
+        let kind = PrincipalKind::Pipeline {
+            permissions,
+            scopes,
+        };
+        Principal {
+            name: format!("pipeline:{project}").into(),
+            kind,
+            grants: Arc::default(),
+            key: None,
+        }
     }
 
-    fn for_user(name: UserName, auth_method: AuthMethod, grants: Arc<Grants>, key: Option<Arc<ApiKey>>) -> Self {
-        Principal { name: format!("user:{name}").into(), kind: PrincipalKind::User(name, auth_method), grants, key }
+    fn for_user(
+        name: UserName,
+        auth_method: AuthMethod,
+        grants: Arc<Grants>,
+        key: Option<Arc<ApiKey>>,
+    ) -> Self {
+        Principal {
+            name: format!("user:{name}").into(),
+            kind: PrincipalKind::User(name, auth_method),
+            grants,
+            key,
+        }
     }
 
     /// Returns the principal's unique name. A user's name starts with `user:`.
@@ -177,14 +217,23 @@ impl Principal {
         match (&self.kind, permission) {
             (_, Permission::Public) | (PrincipalKind::AdminToken | PrincipalKind::Root, _) => true,
             (PrincipalKind::Anonymous, _) => false,
-            (PrincipalKind::Pipeline { permissions, scopes }, _) => {
-                permissions.contains(permission) && scopes.iter().any(|scope| scope.covers(at))
-            }
-            (PrincipalKind::User(..), Permission::Own) => {
-                self.key.as_ref().is_none_or(|key| key.permissions.is_none() && key.scopes.is_empty())
-            }
+            (
+                PrincipalKind::Pipeline {
+                    permissions,
+                    scopes,
+                },
+                _,
+            ) => permissions.contains(permission) && scopes.iter().any(|scope| scope.covers(at)),
+            (PrincipalKind::User(..), Permission::Own) => self
+                .key
+                .as_ref()
+                .is_none_or(|key| key.permissions.is_none() && key.scopes.is_empty()),
             (PrincipalKind::User(..), _) => {
-                self.grants.find(permission, at).is_some() && self.key.as_ref().is_none_or(|key| key_allows(key, permission, at))
+                self.grants.find(permission, at).is_some()
+                    && self
+                        .key
+                        .as_ref()
+                        .is_none_or(|key| key_allows(key, permission, at))
             }
         }
     }
@@ -192,13 +241,24 @@ impl Principal {
     /// Returns whether the principal has a permission in at least one scope, and may therefore request a filtered list.
     pub fn may_somewhere(&self, permission: Permission) -> bool {
         match (&self.kind, &self.key) {
-            (PrincipalKind::User(..), None) => permission == Permission::Own || self.grants.allows_anywhere(permission),
-            (PrincipalKind::User(..), Some(key)) => {
-                let scopes = self.grants.0.iter().filter(|grant| grant.permissions.contains(permission)).map(|grant| &grant.binding.scope);
-                // If two scopes overlap, one contains the other, so testing each scope is enough.
-                scopes.chain(&key.scopes).any(|key_scope| self.may(permission, key_scope))
+            (PrincipalKind::User(..), None) => {
+                permission == Permission::Own || self.grants.allows_anywhere(permission)
             }
-            (PrincipalKind::Pipeline { scopes, .. }, _) => scopes.iter().any(|scope| self.may(permission, scope)),
+            (PrincipalKind::User(..), Some(key)) => {
+                let scopes = self
+                    .grants
+                    .0
+                    .iter()
+                    .filter(|grant| grant.permissions.contains(permission))
+                    .map(|grant| &grant.binding.scope);
+                // If two scopes overlap, one contains the other, so testing each scope is enough.
+                scopes
+                    .chain(&key.scopes)
+                    .any(|key_scope| self.may(permission, key_scope))
+            }
+            (PrincipalKind::Pipeline { scopes, .. }, _) => {
+                scopes.iter().any(|scope| self.may(permission, scope))
+            }
             _ => self.may(permission, &Scope::Everything),
         }
     }
@@ -207,18 +267,29 @@ impl Principal {
     pub fn can_see(&self, project: &Name, environment: &Name) -> bool {
         // Fast path: most principals can see everything, which needs no scope to be built.
         let everything = self.key.is_none() && self.may(Permission::View, &Scope::Everything);
-        everything || self.may(Permission::View, &Scope::Environment(project.clone(), environment.clone()))
+        everything
+            || self.may(
+                Permission::View,
+                &Scope::Environment(project.clone(), environment.clone()),
+            )
     }
 
     /// Returns whether the principal may know that a scope exists. If not, a denial must look like "not found".
     pub fn may_know_of(&self, at: &Scope) -> bool {
         match &self.kind {
             PrincipalKind::AdminToken | PrincipalKind::Root => true,
-            PrincipalKind::Pipeline { scopes, .. } => scopes.iter().any(|scope| scope.project() == at.project()),
+            PrincipalKind::Pipeline { scopes, .. } => {
+                scopes.iter().any(|scope| scope.project() == at.project())
+            }
             PrincipalKind::Anonymous => false,
             PrincipalKind::User(..) => {
-                let within =
-                    |key: &ApiKey| key.scopes.is_empty() || key.scopes.iter().any(|key_scope| key_scope.covers(at) || at.covers(key_scope));
+                let within = |key: &ApiKey| {
+                    key.scopes.is_empty()
+                        || key
+                            .scopes
+                            .iter()
+                            .any(|key_scope| key_scope.covers(at) || at.covers(key_scope))
+                };
                 self.grants.can_see(at) && self.key.as_ref().is_none_or(|key| within(key))
             }
         }
@@ -226,7 +297,9 @@ impl Principal {
 }
 
 fn key_allows(key: &ApiKey, permission: Permission, at: &Scope) -> bool {
-    key.permissions.as_ref().is_none_or(|names| names.contains(permission.as_str()))
+    key.permissions
+        .as_ref()
+        .is_none_or(|names| names.contains(permission.as_str()))
         && (key.scopes.is_empty() || key.scopes.iter().any(|key_scope| key_scope.covers(at)))
 }
 
@@ -284,9 +357,13 @@ impl<'a> PresentedCredential<'a> {
         let mut presented = headers.get_all(AUTHORIZATION).iter();
         match (presented.next(), presented.next()) {
             (None, _) => session::cookie(headers).map(PresentedCredential::Cookie),
-            (Some(value), None) => {
-                Some(value.to_str().ok().and_then(bearer).map_or(PresentedCredential::Unreadable, PresentedCredential::Bearer))
-            }
+            (Some(value), None) => Some(
+                value
+                    .to_str()
+                    .ok()
+                    .and_then(bearer)
+                    .map_or(PresentedCredential::Unreadable, PresentedCredential::Bearer),
+            ),
             (Some(_), Some(_)) => Some(PresentedCredential::Unreadable), // two Authorization headers are ambiguous
         }
     }
@@ -334,7 +411,10 @@ impl Auth {
             tokens,
             passwords: PasswordHasher::new(),
             failures: Mutex::new(Throttle::new(FAILURES_BURST, FAILURES_PER_SECOND)),
-            password_failures: Mutex::new(Throttle::new(throttle::PASSWORDS_BURST, throttle::PASSWORDS_PER_SECOND)),
+            password_failures: Mutex::new(Throttle::new(
+                throttle::PASSWORDS_BURST,
+                throttle::PASSWORDS_PER_SECOND,
+            )),
             verified: Mutex::default(),
             grants: Mutex::default(),
             pending_usage: Mutex::default(),
@@ -347,7 +427,10 @@ impl Auth {
 
     /// Lets hosts that hold one of these secrets request a join token.
     pub fn with_join_secrets(self, join_secrets: JoinSecrets) -> Self {
-        Auth { join_secrets, ..self }
+        Auth {
+            join_secrets,
+            ..self
+        }
     }
 
     /// Records the nonce of a verified join exchange. A replay reveals no token, but many would fill the token table.
@@ -372,9 +455,13 @@ impl Auth {
         let is_local = address.to_canonical().is_loopback();
         match PresentedCredential::from_headers(headers) {
             Some(PresentedCredential::Bearer(text)) => {
-                !is_local || text.starts_with(CredentialKind::Key.prefix()) || jwt::looks_like_jwt(text)
+                !is_local
+                    || text.starts_with(CredentialKind::Key.prefix())
+                    || jwt::looks_like_jwt(text)
             }
-            Some(PresentedCredential::Cookie(text)) => !is_local || text.starts_with(CredentialKind::Session.prefix()),
+            Some(PresentedCredential::Cookie(text)) => {
+                !is_local || text.starts_with(CredentialKind::Session.prefix())
+            }
             Some(PresentedCredential::Unreadable) | None => false,
         }
     }
@@ -386,23 +473,44 @@ impl Auth {
     ///
     /// # Errors
     /// [`AuthError::Missing`] without a credential, or the reason the credential was rejected.
-    pub fn authenticate(&self, attempt: AuthRequest<'_>, state: &State) -> Result<Principal, AuthError> {
-        let Some(presented) = PresentedCredential::from_headers(attempt.headers) else { return Err(AuthError::Missing) };
+    pub fn authenticate(
+        &self,
+        attempt: AuthRequest<'_>,
+        state: &State,
+    ) -> Result<Principal, AuthError> {
+        let Some(presented) = PresentedCredential::from_headers(attempt.headers) else {
+            return Err(AuthError::Missing);
+        };
         let principal = match presented {
             PresentedCredential::Unreadable => None,
-            PresentedCredential::Cookie(text) if text.starts_with(CredentialKind::Session.prefix()) => {
+            PresentedCredential::Cookie(text)
+                if text.starts_with(CredentialKind::Session.prefix()) =>
+            {
                 self.authenticate_cookie(text, attempt, state)
             }
-            PresentedCredential::Cookie(text) => self.sessions.is_valid(text, attempt.at).then(Principal::admin_token),
+            PresentedCredential::Cookie(text) => self
+                .sessions
+                .is_valid(text, attempt.at)
+                .then(Principal::admin_token),
             PresentedCredential::Bearer(text) if text.starts_with(CredentialKind::Key.prefix()) => {
                 self.authenticate_key(text, attempt, state)
             }
-            PresentedCredential::Bearer(text) if jwt::looks_like_jwt(text) => self.authenticate_token(text, attempt, state),
-            PresentedCredential::Bearer(text) => self.admin.matches(text).then(Principal::admin_token),
+            PresentedCredential::Bearer(text) if jwt::looks_like_jwt(text) => {
+                self.authenticate_token(text, attempt, state)
+            }
+            PresentedCredential::Bearer(text) => {
+                self.admin.matches(text).then(Principal::admin_token)
+            }
         };
-        let Some(principal) = principal else { return Err(self.record_failure(attempt)) };
+        let Some(principal) = principal else {
+            return Err(self.record_failure(attempt));
+        };
         if let Some(key) = principal.key()
-            && !(key.networks.is_empty() || key.networks.iter().any(|network| network.contains(attempt.address)))
+            && !(key.networks.is_empty()
+                || key
+                    .networks
+                    .iter()
+                    .any(|network| network.contains(attempt.address)))
         {
             return Err(AuthError::AddressNotAllowed(attempt.address));
         }
@@ -410,7 +518,10 @@ impl Auth {
         // sites, and requiring an Origin also blocks other ports of this host. A foreign Origin was rejected earlier. A
         // WebSocket upgrade counts as a change, because it starts as a GET but can then do anything.
         let is_mutating = !attempt.method.is_safe() || attempt.headers.contains_key(UPGRADE);
-        if matches!(presented, PresentedCredential::Cookie(_)) && is_mutating && !attempt.headers.contains_key(ORIGIN) {
+        if matches!(presented, PresentedCredential::Cookie(_))
+            && is_mutating
+            && !attempt.headers.contains_key(ORIGIN)
+        {
             return Err(AuthError::MissingOrigin);
         }
         Ok(principal)
@@ -418,57 +529,119 @@ impl Auth {
 
     /// Re-evaluates a principal against a newer state, for long-running requests. Returns `None` if its session or key
     /// is no longer valid.
-    pub fn revalidate(&self, principal: &Principal, state: &State, at: Timestamp) -> Option<Principal> {
-        let PrincipalKind::User(name, auth_method) = &principal.kind else { return Some(principal.clone()) };
+    pub fn revalidate(
+        &self,
+        principal: &Principal,
+        state: &State,
+        at: Timestamp,
+    ) -> Option<Principal> {
+        let PrincipalKind::User(name, auth_method) = &principal.kind else {
+            return Some(principal.clone());
+        };
         let access = &state.access;
         let key = match auth_method {
-            AuthMethod::Session(id) => access.sessions.get(id).filter(|session| session.expires_at > at).map(|_| None)?,
-            AuthMethod::Key(id) => Some(access.keys.get(id).filter(|key| key.expires_at.is_none_or(|until| until > at))?.clone()),
+            AuthMethod::Session(id) => access
+                .sessions
+                .get(id)
+                .filter(|session| session.expires_at > at)
+                .map(|_| None)?,
+            AuthMethod::Key(id) => Some(
+                access
+                    .keys
+                    .get(id)
+                    .filter(|key| key.expires_at.is_none_or(|until| until > at))?
+                    .clone(),
+            ),
         };
-        Some(Principal::for_user(name.clone(), *auth_method, self.grants_of(access, name)?, key))
+        Some(Principal::for_user(
+            name.clone(),
+            *auth_method,
+            self.grants_of(access, name)?,
+            key,
+        ))
     }
 
     fn record_failure(&self, attempt: AuthRequest<'_>) -> AuthError {
-        match self.failures.lock().take(throttle_key(attempt.address), attempt.now) {
+        match self
+            .failures
+            .lock()
+            .take(throttle_key(attempt.address), attempt.now)
+        {
             Ok(()) => AuthError::Invalid,
             Err(retry_after) => AuthError::Throttled { retry_after },
         }
     }
 
-    fn authenticate_cookie(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
+    fn authenticate_cookie(
+        &self,
+        text: &str,
+        attempt: AuthRequest<'_>,
+        state: &State,
+    ) -> Option<Principal> {
         let presented = Credential::parse(CredentialKind::Session, text)?;
         let id = SessionId(presented.id);
-        let session = state.access.sessions.get(&id).filter(|session| session.browser && session.expires_at > attempt.at)?;
+        let session = state
+            .access
+            .sessions
+            .get(&id)
+            .filter(|session| session.browser && session.expires_at > attempt.at)?;
         if !presented.matches(&session.secret_hash) {
             return None;
         }
         if attempt.at.since(session.used_at) > LAST_USED_GRANULARITY {
             record_use(&mut self.pending_usage.lock().sessions, id);
         }
-        Some(Principal::for_user(session.user.clone(), AuthMethod::Session(id), self.grants_of(&state.access, &session.user)?, None))
+        Some(Principal::for_user(
+            session.user.clone(),
+            AuthMethod::Session(id),
+            self.grants_of(&state.access, &session.user)?,
+            None,
+        ))
     }
 
-    fn authenticate_key(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
+    fn authenticate_key(
+        &self,
+        text: &str,
+        attempt: AuthRequest<'_>,
+        state: &State,
+    ) -> Option<Principal> {
         let presented = Credential::parse(CredentialKind::Key, text)?;
         let id = KeyId(presented.id);
-        let key = state.access.keys.get(&id).filter(|key| key.expires_at.is_none_or(|until| until > attempt.at))?;
+        let key = state
+            .access
+            .keys
+            .get(&id)
+            .filter(|key| key.expires_at.is_none_or(|until| until > attempt.at))?;
         if !presented.matches(&key.secret_hash) {
             return None;
         }
-        if key.used_at.is_none_or(|used| attempt.at.since(used) > LAST_USED_GRANULARITY) {
+        if key
+            .used_at
+            .is_none_or(|used| attempt.at.since(used) > LAST_USED_GRANULARITY)
+        {
             record_use(&mut self.pending_usage.lock().keys, id);
         }
-        Some(Principal::for_user(key.user.clone(), AuthMethod::Key(id), self.grants_of(&state.access, &key.user)?, Some(key.clone())))
+        Some(Principal::for_user(
+            key.user.clone(),
+            AuthMethod::Key(id),
+            self.grants_of(&state.access, &key.user)?,
+            Some(key.clone()),
+        ))
     }
 
-    fn authenticate_token(&self, text: &str, attempt: AuthRequest<'_>, state: &State) -> Option<Principal> {
+    fn authenticate_token(
+        &self,
+        text: &str,
+        attempt: AuthRequest<'_>,
+        state: &State,
+    ) -> Option<Principal> {
         let signing = &state.access.signing_keys;
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
         let cached = self.verified.lock().get(&hash).cloned();
         let (claims, _) = match cached {
-            Some((claims, key)) => {
-                Some((claims, key)).filter(|(c, key)| c.is_valid_at(attempt.at) && signing.iter().any(|k| k.id == *key))?
-            }
+            Some((claims, key)) => Some((claims, key)).filter(|(c, key)| {
+                c.is_valid_at(attempt.at) && signing.iter().any(|k| k.id == *key)
+            })?,
             None => {
                 let fresh = jwt::verify(text, signing, state.cluster.as_ref()?.id, attempt.at)?;
                 let mut verified = self.verified.lock();
@@ -480,9 +653,17 @@ impl Auth {
             }
         };
         let session = state.access.sessions.get(&claims.sid)?;
-        let is_valid = !session.browser && session.user == claims.sub && session.expires_at > attempt.at;
-        let grants = self.grants_of(&state.access, &claims.sub).filter(|_| is_valid)?;
-        Some(Principal::for_user(claims.sub, AuthMethod::Session(claims.sid), grants, None))
+        let is_valid =
+            !session.browser && session.user == claims.sub && session.expires_at > attempt.at;
+        let grants = self
+            .grants_of(&state.access, &claims.sub)
+            .filter(|_| is_valid)?;
+        Some(Principal::for_user(
+            claims.sub,
+            AuthMethod::Session(claims.sid),
+            grants,
+            None,
+        ))
     }
 
     /// Returns a user's grants, or `None` if the user is removed or disabled.
@@ -492,19 +673,35 @@ impl Auth {
         if cache.0 != access.changed || cache.1.len() >= CACHE_MAX {
             *cache = (access.changed, BTreeMap::new());
         }
-        Some(cache.1.entry(user.clone()).or_insert_with(|| Arc::new(Grants::for_user(access, user))).clone())
+        Some(
+            cache
+                .1
+                .entry(user.clone())
+                .or_insert_with(|| Arc::new(Grants::for_user(access, user)))
+                .clone(),
+        )
     }
 
     /// Returns the pending last-used updates for keys and sessions, if a flush is due.
     pub fn take_usage_update(&self, now: Duration) -> Option<AccessChange> {
         let mut used = self.pending_usage.lock();
-        let flushed = used.flushed_at.is_some_and(|flushed| now.saturating_sub(flushed) < USAGE_FLUSH_INTERVAL);
+        let flushed = used
+            .flushed_at
+            .is_some_and(|flushed| now.saturating_sub(flushed) < USAGE_FLUSH_INTERVAL);
         if flushed || used.keys.is_empty() && used.sessions.is_empty() {
             return None;
         }
-        let PendingUsage { keys, sessions, .. } =
-            std::mem::replace(&mut *used, PendingUsage { flushed_at: Some(now), ..PendingUsage::default() });
-        Some(AccessChange::Used { keys: keys.into_iter().collect(), sessions: sessions.into_iter().collect() })
+        let PendingUsage { keys, sessions, .. } = std::mem::replace(
+            &mut *used,
+            PendingUsage {
+                flushed_at: Some(now),
+                ..PendingUsage::default()
+            },
+        );
+        Some(AccessChange::Used {
+            keys: keys.into_iter().collect(),
+            sessions: sessions.into_iter().collect(),
+        })
     }
 
     /// Creates a code that opens one session, and returns it with its expiry time.
@@ -521,15 +718,24 @@ impl Auth {
     ///
     /// # Errors
     /// A wrong code counts against the client address like any other wrong credential.
-    pub async fn log_in(&self, store: &Store, code: &str, attempt: AuthRequest<'_>) -> Result<(String, Timestamp), LoginError> {
+    pub async fn log_in(
+        &self,
+        store: &Store,
+        code: &str,
+        attempt: AuthRequest<'_>,
+    ) -> Result<(String, Timestamp), LoginError> {
         let entropy = &*store.env.entropy;
         let session = if self.sessions.is_cluster_code(code, attempt.at) {
             // The state remembers a request ID for much longer than a code is valid, and refuses a second request that
             // has the same ID but another digest. The command itself changes nothing.
             let id = idempotent_request_id("login codes", code);
             let digest = store.env.new_id().as_bytes().to_vec();
-            let claimed = store.propose_idempotent(id, digest, Command::Audit(vec![])).await.map_err(LoginError::Propose)?;
-            (!matches!(claimed, ApplyResult::Refused(_))).then(|| self.sessions.open(attempt.at, entropy))
+            let claimed = store
+                .propose_idempotent(id, digest, Command::Audit(vec![]))
+                .await
+                .map_err(LoginError::Propose)?;
+            (!matches!(claimed, ApplyResult::Refused(_)))
+                .then(|| self.sessions.open(attempt.at, entropy))
         } else {
             self.sessions.redeem_code(code, attempt.at, entropy)
         };

@@ -55,7 +55,11 @@ pub fn validate_new_password(plaintext: &str) -> Result<(), BadPassword> {
         return Err(BadPassword::Short);
     }
     let distinct: std::collections::BTreeSet<char> = plaintext.chars().collect();
-    if distinct.len() < 3 { Err(BadPassword::TooSimple) } else { Ok(()) }
+    if distinct.len() < 3 {
+        Err(BadPassword::TooSimple)
+    } else {
+        Ok(())
+    }
 }
 
 /// Hashes passwords on blocking threads, so that other requests do not wait.
@@ -72,9 +76,17 @@ impl PasswordHasher {
         }
     }
 
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, HasherBusy> {
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, HasherBusy> {
         let _queue_permit = self.waiting.try_acquire().map_err(|_| HasherBusy)?;
-        let permit = self.running.clone().acquire_owned().await.map_err(|_| HasherBusy)?;
+        let permit = self
+            .running
+            .clone()
+            .acquire_owned()
+            .await
+            .map_err(|_| HasherBusy)?;
         let hashing = tokio::task::spawn_blocking(move || {
             // Hold the permit until the work ends, even if the caller has stopped waiting.
             let _permit = permit;
@@ -83,24 +95,44 @@ impl PasswordHasher {
         hashing.await.map_err(|_| HasherBusy)
     }
 
-    pub async fn hash(&self, plaintext: PlainPassword, entropy: &dyn Entropy) -> Result<PasswordHash, HasherBusy> {
+    pub async fn hash(
+        &self,
+        plaintext: PlainPassword,
+        entropy: &dyn Entropy,
+    ) -> Result<PasswordHash, HasherBusy> {
         let mut salt = vec![0u8; SALT_BYTES];
         entropy.fill(&mut salt);
         self.run(move || {
             let hash = derive(&plaintext, &salt, MEMORY_KIB, PASSES, LANES).unwrap_or_default();
-            PasswordHash { memory_kib: MEMORY_KIB, passes: PASSES, lanes: LANES, salt, hash: hash.to_vec() }
+            PasswordHash {
+                memory_kib: MEMORY_KIB,
+                passes: PASSES,
+                lanes: LANES,
+                salt,
+                hash: hash.to_vec(),
+            }
         })
         .await
     }
 
     /// Verifies a password. Without a stored hash, takes equally long and returns `false`.
-    pub async fn matches(&self, plaintext: PlainPassword, stored: Option<PasswordHash>) -> Result<bool, HasherBusy> {
+    pub async fn matches(
+        &self,
+        plaintext: PlainPassword,
+        stored: Option<PasswordHash>,
+    ) -> Result<bool, HasherBusy> {
         self.run(move || {
             let (stored, has_stored_hash) = match stored {
                 Some(stored) => (stored, true),
                 None => (dummy_hash().clone(), false),
             };
-            let computed = derive(&plaintext, &stored.salt, stored.memory_kib, stored.passes, stored.lanes);
+            let computed = derive(
+                &plaintext,
+                &stored.salt,
+                stored.memory_kib,
+                stored.passes,
+                stored.lanes,
+            );
             let same = computed.is_some_and(|computed| bool::from(computed.ct_eq(&stored.hash)));
             same && has_stored_hash
         })
@@ -108,10 +140,18 @@ impl PasswordHasher {
     }
 }
 
-fn derive(plaintext: &str, salt: &[u8], memory_kib: u32, passes: u32, lanes: u32) -> Option<[u8; HASH_BYTES]> {
+fn derive(
+    plaintext: &str,
+    salt: &[u8],
+    memory_kib: u32,
+    passes: u32,
+    lanes: u32,
+) -> Option<[u8; HASH_BYTES]> {
     let params = Params::new(memory_kib, passes, lanes, Some(HASH_BYTES)).ok()?;
     let mut computed = [0u8; HASH_BYTES];
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(plaintext.as_bytes(), salt, &mut computed).ok()?;
+    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+        .hash_password_into(plaintext.as_bytes(), salt, &mut computed)
+        .ok()?;
     Some(computed)
 }
 
@@ -146,23 +186,48 @@ mod tests {
     #[tokio::test]
     async fn only_the_correct_password_of_a_known_user_matches() {
         let passwords = PasswordHasher::new();
-        let stored = passwords.hash(password_of("correct horse battery"), &FixedEntropy(1)).await.unwrap();
-        assert_eq!((stored.memory_kib, stored.passes, stored.lanes), (19_456, 2, 1));
+        let stored = passwords
+            .hash(password_of("correct horse battery"), &FixedEntropy(1))
+            .await
+            .unwrap();
+        assert_eq!(
+            (stored.memory_kib, stored.passes, stored.lanes),
+            (19_456, 2, 1)
+        );
         assert_ne!(
             stored,
-            passwords.hash(password_of("correct horse battery"), &FixedEntropy(2)).await.unwrap(),
+            passwords
+                .hash(password_of("correct horse battery"), &FixedEntropy(2))
+                .await
+                .unwrap(),
             "a different salt must give a different hash"
         );
-        assert!(passwords.matches(password_of("correct horse battery"), Some(stored.clone())).await.unwrap());
-        assert!(!passwords.matches(password_of("correct horse batterx"), Some(stored)).await.unwrap());
+        assert!(
+            passwords
+                .matches(password_of("correct horse battery"), Some(stored.clone()))
+                .await
+                .unwrap()
+        );
+        assert!(
+            !passwords
+                .matches(password_of("correct horse batterx"), Some(stored))
+                .await
+                .unwrap()
+        );
         assert!(!passwords.matches(password_of(""), None).await.unwrap());
     }
 
     #[test]
     fn new_passwords_are_validated() {
         assert_eq!(validate_new_password("short"), Err(BadPassword::Short));
-        assert_eq!(validate_new_password(&"a".repeat(20)), Err(BadPassword::TooSimple));
-        assert_eq!(validate_new_password(&"abc".repeat(1000)), Err(BadPassword::Long));
+        assert_eq!(
+            validate_new_password(&"a".repeat(20)),
+            Err(BadPassword::TooSimple)
+        );
+        assert_eq!(
+            validate_new_password(&"abc".repeat(1000)),
+            Err(BadPassword::Long)
+        );
         assert_eq!(validate_new_password("three words long"), Ok(()));
     }
 }

@@ -54,9 +54,19 @@ pub(super) struct AdminSessions {
 
 impl AdminSessions {
     pub fn new(admin: &AdminToken) -> Self {
-        let key = blake3::derive_key("optimus 2026-11-24 sessions of browsers", admin.expose().as_bytes());
-        let code_key = blake3::derive_key("optimus 2026-12-26 cluster-wide login codes", admin.expose().as_bytes());
-        AdminSessions { key, code_key, inner: Mutex::default() }
+        let key = blake3::derive_key(
+            "optimus 2026-11-24 sessions of browsers",
+            admin.expose().as_bytes(),
+        );
+        let code_key = blake3::derive_key(
+            "optimus 2026-12-26 cluster-wide login codes",
+            admin.expose().as_bytes(),
+        );
+        AdminSessions {
+            key,
+            code_key,
+            inner: Mutex::default(),
+        }
     }
 
     /// Creates a code for one session, and returns it with its expiry time.
@@ -69,12 +79,19 @@ impl AdminSessions {
         if inner.codes.len() >= CODES_MAX {
             inner.codes.remove(0);
         }
-        inner.codes.push((*blake3::hash(code.as_bytes()).as_bytes(), expires_at));
+        inner
+            .codes
+            .push((*blake3::hash(code.as_bytes()).as_bytes(), expires_at));
         (code, expires_at)
     }
 
     /// Consumes a code and returns the session's cookie value and expiry time.
-    pub fn redeem_code(&self, code: &str, now: Timestamp, entropy: &dyn Entropy) -> Option<(String, Timestamp)> {
+    pub fn redeem_code(
+        &self,
+        code: &str,
+        now: Timestamp,
+        entropy: &dyn Entropy,
+    ) -> Option<(String, Timestamp)> {
         let hash = blake3::hash(code.as_bytes());
         let mut inner = self.inner.lock();
         inner.codes.retain(|(_, until)| *until > now);
@@ -102,16 +119,24 @@ impl AdminSessions {
 
     /// Returns whether the cookie belongs to a valid session.
     pub fn is_valid(&self, cookie: &str, now: Timestamp) -> bool {
-        verify(&self.key, cookie).is_some_and(|(nonce, until)| until > now && !self.inner.lock().logged_out.contains_key(&nonce))
+        verify(&self.key, cookie).is_some_and(|(nonce, until)| {
+            until > now && !self.inner.lock().logged_out.contains_key(&nonce)
+        })
     }
 
     /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
     pub fn end(&self, cookie: &str, now: Timestamp) {
-        let Some((nonce, until)) = verify(&self.key, cookie) else { return };
+        let Some((nonce, until)) = verify(&self.key, cookie) else {
+            return;
+        };
         let mut inner = self.inner.lock();
         inner.logged_out.retain(|_, until| *until > now);
         if inner.logged_out.len() >= LOGGED_OUT_MAX
-            && let Some(soonest) = inner.logged_out.iter().min_by_key(|(_, until)| **until).map(|(nonce, _)| *nonce)
+            && let Some(soonest) = inner
+                .logged_out
+                .iter()
+                .min_by_key(|(_, until)| **until)
+                .map(|(nonce, _)| *nonce)
         {
             inner.logged_out.remove(&soonest);
         }
@@ -137,7 +162,10 @@ fn verify(key: &[u8; 32], signed: &str) -> Option<(Nonce, Timestamp)> {
         return None;
     }
     let (until, nonce) = payload.split_at(8);
-    Some((nonce.try_into().ok()?, Timestamp(u64::from_be_bytes(until.try_into().ok()?))))
+    Some((
+        nonce.try_into().ok()?,
+        Timestamp(u64::from_be_bytes(until.try_into().ok()?)),
+    ))
 }
 
 /// Returns the session cookie, if the request has exactly one.
@@ -147,8 +175,15 @@ pub fn cookie(headers: &HeaderMap) -> Option<&str> {
 
 /// Returns the named cookie, if the request has exactly one.
 pub fn cookie_named<'a>(wanted: &str, headers: &'a HeaderMap) -> Option<&'a str> {
-    let pairs = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
-    let mut matching = pairs.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
+    let pairs = headers
+        .get_all(COOKIE)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(';'));
+    let mut matching = pairs
+        .filter_map(|pair| pair.trim().split_once('='))
+        .filter(|(name, _)| *name == wanted)
+        .map(|(_, value)| value);
     match (matching.next(), matching.next()) {
         (Some(value), None) => Some(value),
         _ => None,
@@ -179,11 +214,22 @@ mod tests {
         let (code, until) = sessions.issue_code(NOW, &entropy);
         assert!(sessions.redeem_code("AAAA", NOW, &entropy).is_none());
         assert!(sessions.redeem_code(&code, NOW, &entropy).is_some());
-        assert!(sessions.redeem_code(&code, NOW, &entropy).is_none(), "a code must not be redeemable twice");
+        assert!(
+            sessions.redeem_code(&code, NOW, &entropy).is_none(),
+            "a code must not be redeemable twice"
+        );
         let (late, _) = sessions.issue_code(NOW, &entropy);
-        assert!(sessions.redeem_code(&late, until, &entropy).is_none(), "an expired code must be rejected");
-        let codes: Vec<_> = (0..=CODES_MAX).map(|_| sessions.issue_code(NOW, &entropy).0).collect();
-        assert!(sessions.redeem_code(&codes[0], NOW, &entropy).is_none() && sessions.redeem_code(&codes[1], NOW, &entropy).is_some());
+        assert!(
+            sessions.redeem_code(&late, until, &entropy).is_none(),
+            "an expired code must be rejected"
+        );
+        let codes: Vec<_> = (0..=CODES_MAX)
+            .map(|_| sessions.issue_code(NOW, &entropy).0)
+            .collect();
+        assert!(
+            sessions.redeem_code(&codes[0], NOW, &entropy).is_none()
+                && sessions.redeem_code(&codes[1], NOW, &entropy).is_some()
+        );
     }
 
     #[test]
@@ -192,8 +238,14 @@ mod tests {
         let token = AdminToken::generate(&entropy);
         let issuer = AdminSessions::new(&token);
         let other_server = AdminSessions::new(&token);
-        let (cookie, until) = issuer.redeem_code(&issuer.issue_code(NOW, &entropy).0, NOW, &entropy).unwrap();
-        assert!(issuer.is_valid(&cookie, NOW) && other_server.is_valid(&cookie, NOW) && !other_server.is_valid(&cookie, until));
+        let (cookie, until) = issuer
+            .redeem_code(&issuer.issue_code(NOW, &entropy).0, NOW, &entropy)
+            .unwrap();
+        assert!(
+            issuer.is_valid(&cookie, NOW)
+                && other_server.is_valid(&cookie, NOW)
+                && !other_server.is_valid(&cookie, until)
+        );
         assert!(
             !AdminSessions::new(&AdminToken::generate(&entropy)).is_valid(&cookie, NOW),
             "a different admin token must not accept the cookie"
@@ -201,7 +253,10 @@ mod tests {
         let mut forged = URL_SAFE_NO_PAD.decode(&cookie).unwrap();
         for at in 0..forged.len() {
             forged[at] ^= 1;
-            assert!(!issuer.is_valid(&URL_SAFE_NO_PAD.encode(&forged), NOW), "byte {at} changed");
+            assert!(
+                !issuer.is_valid(&URL_SAFE_NO_PAD.encode(&forged), NOW),
+                "byte {at} changed"
+            );
             forged[at] ^= 1;
         }
         for bad in ["", "x", "====", &cookie[1..]] {
@@ -218,8 +273,13 @@ mod tests {
         let issuer = AdminSessions::new(&admin);
         let other_server = AdminSessions::new(&admin);
         let (code, until) = issuer.issue_cluster_code(NOW, &entropy);
-        assert!(other_server.is_cluster_code(&code, NOW) && !other_server.is_cluster_code(&code, until));
-        assert!(!issuer.is_valid(&code, NOW) && !issuer.is_cluster_code(&issuer.open(NOW, &entropy).0, NOW));
+        assert!(
+            other_server.is_cluster_code(&code, NOW) && !other_server.is_cluster_code(&code, until)
+        );
+        assert!(
+            !issuer.is_valid(&code, NOW)
+                && !issuer.is_cluster_code(&issuer.open(NOW, &entropy).0, NOW)
+        );
     }
 
     #[test]
@@ -231,8 +291,14 @@ mod tests {
             }
             cookie(&headers).map(str::to_owned)
         };
-        assert_eq!(cookie_from(&["a=b; __Host-optimus=c"]).as_deref(), Some("c"));
-        assert_eq!(cookie_from(&["a=b", "__Host-optimus=c"]).as_deref(), Some("c"));
+        assert_eq!(
+            cookie_from(&["a=b; __Host-optimus=c"]).as_deref(),
+            Some("c")
+        );
+        assert_eq!(
+            cookie_from(&["a=b", "__Host-optimus=c"]).as_deref(),
+            Some("c")
+        );
         assert_eq!(cookie_from(&["__Host-optimus=c; __Host-optimus=d"]), None);
         assert_eq!(cookie_from(&["optimus=c"]), None);
     }

@@ -13,7 +13,10 @@ use zeroize::Zeroizing;
 use super::login::{LoginError, check_applied};
 
 /// Returns the current signer. Creates a key if there is no current one that this server can unseal.
-pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Signer, ClusterId), LoginError> {
+pub async fn ensure_signer(
+    tokens: &dyn TokenBox,
+    store: &Store,
+) -> Result<(Signer, ClusterId), LoginError> {
     for _ in 0..KEY_CREATION_ATTEMPTS {
         let state = store.read().await?;
         let cluster = state.cluster.as_ref().ok_or(LoginError::NoSigner)?.id;
@@ -21,8 +24,20 @@ pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Sign
             return Ok((signer, cluster));
         }
         let key = new_key(tokens, &store.env).ok_or(LoginError::NoSigner)?;
-        let after = state.access.signing_keys.last().map(|newest| newest.id.clone());
-        check_applied(store.propose(Command::Access(AccessChange::AddSigningKey { key, after, for_workload_identity: false })).await?)?;
+        let after = state
+            .access
+            .signing_keys
+            .last()
+            .map(|newest| newest.id.clone());
+        check_applied(
+            store
+                .propose(Command::Access(AccessChange::AddSigningKey {
+                    key,
+                    after,
+                    for_workload_identity: false,
+                }))
+                .await?,
+        )?;
     }
     Err(LoginError::NoSigner)
 }
@@ -34,13 +49,25 @@ pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Sign
 pub async fn audit_head(tokens: &dyn TokenBox, store: &Store) -> Result<(u64, String), LoginError> {
     let (signer, cluster) = ensure_signer(tokens, store).await?;
     let state = store.state();
-    let hash = state.audit.head.iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok((state.audit.newest, signer.sign_head(cluster, state.audit.newest, hash, store.env.clock.now())))
+    let hash = state
+        .audit
+        .head
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    Ok((
+        state.audit.newest,
+        signer.sign_head(cluster, state.audit.newest, hash, store.env.clock.now()),
+    ))
 }
 
 /// Returns a signer for the newest key, if this server can unseal it and it is not due for rotation.
 pub fn current_signer(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<Signer> {
-    let newest = state.access.signing_keys.last().filter(|key| now.since(key.created_at) < KEY_ROTATION_INTERVAL)?;
+    let newest = state
+        .access
+        .signing_keys
+        .last()
+        .filter(|key| now.since(key.created_at) < KEY_ROTATION_INTERVAL)?;
     Signer::new(&tokens.open_seed(newest)?)
 }
 
@@ -49,5 +76,10 @@ pub fn new_key(tokens: &dyn TokenBox, env: &Env) -> Option<SigningKey> {
     env.entropy.fill(seed.as_mut_slice());
     let signer = Signer::new(&*seed)?;
     let seed_sealed = tokens.seal_seed(&signer.id, &*seed);
-    Some(SigningKey { id: signer.id.clone(), public: signer.public().to_vec(), seed_sealed, created_at: env.clock.now() })
+    Some(SigningKey {
+        id: signer.id.clone(),
+        public: signer.public().to_vec(),
+        seed_sealed,
+        created_at: env.clock.now(),
+    })
 }

@@ -41,10 +41,17 @@ impl StateFreshness {
         }
         if let Ok(Ok(())) = tokio::time::timeout(CONFIRM_TIMEOUT, store.read_barrier()).await {
             // Record the start time, because revocations made while the reply was in flight may be missing.
-            self.0.fetch_max(started_at.as_millis() as u64 + 1, Ordering::Relaxed);
+            self.0
+                .fetch_max(started_at.as_millis() as u64 + 1, Ordering::Relaxed);
             return Ok(());
         }
         let is_fresh = age(clock.monotonic()).is_some_and(|age| age < REVOKED_WITHIN);
-        if is_fresh { Ok(()) } else { Err(AuthError::StaleState { retry_after: RETRY_AFTER }) }
+        if is_fresh {
+            Ok(())
+        } else {
+            Err(AuthError::StaleState {
+                retry_after: RETRY_AFTER,
+            })
+        }
     }
 }

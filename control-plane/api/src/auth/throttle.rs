@@ -32,7 +32,11 @@ pub(super) struct Throttle<K> {
 
 impl<K: Ord + Clone> Throttle<K> {
     pub fn new(burst: f64, per_second: f64) -> Self {
-        Throttle { burst, per_second, buckets: BTreeMap::new() }
+        Throttle {
+            burst,
+            per_second,
+            buckets: BTreeMap::new(),
+        }
     }
 
     fn refilled(&self, bucket: Bucket, now: Duration) -> f64 {
@@ -45,11 +49,24 @@ impl<K: Ord + Clone> Throttle<K> {
         if !self.buckets.contains_key(&key) && self.buckets.len() >= THROTTLED_ADDRESSES_MAX {
             self.evict(now);
         }
-        let bucket = self.buckets.get(&key).copied().unwrap_or(Bucket { tokens: self.burst, updated: now });
+        let bucket = self.buckets.get(&key).copied().unwrap_or(Bucket {
+            tokens: self.burst,
+            updated: now,
+        });
         let available = self.refilled(bucket, now);
         let allowed = available >= 1.0;
-        self.buckets.insert(key, Bucket { tokens: if allowed { available - 1.0 } else { available }, updated: bucket.updated.max(now) });
-        if allowed { Ok(()) } else { Err(Duration::from_secs_f64((1.0 - available) / self.per_second)) }
+        self.buckets.insert(
+            key,
+            Bucket {
+                tokens: if allowed { available - 1.0 } else { available },
+                updated: bucket.updated.max(now),
+            },
+        );
+        if allowed {
+            Ok(())
+        } else {
+            Err(Duration::from_secs_f64((1.0 - available) / self.per_second))
+        }
     }
 
     /// Returns a token that was taken for an attempt that succeeded.
@@ -65,12 +82,21 @@ impl<K: Ord + Clone> Throttle<K> {
     }
 
     fn evict(&mut self, now: Duration) {
-        let full: Vec<K> = self.buckets.iter().filter(|(_, b)| self.refilled(**b, now) >= self.burst).map(|(key, _)| key.clone()).collect();
+        let full: Vec<K> = self
+            .buckets
+            .iter()
+            .filter(|(_, b)| self.refilled(**b, now) >= self.burst)
+            .map(|(key, _)| key.clone())
+            .collect();
         for key in &full {
             self.buckets.remove(key);
         }
         if self.buckets.len() >= THROTTLED_ADDRESSES_MAX
-            && let Some(oldest) = self.buckets.iter().min_by_key(|(_, bucket)| bucket.updated).map(|(key, _)| key.clone())
+            && let Some(oldest) = self
+                .buckets
+                .iter()
+                .min_by_key(|(_, bucket)| bucket.updated)
+                .map(|(key, _)| key.clone())
         {
             self.buckets.remove(&oldest);
         }
@@ -102,7 +128,9 @@ mod tests {
     fn a_bucket_empties_and_refills() {
         let mut throttle = throttle();
         let address = IpAddr::from([192, 0, 2, 1]);
-        let allowed = (0..1000).take_while(|_| throttle.take(address, NOW).is_ok()).count();
+        let allowed = (0..1000)
+            .take_while(|_| throttle.take(address, NOW).is_ok())
+            .count();
         assert_eq!(allowed, FAILURES_BURST as usize);
         assert!(throttle.take(address, NOW + Duration::from_secs(2)).is_ok());
         assert!(
@@ -115,10 +143,17 @@ mod tests {
 
     #[test]
     fn one_ipv6_network_is_one_address() {
-        let key_for = |last: [u16; 5]| throttle_key(IpAddr::from([0x2001, 0xdb8, 0, last[0], last[1], last[2], last[3], last[4]]));
+        let key_for = |last: [u16; 5]| {
+            throttle_key(IpAddr::from([
+                0x2001, 0xdb8, 0, last[0], last[1], last[2], last[3], last[4],
+            ]))
+        };
         assert_eq!(key_for([0, 0, 0, 0, 1]), key_for([0, 9, 9, 9, 9]));
         assert_ne!(key_for([0, 0, 0, 0, 1]), key_for([1, 0, 0, 0, 1]));
-        assert_eq!(throttle_key(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0xc000, 0x0201])), IpAddr::from([192, 0, 2, 1]));
+        assert_eq!(
+            throttle_key(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0xc000, 0x0201])),
+            IpAddr::from([192, 0, 2, 1])
+        );
     }
 
     #[test]

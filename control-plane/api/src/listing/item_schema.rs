@@ -26,10 +26,19 @@ impl ItemSchema {
         collect(&mut schemas);
         // Deduplicate: a schema appears once for every reference to it.
         let schemas: BTreeMap<_, _> = schemas.into_iter().collect();
-        let value = |schema| serde_json::to_value(schema).expect("a schema always serializes to JSON");
-        let mut schemas: BTreeMap<String, Value> = schemas.into_iter().map(|(name, schema)| (name, value(schema))).collect();
-        schemas.iter_mut().for_each(|(name, schema)| aliases::add_to_schema(name, schema));
-        let item = schemas.get(page)?.pointer("/properties/items/items")?.clone();
+        let value =
+            |schema| serde_json::to_value(schema).expect("a schema always serializes to JSON");
+        let mut schemas: BTreeMap<String, Value> = schemas
+            .into_iter()
+            .map(|(name, schema)| (name, value(schema)))
+            .collect();
+        schemas
+            .iter_mut()
+            .for_each(|(name, schema)| aliases::add_to_schema(name, schema));
+        let item = schemas
+            .get(page)?
+            .pointer("/properties/items/items")?
+            .clone();
         Some(ItemSchema { item, schemas })
     }
 
@@ -41,21 +50,44 @@ impl ItemSchema {
 
     fn resolve_in(&self, schema: &Value, path: &[String], depth: usize) -> Option<Vec<String>> {
         const DEPTH_MAX: usize = 32; // schemas can be recursive
-        let [first, rest @ ..] = path else { return Some(Vec::new()) };
-        let referred = schema["$ref"].as_str().and_then(|reference| self.schemas.get(reference.strip_prefix(SCHEMA_REF_PREFIX)?));
+        let [first, rest @ ..] = path else {
+            return Some(Vec::new());
+        };
+        let referred = schema["$ref"]
+            .as_str()
+            .and_then(|reference| self.schemas.get(reference.strip_prefix(SCHEMA_REF_PREFIX)?));
         let schema = referred.unwrap_or(schema);
         if depth > DEPTH_MAX {
             return None;
         }
         let descend = |inner: &Value| {
-            let name = released_request_field(first).filter(|_| inner["writeOnly"] == true).unwrap_or(first);
-            Some([vec![name.to_owned()], self.resolve_in(inner, rest, depth + 1)?].concat())
+            let name = released_request_field(first)
+                .filter(|_| inner["writeOnly"] == true)
+                .unwrap_or(first);
+            Some(
+                [
+                    vec![name.to_owned()],
+                    self.resolve_in(inner, rest, depth + 1)?,
+                ]
+                .concat(),
+            )
         };
-        let mut parts = ["allOf", "oneOf", "anyOf"].into_iter().filter_map(|key| schema[key].as_array()).flatten();
-        let in_items = schema.get("items").and_then(|items| self.resolve_in(items, path, depth + 1));
+        let mut parts = ["allOf", "oneOf", "anyOf"]
+            .into_iter()
+            .filter_map(|key| schema[key].as_array())
+            .flatten();
+        let in_items = schema
+            .get("items")
+            .and_then(|items| self.resolve_in(items, path, depth + 1));
         in_items
             .or_else(|| descend(schema["properties"].get(first)?))
-            .or_else(|| descend(schema.get("additionalProperties").filter(|inner| **inner != Value::Bool(false))?))
+            .or_else(|| {
+                descend(
+                    schema
+                        .get("additionalProperties")
+                        .filter(|inner| **inner != Value::Bool(false))?,
+                )
+            })
             .or_else(|| parts.find_map(|part| self.resolve_in(part, path, depth + 1)))
     }
 }
@@ -73,7 +105,11 @@ mod tests {
         assert!(lists.len() > 20, "{}", lists.len());
         for fields in lists {
             let text = serde_json::to_string(&(&fields.item, &fields.schemas)).unwrap();
-            for name in text.split(SCHEMA_REF_PREFIX).skip(1).filter_map(|rest| rest.split('"').next()) {
+            for name in text
+                .split(SCHEMA_REF_PREFIX)
+                .skip(1)
+                .filter_map(|rest| rest.split('"').next())
+            {
                 assert!(fields.schemas.contains_key(name), "{name}");
             }
         }

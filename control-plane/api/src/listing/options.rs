@@ -42,23 +42,44 @@ pub(crate) struct ListOptions {
 impl ListOptions {
     /// Parses the list options and removes them from the URI's query. With `waits`, `index` and `wait` count as
     /// list options too. `schema` returns `None` if the route is not a list.
-    pub fn extract<'a>(uri: &mut Uri, waits: bool, schema: impl FnOnce() -> Option<&'a ItemSchema>) -> Result<ListOptions, ApiError> {
+    pub fn extract<'a>(
+        uri: &mut Uri,
+        waits: bool,
+        schema: impl FnOnce() -> Option<&'a ItemSchema>,
+    ) -> Result<ListOptions, ApiError> {
         // Most requests use no options, so avoid loading the item schema.
-        let has_list_options = |query: &str| ["filter=", "order_by=", "fields="].iter().any(|name| query.contains(name));
-        let has_options = |query: &str| has_list_options(query) || waits && ["index=", "wait="].iter().any(|name| query.contains(name));
+        let has_list_options = |query: &str| {
+            ["filter=", "order_by=", "fields="]
+                .iter()
+                .any(|name| query.contains(name))
+        };
+        let has_options = |query: &str| {
+            has_list_options(query)
+                || waits && ["index=", "wait="].iter().any(|name| query.contains(name))
+        };
         let Some(items) = uri.query().is_some_and(has_options).then(schema).flatten() else {
             return Ok(ListOptions::default());
         };
         let mut options = ListOptions::default();
         let mut rest = Vec::new();
         let mut seen = Vec::new();
-        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-            let Some((name, text)) = form_urlencoded::parse(pair.as_bytes()).next() else { continue };
+        for pair in uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter(|pair| !pair.is_empty())
+        {
+            let Some((name, text)) = form_urlencoded::parse(pair.as_bytes()).next() else {
+                continue;
+            };
             let bad = |why: String| ApiError::bad_request(format!("query: {name}: {why}"));
             let resolve = |path: &[String]| {
                 items.resolve(path).ok_or_else(|| {
-                    bad(format!("unknown field `{}`", path.join(".").chars().take(60).collect::<String>()))
-                        .hint("GET /v1/openapi.json lists the fields of every object")
+                    bad(format!(
+                        "unknown field `{}`",
+                        path.join(".").chars().take(60).collect::<String>()
+                    ))
+                    .hint("GET /v1/openapi.json lists the fields of every object")
                 })
             };
             match &*name {
@@ -72,8 +93,12 @@ impl ListOptions {
                 "order_by" if !text.trim().is_empty() => {
                     for part in text.split(',') {
                         let mut words = part.split_whitespace();
-                        let (Some(field), direction, None) = (words.next(), words.next(), words.next()) else {
-                            return Err(bad("expected a comma-separated list of `field` or `field desc`".into()));
+                        let (Some(field), direction, None) =
+                            (words.next(), words.next(), words.next())
+                        else {
+                            return Err(bad(
+                                "expected a comma-separated list of `field` or `field desc`".into(),
+                            ));
                         };
                         let descending = match direction {
                             None | Some("asc") => false,
@@ -102,9 +127,17 @@ impl ListOptions {
                     }
                 }
                 "index" if waits => {
-                    options.index = Some(text.parse().map_err(|_| bad("expected the index from a previous response".into()))?)
+                    options.index =
+                        Some(text.parse().map_err(|_| {
+                            bad("expected the index from a previous response".into())
+                        })?)
                 }
-                "wait" if waits => options.wait = Some(text.parse().map_err(|error: SpanError| bad(error.to_string()))?),
+                "wait" if waits => {
+                    options.wait = Some(
+                        text.parse()
+                            .map_err(|error: SpanError| bad(error.to_string()))?,
+                    )
+                }
                 "filter" | "order_by" | "fields" => {}
                 _ => {
                     rest.push(pair);
@@ -121,8 +154,14 @@ impl ListOptions {
         }
         if !seen.is_empty() {
             let path = uri.path();
-            let target = if rest.is_empty() { path.to_owned() } else { format!("{path}?{}", rest.join("&")) };
-            *uri = target.parse().map_err(|_| ApiError::bad_request("malformed request target"))?;
+            let target = if rest.is_empty() {
+                path.to_owned()
+            } else {
+                format!("{path}?{}", rest.join("&"))
+            };
+            *uri = target
+                .parse()
+                .map_err(|_| ApiError::bad_request("malformed request target"))?;
         }
         Ok(options)
     }
@@ -142,7 +181,9 @@ impl ListOptions {
 
     /// Returns whether `fields` includes `field`.
     pub fn requests_field(&self, field: &str) -> bool {
-        self.fields.iter().any(|path| path.first().is_some_and(|first| first == field))
+        self.fields
+            .iter()
+            .any(|path| path.first().is_some_and(|first| first == field))
     }
 
     pub fn is_ordered(&self) -> bool {
@@ -155,7 +196,10 @@ impl ListOptions {
 
     /// Returns the field paths used for filtering and sorting.
     pub fn filter_and_sort_fields(&self) -> impl Iterator<Item = &[String]> {
-        self.filter.iter().flat_map(Filter::fields).chain(self.order.iter().map(|(path, _)| &**path))
+        self.filter
+            .iter()
+            .flat_map(Filter::fields)
+            .chain(self.order.iter().map(|(path, _)| &**path))
     }
 
     /// Filters and sorts `rows` and returns one page. `project` extracts the fields that the filter needs, `sort_key`
@@ -173,14 +217,24 @@ impl ListOptions {
             Some(text) => Some(self.parse_cursor(text)?),
             None => None,
         };
-        let filter_fields: Vec<&str> =
-            self.filter.iter().flat_map(Filter::fields).filter_map(|path| path.first()).map(String::as_str).collect();
+        let filter_fields: Vec<&str> = self
+            .filter
+            .iter()
+            .flat_map(Filter::fields)
+            .filter_map(|path| path.first())
+            .map(String::as_str)
+            .collect();
         let matches_filter = |row: &R| match &self.filter {
             Some(filter) => project(row, &filter_fields).map(|fields| filter.matches(&fields)),
             None => Ok(true),
         };
         let values = |row: &R| -> Result<Vec<DirectedSortKey>, serde_json::Error> {
-            self.order.iter().map(|(path, descending)| Ok(DirectedSortKey::new(sort_key(row, path)?, *descending))).collect()
+            self.order
+                .iter()
+                .map(|(path, descending)| {
+                    Ok(DirectedSortKey::new(sort_key(row, path)?, *descending))
+                })
+                .collect()
         };
         let mut page: BTreeMap<(Vec<DirectedSortKey>, String), R> = BTreeMap::new();
         let mut found: Vec<(String, R)> = Vec::new();
@@ -202,7 +256,11 @@ impl ListOptions {
                 continue;
             }
             // Keep only rows that can still be on this page.
-            if page.len() > size && page.last_key_value().is_some_and(|(last, _)| cursor > *last) {
+            if page.len() > size
+                && page
+                    .last_key_value()
+                    .is_some_and(|(last, _)| cursor > *last)
+            {
                 continue;
             }
             page.insert(cursor, row);
@@ -212,29 +270,58 @@ impl ListOptions {
         }
         for ((values, key), row) in page {
             let values: Vec<&SortKey> = values.iter().map(DirectedSortKey::key).collect();
-            found.push((String::from_utf8(to_json(&(values, &key))?).map_err(ApiError::internal)?, row));
+            found.push((
+                String::from_utf8(to_json(&(values, &key))?).map_err(ApiError::internal)?,
+                row,
+            ));
         }
         let has_more = found.len() > size;
         found.truncate(size);
-        let next = found.last().filter(|_| has_more).map(|(cursor, _)| cursor.clone());
-        let items =
-            found.into_iter().map(|(_, row)| self.project_item(&render(row))).collect::<Result<_, _>>().map_err(ApiError::internal)?;
-        Ok(SelectedPage { items, next, matched: match_count })
+        let next = found
+            .last()
+            .filter(|_| has_more)
+            .map(|(cursor, _)| cursor.clone());
+        let items = found
+            .into_iter()
+            .map(|(_, row)| self.project_item(&render(row)))
+            .collect::<Result<_, _>>()
+            .map_err(ApiError::internal)?;
+        Ok(SelectedPage {
+            items,
+            next,
+            matched: match_count,
+        })
     }
 
     /// Parses the cursor stored in a page token.
     fn parse_cursor(&self, text: &str) -> Result<(Vec<DirectedSortKey>, String), ApiError> {
         let read: Option<(Vec<SortKey>, String)> = serde_json::from_str(text).ok();
-        let (values, key) = read.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))?;
-        Ok((values.into_iter().zip(&self.order).map(|(value, (_, descending))| DirectedSortKey::new(value, *descending)).collect(), key))
+        let (values, key) =
+            read.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))?;
+        Ok((
+            values
+                .into_iter()
+                .zip(&self.order)
+                .map(|(value, (_, descending))| DirectedSortKey::new(value, *descending))
+                .collect(),
+            key,
+        ))
     }
 
     fn project_item<T: Serialize>(&self, item: &T) -> Result<Value, serde_json::Error> {
         if self.fields.is_empty() {
             return serde_json::to_value(item);
         }
-        let names: Vec<&str> = self.fields.iter().filter_map(|path| path.first()).map(String::as_str).collect();
-        Ok(apply_field_mask(&project_fields(item, &names)?, &self.fields.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+        let names: Vec<&str> = self
+            .fields
+            .iter()
+            .filter_map(|path| path.first())
+            .map(String::as_str)
+            .collect();
+        Ok(apply_field_mask(
+            &project_fields(item, &names)?,
+            &self.fields.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+        ))
     }
 }
 
@@ -253,10 +340,19 @@ fn apply_field_mask(item: &Value, paths: &[&[String]]) -> Value {
         return item.clone();
     }
     match item {
-        Value::Array(items) => Value::Array(items.iter().map(|item| apply_field_mask(item, paths)).collect()),
+        Value::Array(items) => Value::Array(
+            items
+                .iter()
+                .map(|item| apply_field_mask(item, paths))
+                .collect(),
+        ),
         Value::Object(map) => {
             let masked = map.iter().filter_map(|(name, value)| {
-                let inner: Vec<&[String]> = paths.iter().filter(|path| path[0] == *name).map(|path| &path[1..]).collect();
+                let inner: Vec<&[String]> = paths
+                    .iter()
+                    .filter(|path| path[0] == *name)
+                    .map(|path| &path[1..])
+                    .collect();
                 (!inner.is_empty()).then(|| (name.clone(), apply_field_mask(value, &inner)))
             });
             Value::Object(masked.collect())
@@ -273,7 +369,11 @@ enum DirectedSortKey {
 
 impl DirectedSortKey {
     fn new(leaf: SortKey, descending: bool) -> Self {
-        if descending { DirectedSortKey::Descending(Reverse(leaf)) } else { DirectedSortKey::Ascending(leaf) }
+        if descending {
+            DirectedSortKey::Descending(Reverse(leaf))
+        } else {
+            DirectedSortKey::Ascending(leaf)
+        }
     }
 
     fn key(&self) -> &SortKey {
@@ -304,7 +404,9 @@ impl<T: Serialize> ListPage<T> {
 /// of the page's contents.
 pub(crate) fn without_index(body: &[u8]) -> &[u8] {
     const INDEX_KEY: &[u8] = b",\"index\":";
-    let end = body.windows(INDEX_KEY.len()).rposition(|window| window == INDEX_KEY);
+    let end = body
+        .windows(INDEX_KEY.len())
+        .rposition(|window| window == INDEX_KEY);
     &body[..end.unwrap_or(body.len())]
 }
 
@@ -328,19 +430,32 @@ mod tests {
     use crate::routes::table;
 
     fn extract_options(path: &str, query: &str) -> Result<(ListOptions, String), ApiError> {
-        let route = table().iter().find(|route| route.path == path && route.method == http::Method::GET).unwrap();
+        let route = table()
+            .iter()
+            .find(|route| route.path == path && route.method == http::Method::GET)
+            .unwrap();
         let query: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
-        let mut uri: Uri = format!("{path}?{}", query.replace("%26", "&").replace("%3D", "=")).parse().unwrap();
-        ListOptions::extract(&mut uri, route.timeout == TimeoutClass::Normal, || route.item_schema())
-            .map(|options| (options, uri.to_string()))
+        let mut uri: Uri = format!("{path}?{}", query.replace("%26", "&").replace("%3D", "="))
+            .parse()
+            .unwrap();
+        ListOptions::extract(&mut uri, route.timeout == TimeoutClass::Normal, || {
+            route.item_schema()
+        })
+        .map(|options| (options, uri.to_string()))
     }
 
     #[test]
     fn list_options_are_removed_from_the_query() {
-        let (options, uri) = extract_options("/v1/workloads", "project=shop&fields=phase&page_size=3").unwrap();
+        let (options, uri) =
+            extract_options("/v1/workloads", "project=shop&fields=phase&page_size=3").unwrap();
         assert!(!options.is_plain());
         assert_eq!(uri, "/v1/workloads?project=shop&page_size=3");
-        assert!(extract_options("/v1/workloads", "project=shop").unwrap().0.is_plain());
+        assert!(
+            extract_options("/v1/workloads", "project=shop")
+                .unwrap()
+                .0
+                .is_plain()
+        );
         assert_eq!(
             extract_options("/v1/status", "fields=x").unwrap().1,
             "/v1/status?fields=x",
@@ -350,12 +465,29 @@ mod tests {
 
     #[test]
     fn unknown_fields_are_rejected() {
-        for good in ["fields=project,spec.resources.cpu,deployment.phase", "order_by=copies_ready desc,workload", "fields=spec.labels.team"]
-        {
-            assert!(extract_options("/v1/workloads", good).is_ok(), "{good}: {:?}", extract_options("/v1/workloads", good).unwrap_err());
+        for good in [
+            "fields=project,spec.resources.cpu,deployment.phase",
+            "order_by=copies_ready desc,workload",
+            "fields=spec.labels.team",
+        ] {
+            assert!(
+                extract_options("/v1/workloads", good).is_ok(),
+                "{good}: {:?}",
+                extract_options("/v1/workloads", good).unwrap_err()
+            );
         }
-        for bad in ["fields=phse", "order_by=spec.x", "order_by=phase down", "fields=a..b", "fields=phase&fields=phase"] {
-            assert_eq!(extract_options("/v1/workloads", bad).unwrap_err().status, 400, "{bad}");
+        for bad in [
+            "fields=phse",
+            "order_by=spec.x",
+            "order_by=phase down",
+            "fields=a..b",
+            "fields=phase&fields=phase",
+        ] {
+            assert_eq!(
+                extract_options("/v1/workloads", bad).unwrap_err().status,
+                400,
+                "{bad}"
+            );
         }
     }
 
@@ -366,9 +498,23 @@ mod tests {
         let mut seen = Vec::new();
         let mut after = None::<String>;
         loop {
-            let page = options.select_page(10, after.as_deref(), items(), project_fields, extract_sort_key, |item| item).unwrap();
+            let page = options
+                .select_page(
+                    10,
+                    after.as_deref(),
+                    items(),
+                    project_fields,
+                    extract_sort_key,
+                    |item| item,
+                )
+                .unwrap();
             assert_eq!(page.matched, 25);
-            seen.extend(page.items.iter().map(|item| (item["copies_ready"].as_i64().unwrap(), item["n"].as_i64().unwrap())));
+            seen.extend(page.items.iter().map(|item| {
+                (
+                    item["copies_ready"].as_i64().unwrap(),
+                    item["n"].as_i64().unwrap(),
+                )
+            }));
             match page.next {
                 Some(next) => after = Some(next),
                 None => break,
@@ -384,6 +530,9 @@ mod tests {
         let item = json!({"a": {"b": 1, "c": 2}, "l": [{"x": 1, "y": 2}], "z": 3});
         let path = |text: &str| filter::parse_path(text).unwrap();
         let paths = [path("a.b"), path("l.x")];
-        assert_eq!(apply_field_mask(&item, &paths.iter().map(Vec::as_slice).collect::<Vec<_>>()), json!({"a": {"b": 1}, "l": [{"x": 1}]}));
+        assert_eq!(
+            apply_field_mask(&item, &paths.iter().map(Vec::as_slice).collect::<Vec<_>>()),
+            json!({"a": {"b": 1}, "l": [{"x": 1}]})
+        );
     }
 }

@@ -20,7 +20,9 @@ const TOKEN_MAX: usize = 8 * 1024;
 /// Runs work that may scan every row, without blocking other requests on the same runtime thread.
 pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match tokio::runtime::Handle::try_current() {
-        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
+            tokio::task::block_in_place(work)
+        }
         _ => work(),
     }
 }
@@ -54,7 +56,9 @@ pub(crate) struct Prefilter<'a> {
 
 impl Prefilter<'_> {
     pub fn may_match(&self, summary: &impl Serialize) -> bool {
-        project_fields(summary, &self.names).map_or(true, |value| self.terms.iter().all(|term| term.matches(&value)))
+        project_fields(summary, &self.names).map_or(true, |value| {
+            self.terms.iter().all(|term| term.matches(&value))
+        })
     }
 }
 
@@ -84,7 +88,12 @@ pub(crate) struct PageRequest {
 impl PageRequest {
     /// `scope` identifies the list and its filters; a token from another scope is rejected. The size is capped at
     /// [`PAGE_MAX`].
-    pub fn new(size: Option<u32>, token: Option<&str>, mut scope: String, list_options: ListOptions) -> Result<Self, ApiError> {
+    pub fn new(
+        size: Option<u32>,
+        token: Option<&str>,
+        mut scope: String,
+        list_options: ListOptions,
+    ) -> Result<Self, ApiError> {
         scope.push_str(list_options.scope());
         let size = match size {
             Some(0) => return Err(ApiError::bad_request("query: page_size must be at least 1")),
@@ -94,17 +103,34 @@ impl PageRequest {
         let (after, total) = match token.filter(|token| !token.is_empty()) {
             None => (None, None),
             Some(token) => {
-                let bytes = Some(token).filter(|token| token.len() <= TOKEN_MAX).and_then(|token| URL_SAFE_NO_PAD.decode(token).ok());
-                let token: Option<PageToken> = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-                let token = token.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))?;
+                let bytes = Some(token)
+                    .filter(|token| token.len() <= TOKEN_MAX)
+                    .and_then(|token| URL_SAFE_NO_PAD.decode(token).ok());
+                let token: Option<PageToken> =
+                    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+                let token =
+                    token.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))?;
                 if token.scope != scope {
-                    return Err(ApiError::bad_request("query: page_token belongs to another list or filter"));
+                    return Err(ApiError::bad_request(
+                        "query: page_token belongs to another list or filter",
+                    ));
                 }
                 (Some(token.after), Some(token.total))
             }
         };
-        let (after, ordered_after) = if list_options.is_ordered() { (None, after) } else { (after, None) };
-        Ok(PageRequest { size, after, ordered_after, total, scope, options: list_options })
+        let (after, ordered_after) = if list_options.is_ordered() {
+            (None, after)
+        } else {
+            (after, None)
+        };
+        Ok(PageRequest {
+            size,
+            after,
+            ordered_after,
+            total,
+            scope,
+            options: list_options,
+        })
     }
 
     /// Builds one page from the rows after the cursor and applies the list options. Rows for which `render` returns
@@ -123,15 +149,30 @@ impl PageRequest {
                 Some(_) => usize::from(rows.next().is_some()),
             };
             let total_size_estimate = self.total.unwrap_or((page.len() + rest) as u64);
-            let next_page_token = page.last().filter(|_| rest > 0).map(|last| self.token(&key(last), total_size_estimate));
+            let next_page_token = page
+                .last()
+                .filter(|_| rest > 0)
+                .map(|last| self.token(&key(last), total_size_estimate));
             let items = page.into_iter().filter_map(render).collect();
-            return Ok(ListPage::Whole(Page { items, next_page_token, index, total_size_estimate }));
+            return Ok(ListPage::Whole(Page {
+                items,
+                next_page_token,
+                index,
+                total_size_estimate,
+            }));
         }
         let keyed = |row: R| {
             let key = key(&row);
             Some((key, render(row)?))
         };
-        self.filter_and_sort(index, rows, keyed, project_fields, extract_sort_key, |item| item)
+        self.filter_and_sort(
+            index,
+            rows,
+            keyed,
+            project_fields,
+            extract_sort_key,
+            |item| item,
+        )
     }
 
     /// Like [`PageRequest::list`], for a list that must be scanned in full. `summary` provides every field used for
@@ -167,19 +208,41 @@ impl PageRequest {
         let mut scanned = 0u64;
         let found = {
             let keyed = rows.by_ref().inspect(|_| scanned += 1).filter_map(keyed);
-            run_blocking(|| self.options.select_page(self.size, self.ordered_after.as_deref(), keyed, project, sort_key, render_item))?
+            run_blocking(|| {
+                self.options.select_page(
+                    self.size,
+                    self.ordered_after.as_deref(),
+                    keyed,
+                    project,
+                    sort_key,
+                    render_item,
+                )
+            })?
         };
         // Assume that the unscanned rows match the filter at the same rate as the scanned ones.
         let estimate = || found.matched * (scanned + rows.count() as u64) / scanned.max(1);
         let total_size_estimate = self.total.unwrap_or_else(estimate);
-        let next_page_token = found.next.map(|cursor| self.token(&cursor, total_size_estimate));
-        Ok(ListPage::Shaped(Page { items: found.items, next_page_token, index, total_size_estimate }))
+        let next_page_token = found
+            .next
+            .map(|cursor| self.token(&cursor, total_size_estimate));
+        Ok(ListPage::Shaped(Page {
+            items: found.items,
+            next_page_token,
+            index,
+            total_size_estimate,
+        }))
     }
 
     /// Returns the part of the filter that can be decided from a summary with `fields`, or `None` if there is none.
     pub fn prefilter(&self, fields: &[&str]) -> Option<Prefilter<'_>> {
-        let terms = Some(self.options.filter()?.necessary_terms(fields)).filter(|terms| !terms.is_empty())?;
-        let names = terms.iter().flat_map(|term| term.fields()).filter_map(|path| path.first()).map(String::as_str).collect();
+        let terms = Some(self.options.filter()?.necessary_terms(fields))
+            .filter(|terms| !terms.is_empty())?;
+        let names = terms
+            .iter()
+            .flat_map(|term| term.fields())
+            .filter_map(|path| path.first())
+            .map(String::as_str)
+            .collect();
         Some(Prefilter { terms, names })
     }
 
@@ -200,17 +263,29 @@ impl PageRequest {
 
     /// Returns whether the list is filtered or sorted using only the given fields, such as `deployment.phase`.
     pub fn is_filtered_or_sorted_by(&self, fields: &[&str]) -> bool {
-        self.is_filtered_or_sorted() && self.options.filter_and_sort_fields().all(|path| fields.contains(&&*path.join(".")))
+        self.is_filtered_or_sorted()
+            && self
+                .options
+                .filter_and_sort_fields()
+                .all(|path| fields.contains(&&*path.join(".")))
     }
 
     fn token(&self, after: &str, total: u64) -> String {
-        let token = PageToken { scope: self.scope.clone(), after: after.to_owned(), total };
-        URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("a page token always serializes to JSON"))
+        let token = PageToken {
+            scope: self.scope.clone(),
+            after: after.to_owned(),
+            total,
+        };
+        URL_SAFE_NO_PAD
+            .encode(serde_json::to_vec(&token).expect("a page token always serializes to JSON"))
     }
 
     /// Parses the key of the previous page's last item.
     pub fn after<K: std::str::FromStr>(&self) -> Result<Option<K>, ApiError> {
-        let parse = |text: &String| text.parse().map_err(|_| ApiError::bad_request("query: invalid page_token"));
+        let parse = |text: &String| {
+            text.parse()
+                .map_err(|_| ApiError::bad_request("query: invalid page_token"))
+        };
         self.after.as_ref().map(parse).transpose()
     }
 }
@@ -226,10 +301,21 @@ mod tests {
         let mut seen = Vec::new();
         let mut token = None::<String>;
         loop {
-            let request = PageRequest::new(Some(10), token.as_deref(), "list".into(), ListOptions::default()).unwrap();
+            let request = PageRequest::new(
+                Some(10),
+                token.as_deref(),
+                "list".into(),
+                ListOptions::default(),
+            )
+            .unwrap();
             let after: Option<u32> = request.after().unwrap();
-            let rest = items.iter().copied().filter(|n| after.is_none_or(|after| *n > after));
-            let ListPage::Whole(page) = request.list(7, rest, u32::to_string, Some).unwrap() else { panic!("expected a typed page") };
+            let rest = items
+                .iter()
+                .copied()
+                .filter(|n| after.is_none_or(|after| *n > after));
+            let ListPage::Whole(page) = request.list(7, rest, u32::to_string, Some).unwrap() else {
+                panic!("expected a typed page")
+            };
             assert_eq!(page.total_size_estimate, 25);
             seen.extend(page.items);
             match page.next_page_token {
@@ -247,11 +333,25 @@ mod tests {
             rows: (after..10_000u32).inspect(|_| scanned.set(scanned.get() + 1)),
             remaining: 10_000 - after as usize,
         };
-        let first = PageRequest::new(Some(100), None, "list".into(), ListOptions::default()).unwrap();
-        let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else { panic!("expected a typed page") };
-        assert_eq!((page.items.len(), page.total_size_estimate, scanned.take()), (100, 10_000, 100));
-        let second = PageRequest::new(Some(100), page.next_page_token.as_deref(), "list".into(), ListOptions::default()).unwrap();
-        let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else { panic!("expected a typed page") };
+        let first =
+            PageRequest::new(Some(100), None, "list".into(), ListOptions::default()).unwrap();
+        let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else {
+            panic!("expected a typed page")
+        };
+        assert_eq!(
+            (page.items.len(), page.total_size_estimate, scanned.take()),
+            (100, 10_000, 100)
+        );
+        let second = PageRequest::new(
+            Some(100),
+            page.next_page_token.as_deref(),
+            "list".into(),
+            ListOptions::default(),
+        )
+        .unwrap();
+        let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else {
+            panic!("expected a typed page")
+        };
         assert_eq!(
             (page.items[0], page.total_size_estimate, scanned.take()),
             (100, 10_000, 101),
@@ -266,6 +366,11 @@ mod tests {
         assert!(PageRequest::new(None, Some(&token), "b".into(), ListOptions::default()).is_err());
         assert!(PageRequest::new(None, Some("!!"), "a".into(), ListOptions::default()).is_err());
         assert!(PageRequest::new(Some(0), None, "a".into(), ListOptions::default()).is_err());
-        assert_eq!(PageRequest::new(Some(1_000_000), None, "a".into(), ListOptions::default()).unwrap().size, PAGE_MAX);
+        assert_eq!(
+            PageRequest::new(Some(1_000_000), None, "a".into(), ListOptions::default())
+                .unwrap()
+                .size,
+            PAGE_MAX
+        );
     }
 }

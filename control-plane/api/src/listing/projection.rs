@@ -8,7 +8,11 @@ use serde_json::{Error, Map, Value};
 /// Serializes only the fields of `item` that are listed in `names`. A value that is not an object is serialized in
 /// full.
 pub(crate) fn project_fields<T: Serialize>(item: &T, names: &[&str]) -> Result<Value, Error> {
-    item.serialize(ProjectionSerializer { names, selected: Map::new(), name: None })
+    item.serialize(ProjectionSerializer {
+        names,
+        selected: Map::new(),
+        name: None,
+    })
 }
 
 struct ProjectionSerializer<'a> {
@@ -49,7 +53,11 @@ impl Serializer for ProjectionSerializer<'_> {
         value.serialize(self)
     }
 
-    fn serialize_newtype_struct<T: ?Sized + Serialize>(self, _: &'static str, value: &T) -> Result<Value, Error> {
+    fn serialize_newtype_struct<T: ?Sized + Serialize>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> Result<Value, Error> {
         value.serialize(self)
     }
 
@@ -118,9 +126,14 @@ impl SerializeStruct for ProjectionSerializer<'_> {
     type Ok = Value;
     type Error = Error;
 
-    fn serialize_field<T: ?Sized + Serialize>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
+    fn serialize_field<T: ?Sized + Serialize>(
+        &mut self,
+        name: &'static str,
+        value: &T,
+    ) -> Result<(), Error> {
         if self.names.contains(&name) {
-            self.selected.insert(name.to_owned(), value.serialize(Whole)?);
+            self.selected
+                .insert(name.to_owned(), value.serialize(Whole)?);
         }
         Ok(())
     }
@@ -157,14 +170,34 @@ mod tests {
 
     #[test]
     fn projection_matches_full_serialization() {
-        let inner = || Inner { b: vec![1, 2], c: None };
-        let item = Item { inner: inner(), d: Arc::new(inner()), e: None };
+        let inner = || Inner {
+            b: vec![1, 2],
+            c: None,
+        };
+        let item = Item {
+            inner: inner(),
+            d: Arc::new(inner()),
+            e: None,
+        };
         let whole = serde_json::to_value(&item).unwrap();
         assert_eq!(project_fields(&item, &["b", "c", "d", "e"]).unwrap(), whole);
-        assert_eq!(project_fields(&whole, &["b", "c", "d", "e"]).unwrap(), whole);
-        assert_eq!(project_fields(&Some(&item), &["d"]).unwrap(), json!({"d": whole["d"]}));
-        assert_eq!(project_fields(&inner(), &["c", "x"]).unwrap(), json!({"c": null}));
+        assert_eq!(
+            project_fields(&whole, &["b", "c", "d", "e"]).unwrap(),
+            whole
+        );
+        assert_eq!(
+            project_fields(&Some(&item), &["d"]).unwrap(),
+            json!({"d": whole["d"]})
+        );
+        assert_eq!(
+            project_fields(&inner(), &["c", "x"]).unwrap(),
+            json!({"c": null})
+        );
         assert_eq!(project_fields(&item, &[]).unwrap(), json!({}));
-        assert_eq!(project_fields(&["b"], &[]).unwrap(), json!(["b"]), "a value that is not an object is serialized in full");
+        assert_eq!(
+            project_fields(&["b"], &[]).unwrap(),
+            json!(["b"]),
+            "a value that is not an object is serialized in full"
+        );
     }
 }

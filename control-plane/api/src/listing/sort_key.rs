@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use serde::ser::{
-    SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple, SerializeTupleStruct, SerializeTupleVariant,
-    Serializer,
+    SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
+    SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Error;
@@ -56,16 +56,27 @@ struct PathSerializer<'a>(&'a [String]);
 
 impl<'a> PathSerializer<'a> {
     fn end(self, leaf: impl FnOnce() -> SortKey) -> Result<SortKey, Error> {
-        Ok(if self.0.is_empty() { leaf() } else { SortKey::Nothing })
+        Ok(if self.0.is_empty() {
+            leaf()
+        } else {
+            SortKey::Nothing
+        })
     }
 
     /// Returns the serializer for the rest of the path, if `name` is the next segment.
     fn descend(&self, name: &str) -> Option<PathSerializer<'a>> {
-        self.0.split_first().filter(|(next, _)| *next == name).map(|(_, rest)| PathSerializer(rest))
+        self.0
+            .split_first()
+            .filter(|(next, _)| *next == name)
+            .map(|(_, rest)| PathSerializer(rest))
     }
 
     fn fields(self) -> Fields<'a> {
-        Fields { remaining: Some(self), next: None, found: SortKey::Nothing }
+        Fields {
+            remaining: Some(self),
+            next: None,
+            found: SortKey::Nothing,
+        }
     }
 }
 
@@ -97,7 +108,13 @@ impl<'a> Serializer for PathSerializer<'a> {
 
     fn serialize_f64(self, value: f64) -> Result<SortKey, Error> {
         // JSON cannot represent NaN or infinity.
-        self.end(|| if value.is_finite() { SortKey::Number(value) } else { SortKey::Nothing })
+        self.end(|| {
+            if value.is_finite() {
+                SortKey::Number(value)
+            } else {
+                SortKey::Nothing
+            }
+        })
     }
 
     fn serialize_bool(self, value: bool) -> Result<SortKey, Error> {
@@ -132,11 +149,20 @@ impl<'a> Serializer for PathSerializer<'a> {
         Ok(SortKey::Nothing)
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<SortKey, Error> {
+    fn serialize_unit_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+    ) -> Result<SortKey, Error> {
         self.end(|| SortKey::Text(variant.into()))
     }
 
-    fn serialize_newtype_struct<T: ?Sized + Serialize>(self, _: &'static str, value: &T) -> Result<SortKey, Error> {
+    fn serialize_newtype_struct<T: ?Sized + Serialize>(
+        self,
+        _: &'static str,
+        value: &T,
+    ) -> Result<SortKey, Error> {
         value.serialize(self)
     }
 
@@ -147,7 +173,8 @@ impl<'a> Serializer for PathSerializer<'a> {
         variant: &'static str,
         value: &T,
     ) -> Result<SortKey, Error> {
-        self.descend(variant).map_or(Ok(SortKey::Nothing), |remaining| value.serialize(remaining))
+        self.descend(variant)
+            .map_or(Ok(SortKey::Nothing), |remaining| value.serialize(remaining))
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<SkipSequence, Error> {
@@ -162,7 +189,13 @@ impl<'a> Serializer for PathSerializer<'a> {
         Ok(SkipSequence)
     }
 
-    fn serialize_tuple_variant(self, _: &'static str, _: u32, _: &'static str, _: usize) -> Result<SkipSequence, Error> {
+    fn serialize_tuple_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        _: &'static str,
+        _: usize,
+    ) -> Result<SkipSequence, Error> {
         Ok(SkipSequence)
     }
 
@@ -174,8 +207,18 @@ impl<'a> Serializer for PathSerializer<'a> {
         Ok(self.fields())
     }
 
-    fn serialize_struct_variant(self, _: &'static str, _: u32, variant: &'static str, _: usize) -> Result<Fields<'a>, Error> {
-        Ok(Fields { remaining: self.descend(variant), next: None, found: SortKey::Nothing })
+    fn serialize_struct_variant(
+        self,
+        _: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Fields<'a>, Error> {
+        Ok(Fields {
+            remaining: self.descend(variant),
+            next: None,
+            found: SortKey::Nothing,
+        })
     }
 }
 
@@ -190,7 +233,11 @@ struct Fields<'a> {
 
 impl Fields<'_> {
     fn field<T: ?Sized + Serialize>(&mut self, name: &str, value: &T) -> Result<(), Error> {
-        if let Some(remaining) = self.remaining.as_ref().and_then(|remaining| remaining.descend(name)) {
+        if let Some(remaining) = self
+            .remaining
+            .as_ref()
+            .and_then(|remaining| remaining.descend(name))
+        {
             self.found = value.serialize(remaining)?;
         }
         Ok(())
@@ -203,7 +250,10 @@ impl SerializeMap for Fields<'_> {
 
     fn serialize_key<T: ?Sized + Serialize>(&mut self, key: &T) -> Result<(), Error> {
         self.next = match key.serialize(PathSerializer(&[]))? {
-            SortKey::Text(name) => self.remaining.as_ref().and_then(|remaining| remaining.descend(&name)),
+            SortKey::Text(name) => self
+                .remaining
+                .as_ref()
+                .and_then(|remaining| remaining.descend(&name)),
             _ => None,
         };
         Ok(())
@@ -300,16 +350,34 @@ mod tests {
     }
 
     fn item(kind: Kind) -> Item {
-        let inner = || Inner { text: "t".into(), float: 0.5 };
+        let inner = || Inner {
+            text: "t".into(),
+            float: 0.5,
+        };
         let labels = BTreeMap::from([("a", Some(7)), ("b", None)]);
-        Item { kind, more: vec![Kind::With(inner())], inner: inner(), labels, none: None, yes: true }
+        Item {
+            kind,
+            more: vec![Kind::With(inner())],
+            inner: inner(),
+            labels,
+            none: None,
+            yes: true,
+        }
     }
 
     #[test]
     fn extracted_key_matches_full_serialization() {
         const PATHS: &str = "kind kind.with kind.with.text kind.spelt.n kind.two more more.with text float labels labels.a labels.b none \
             yes yes.x nothing";
-        let kinds = [Kind::Plain, Kind::With(Inner { text: "in".into(), float: 1.0 }), Kind::Spelt { n: -1 }, Kind::Two(1, 2)];
+        let kinds = [
+            Kind::Plain,
+            Kind::With(Inner {
+                text: "in".into(),
+                float: 1.0,
+            }),
+            Kind::Spelt { n: -1 },
+            Kind::Two(1, 2),
+        ];
         for item in kinds.map(item) {
             let whole = serde_json::to_value(&item).unwrap();
             for path in PATHS.split(' ') {
@@ -320,10 +388,22 @@ mod tests {
                     Some(Value::String(text)) => SortKey::Text(text.clone().into()),
                     _ => SortKey::Nothing,
                 };
-                assert_eq!(extract_sort_key(&item, &path).unwrap(), expected, "{path:?} of {whole}");
-                assert_eq!(extract_sort_key(&whole, &path).unwrap(), expected, "{path:?} of {whole} as a value");
+                assert_eq!(
+                    extract_sort_key(&item, &path).unwrap(),
+                    expected,
+                    "{path:?} of {whole}"
+                );
+                assert_eq!(
+                    extract_sort_key(&whole, &path).unwrap(),
+                    expected,
+                    "{path:?} of {whole} as a value"
+                );
                 // The key must survive a round trip through a page token.
-                assert_eq!(serde_json::from_str::<SortKey>(&serde_json::to_string(&expected).unwrap()).unwrap(), expected);
+                assert_eq!(
+                    serde_json::from_str::<SortKey>(&serde_json::to_string(&expected).unwrap())
+                        .unwrap(),
+                    expected
+                );
             }
         }
     }

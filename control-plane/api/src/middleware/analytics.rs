@@ -64,7 +64,12 @@ struct RouteCounters {
 
 impl Default for RouteCounters {
     fn default() -> Self {
-        RouteCounters { requests: 0, errors: BTreeMap::new(), buckets: vec![0; BUCKETS], max: Duration::ZERO }
+        RouteCounters {
+            requests: 0,
+            errors: BTreeMap::new(),
+            buckets: vec![0; BUCKETS],
+            max: Duration::ZERO,
+        }
     }
 }
 
@@ -119,7 +124,15 @@ fn round(ms: f64) -> f64 {
 
 impl Analytics {
     pub fn observe(&self, completed: CompletedRequest<'_>, now: Timestamp) {
-        let CompletedRequest { method, route, status, duration: took, is_long_poll: waited, client, request_id } = completed;
+        let CompletedRequest {
+            method,
+            route,
+            status,
+            duration: took,
+            is_long_poll: waited,
+            client,
+            request_id,
+        } = completed;
         let mut windows = self.0.lock();
         windows.rotate(now);
         let window = &mut windows.current;
@@ -135,7 +148,11 @@ impl Analytics {
             *requests += 1;
             *errors += error_count;
         } else {
-            let name = if window.clients.len() < CLIENTS_MAX { client } else { "others" };
+            let name = if window.clients.len() < CLIENTS_MAX {
+                client
+            } else {
+                "others"
+            };
             let (requests, errors) = window.clients.entry(name.to_owned()).or_default();
             *requests += 1;
             *errors += error_count;
@@ -146,13 +163,26 @@ impl Analytics {
         counters.buckets[bucket(took)] += 1;
         counters.max = counters.max.max(took);
         let ms = round(took.as_secs_f64() * 1000.0);
-        if window.slowest.len() < SLOWEST_SHOWN || window.slowest.last().is_some_and(|last| last.ms < ms) {
+        if window.slowest.len() < SLOWEST_SHOWN
+            || window.slowest.last().is_some_and(|last| last.ms < ms)
+        {
             let at = window.slowest.partition_point(|slow| slow.ms >= ms);
             let method = method.into();
             let route = route.into();
             let client = client.into();
             let request_id = request_id.into();
-            window.slowest.insert(at, SlowRequest { at: now, method, route, status: status.as_u16(), ms, client, request_id });
+            window.slowest.insert(
+                at,
+                SlowRequest {
+                    at: now,
+                    method,
+                    route,
+                    status: status.as_u16(),
+                    ms,
+                    client,
+                    request_id,
+                },
+            );
             window.slowest.truncate(SLOWEST_SHOWN);
         }
     }
@@ -168,8 +198,14 @@ impl Analytics {
             let sum = merged.routes.entry(key).or_default();
             sum.requests += route.requests;
             sum.max = sum.max.max(route.max);
-            sum.buckets.iter_mut().zip(route.buckets).for_each(|(sum, count)| *sum += count);
-            route.errors.into_iter().for_each(|(kind, count)| *sum.errors.entry(kind).or_default() += count);
+            sum.buckets
+                .iter_mut()
+                .zip(route.buckets)
+                .for_each(|(sum, count)| *sum += count);
+            route
+                .errors
+                .into_iter()
+                .for_each(|(kind, count)| *sum.errors.entry(kind).or_default() += count);
         }
         for (client, (requests, errors)) in current_window.clients {
             let sum = merged.clients.entry(client).or_default();
@@ -178,7 +214,12 @@ impl Analytics {
         let mut slowest = [merged.slowest, current_window.slowest].concat();
         slowest.sort_by(|a, b| b.ms.total_cmp(&a.ms));
         slowest.truncate(SLOWEST_SHOWN);
-        let named = |errors: &BTreeMap<&'static str, u64>| errors.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect();
+        let named = |errors: &BTreeMap<&'static str, u64>| {
+            errors
+                .iter()
+                .map(|(kind, count)| ((*kind).to_owned(), *count))
+                .collect()
+        };
         let mut errors: BTreeMap<String, u64> = BTreeMap::new();
         for (kind, count) in merged.routes.values().flat_map(|route| &route.errors) {
             *errors.entry((*kind).to_owned()).or_default() += count;
@@ -196,13 +237,29 @@ impl Analytics {
                 max_ms: round(counters.max.as_secs_f64() * 1000.0),
             })
             .collect();
-        routes.sort_by(|a, b| (b.p50_ms * b.requests as f64).total_cmp(&(a.p50_ms * a.requests as f64)));
-        let mut clients: Vec<ClientStats> =
-            merged.clients.into_iter().map(|(client, (requests, errors))| ClientStats { client, requests, errors }).collect();
+        routes.sort_by(|a, b| {
+            (b.p50_ms * b.requests as f64).total_cmp(&(a.p50_ms * a.requests as f64))
+        });
+        let mut clients: Vec<ClientStats> = merged
+            .clients
+            .into_iter()
+            .map(|(client, (requests, errors))| ClientStats {
+                client,
+                requests,
+                errors,
+            })
+            .collect();
         clients.sort_by_key(|client| std::cmp::Reverse(client.requests));
         clients.truncate(CLIENTS_SHOWN);
         let requests = routes.iter().map(|route| route.requests).sum();
-        AnalyticsSummary { since: merged.since.or(current_window.since).unwrap_or(now), requests, errors, routes, slowest, clients }
+        AnalyticsSummary {
+            since: merged.since.or(current_window.since).unwrap_or(now),
+            requests,
+            errors,
+            routes,
+            slowest,
+            clients,
+        }
     }
 }
 
@@ -210,9 +267,19 @@ impl Windows {
     fn rotate(&mut self, now: Timestamp) {
         let since = *self.current.since.get_or_insert(now);
         if now.since(since).as_duration() >= WINDOW {
-            let ended = std::mem::replace(&mut self.current, Window { since: Some(now), ..Window::default() });
+            let ended = std::mem::replace(
+                &mut self.current,
+                Window {
+                    since: Some(now),
+                    ..Window::default()
+                },
+            );
             // Discard the previous window after a long idle period.
-            self.previous = if now.since(since).as_duration() < 2 * WINDOW { ended } else { Window::default() };
+            self.previous = if now.since(since).as_duration() < 2 * WINDOW {
+                ended
+            } else {
+                Window::default()
+            };
         }
     }
 }
@@ -221,11 +288,25 @@ impl Windows {
 mod tests {
     use super::*;
 
-    fn record_request(analytics: &Analytics, route: &'static str, status: u16, millis: u64, client: &str, at: u64) {
+    fn record_request(
+        analytics: &Analytics,
+        route: &'static str,
+        status: u16,
+        millis: u64,
+        client: &str,
+        at: u64,
+    ) {
         let status = StatusCode::from_u16(status).unwrap_or_default();
         let took = Duration::from_millis(millis);
-        let completed =
-            CompletedRequest { method: &Method::GET, route, status, duration: took, is_long_poll: false, client, request_id: "r" };
+        let completed = CompletedRequest {
+            method: &Method::GET,
+            route,
+            status,
+            duration: took,
+            is_long_poll: false,
+            client,
+            request_id: "r",
+        };
         analytics.observe(completed, Timestamp(at));
     }
 
@@ -233,16 +314,38 @@ mod tests {
     fn summary_reports_routes_clients_and_slowest_requests() {
         let analytics = Analytics::default();
         for n in 0..100 {
-            record_request(&analytics, "/v1/workloads", 200, if n < 98 { 10 } else { 500 }, "admin", 1000);
+            record_request(
+                &analytics,
+                "/v1/workloads",
+                200,
+                if n < 98 { 10 } else { 500 },
+                "admin",
+                1000,
+            );
         }
         record_request(&analytics, "/v1/status", 401, 1, "192.0.2.1", 1000);
         let found = analytics.summary(Timestamp(2000));
-        assert_eq!((found.requests, found.errors.get("denied")), (101, Some(&1)));
+        assert_eq!(
+            (found.requests, found.errors.get("denied")),
+            (101, Some(&1))
+        );
         let first = &found.routes[0];
-        assert_eq!((first.route.as_str(), first.requests, first.max_ms), ("/v1/workloads", 100, 500.0));
-        assert!((10.0..11.5).contains(&first.p50_ms) && first.p99_ms > 450.0, "{first:?}");
-        assert_eq!((found.slowest.len(), found.slowest[0].ms), (SLOWEST_SHOWN, 500.0));
-        assert_eq!((found.clients[0].client.as_str(), found.clients[0].requests), ("admin", 100));
+        assert_eq!(
+            (first.route.as_str(), first.requests, first.max_ms),
+            ("/v1/workloads", 100, 500.0)
+        );
+        assert!(
+            (10.0..11.5).contains(&first.p50_ms) && first.p99_ms > 450.0,
+            "{first:?}"
+        );
+        assert_eq!(
+            (found.slowest.len(), found.slowest[0].ms),
+            (SLOWEST_SHOWN, 500.0)
+        );
+        assert_eq!(
+            (found.clients[0].client.as_str(), found.clients[0].requests),
+            ("admin", 100)
+        );
     }
 
     #[test]
@@ -252,7 +355,15 @@ mod tests {
         record_request(&analytics, route, 200, 10, "admin", 1000);
         let status = StatusCode::OK;
         let duration = Duration::from_secs(5);
-        let poll = CompletedRequest { method: &Method::GET, route, status, duration, is_long_poll: true, client: "admin", request_id: "r" };
+        let poll = CompletedRequest {
+            method: &Method::GET,
+            route,
+            status,
+            duration,
+            is_long_poll: true,
+            client: "admin",
+            request_id: "r",
+        };
         analytics.observe(poll, Timestamp(1000));
         assert_eq!(analytics.summary(Timestamp(2000)).routes[0].p99_ms, 10.0);
     }
@@ -262,7 +373,11 @@ mod tests {
         let analytics = Analytics::default();
         let window = WINDOW.as_millis() as u64;
         record_request(&analytics, "/v1/status", 200, 1, "a", 0);
-        assert_eq!(analytics.summary(Timestamp(window + 1)).requests, 1, "the previous window should still be included");
+        assert_eq!(
+            analytics.summary(Timestamp(window + 1)).requests,
+            1,
+            "the previous window should still be included"
+        );
         record_request(&analytics, "/v1/status", 200, 1, "a", window + 1);
         assert_eq!(analytics.summary(Timestamp(2 * window + 2)).requests, 1);
     }

@@ -17,16 +17,31 @@ pub(crate) fn resolve(proxies: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> Ip
     if !trusted(peer) {
         return peer;
     }
-    let all = |name: &HeaderName| headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(",");
+    let all = |name: &HeaderName| {
+        headers
+            .get_all(name)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect::<Vec<_>>()
+            .join(",")
+    };
     let forwarded = all(&FORWARDED);
     let hops: Vec<Option<IpAddr>> = match forwarded.is_empty() {
-        true => all(&X_FORWARDED_FOR).rsplit(',').take(HOPS_MAX).map(parse_address).collect(),
+        true => all(&X_FORWARDED_FOR)
+            .rsplit(',')
+            .take(HOPS_MAX)
+            .map(parse_address)
+            .collect(),
         false => forwarded
             .rsplit(',')
             .take(HOPS_MAX)
             .map(|element| {
-                let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
-                pairs.find(|(name, _)| name.eq_ignore_ascii_case("for")).and_then(|(_, value)| parse_address(value))
+                let mut pairs = element
+                    .split(';')
+                    .filter_map(|pair| pair.trim().split_once('='));
+                pairs
+                    .find(|(name, _)| name.eq_ignore_ascii_case("for"))
+                    .and_then(|(_, value)| parse_address(value))
             })
             .collect(),
     };
@@ -48,7 +63,13 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     if let Some(rest) = text.strip_prefix('[') {
         return rest.split_once(']')?.0.parse().ok();
     }
-    text.parse().ok().or_else(|| text.rsplit_once(':')?.0.parse::<std::net::Ipv4Addr>().ok().map(IpAddr::V4))
+    text.parse().ok().or_else(|| {
+        text.rsplit_once(':')?
+            .0
+            .parse::<std::net::Ipv4Addr>()
+            .ok()
+            .map(IpAddr::V4)
+    })
 }
 
 #[cfg(test)]
@@ -57,8 +78,16 @@ mod tests {
     use super::*;
 
     fn resolved_ip(peer: &str, name: HeaderName, value: &str) -> String {
-        let proxies = ["10.0.0.0/8".parse().unwrap(), "2001:db8::/32".parse().unwrap()];
-        resolve(&proxies, peer.parse().unwrap(), &HeaderMap::from_iter([(name, value.parse().unwrap())])).to_string()
+        let proxies = [
+            "10.0.0.0/8".parse().unwrap(),
+            "2001:db8::/32".parse().unwrap(),
+        ];
+        resolve(
+            &proxies,
+            peer.parse().unwrap(),
+            &HeaderMap::from_iter([(name, value.parse().unwrap())]),
+        )
+        .to_string()
     }
 
     #[test]
@@ -68,15 +97,38 @@ mod tests {
             "192.0.2.9",
             "a header from an untrusted peer must be ignored"
         );
-        assert_eq!(resolved_ip("10.1.2.3", X_FORWARDED_FOR, "198.51.100.1"), "198.51.100.1");
         assert_eq!(
-            resolved_ip("10.1.2.3", X_FORWARDED_FOR, "6.6.6.6, 198.51.100.1, 10.9.9.9"),
+            resolved_ip("10.1.2.3", X_FORWARDED_FOR, "198.51.100.1"),
+            "198.51.100.1"
+        );
+        assert_eq!(
+            resolved_ip(
+                "10.1.2.3",
+                X_FORWARDED_FOR,
+                "6.6.6.6, 198.51.100.1, 10.9.9.9"
+            ),
             "198.51.100.1",
             "addresses supplied by the client itself must be ignored"
         );
-        assert_eq!(resolved_ip("10.1.2.3", X_FORWARDED_FOR, "198.51.100.1, junk"), "10.1.2.3");
-        assert_eq!(resolved_ip("2001:db8::5", FORWARDED, "for=6.6.6.6, for=\"[2001:db9::7]:4711\";proto=https"), "2001:db9::7");
-        assert_eq!(resolved_ip("10.1.2.3", FORWARDED, "For=198.51.100.1:80"), "198.51.100.1");
-        assert_eq!(resolved_ip("10.1.2.3", FORWARDED, "for=_hidden"), "10.1.2.3");
+        assert_eq!(
+            resolved_ip("10.1.2.3", X_FORWARDED_FOR, "198.51.100.1, junk"),
+            "10.1.2.3"
+        );
+        assert_eq!(
+            resolved_ip(
+                "2001:db8::5",
+                FORWARDED,
+                "for=6.6.6.6, for=\"[2001:db9::7]:4711\";proto=https"
+            ),
+            "2001:db9::7"
+        );
+        assert_eq!(
+            resolved_ip("10.1.2.3", FORWARDED, "For=198.51.100.1:80"),
+            "198.51.100.1"
+        );
+        assert_eq!(
+            resolved_ip("10.1.2.3", FORWARDED, "for=_hidden"),
+            "10.1.2.3"
+        );
     }
 }

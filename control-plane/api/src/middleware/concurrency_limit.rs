@@ -53,15 +53,30 @@ impl ConcurrencyLimiter {
     /// 503 if no permit is available.
     pub fn try_acquire(&self) -> Result<Permit, ApiError> {
         let global = self.semaphore.clone().try_acquire_owned();
-        let global =
-            global.map_err(|_| ApiError::overloaded(format!("the server has reached its limit of concurrent {}", self.resource)))?;
-        Ok(Permit { _global: global, user: None })
+        let global = global.map_err(|_| {
+            ApiError::overloaded(format!(
+                "the server has reached its limit of concurrent {}",
+                self.resource
+            ))
+        })?;
+        Ok(Permit {
+            _global: global,
+            user: None,
+        })
     }
 
     /// Waits for a permit for a caller who is not yet identified.
     pub async fn acquire(&self) -> Permit {
-        let global = self.semaphore.clone().acquire_owned().await.expect("the semaphore is never closed");
-        Permit { _global: global, user: None }
+        let global = self
+            .semaphore
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
+        Permit {
+            _global: global,
+            user: None,
+        }
     }
 
     /// Acquires a permit for `user`.
@@ -82,8 +97,14 @@ impl ConcurrencyLimiter {
         let mut counts = self.user_counts.lock();
         let count = counts.get(user).copied().unwrap_or_default();
         if count >= self.per_user {
-            let detail = format!("this credential has reached its limit of {count} concurrent {}", self.resource);
-            return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT));
+            let detail = format!(
+                "this credential has reached its limit of {count} concurrent {}",
+                self.resource
+            );
+            return Err(
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail)
+                    .retry(RETRY_DEFAULT),
+            );
         }
         counts.insert(user.clone(), count + 1);
         permit.user = Some((user.clone(), self.user_counts.clone()));
@@ -100,7 +121,9 @@ impl Drop for Permit {
 impl Permit {
     /// Stops counting the permit against its user's limit. It still counts against the total.
     pub fn unassign(&mut self) {
-        let Some((user, counts)) = self.user.take() else { return };
+        let Some((user, counts)) = self.user.take() else {
+            return;
+        };
         let mut counts = counts.lock();
         match counts.get_mut(&user) {
             Some(count) if *count > 1 => *count -= 1,
@@ -119,10 +142,24 @@ mod tests {
         let limiter = ConcurrencyLimiter::with_half_per_user("requests", 4);
         let ana: Arc<str> = "ana".into();
         let ben: Arc<str> = "ben".into();
-        let status = |result: Result<Permit, ApiError>| result.map_or_else(|error| error.status.as_u16(), |_| 200);
-        let ana_permits = [limiter.try_acquire_for(&ana).unwrap(), limiter.try_acquire_for(&ana).unwrap()];
-        assert_eq!((status(limiter.try_acquire_for(&ana)), status(limiter.try_acquire_for(&ben))), (429, 200));
-        let anonymous_permits = [limiter.try_acquire().unwrap(), limiter.try_acquire().unwrap()];
+        let status = |result: Result<Permit, ApiError>| {
+            result.map_or_else(|error| error.status.as_u16(), |_| 200)
+        };
+        let ana_permits = [
+            limiter.try_acquire_for(&ana).unwrap(),
+            limiter.try_acquire_for(&ana).unwrap(),
+        ];
+        assert_eq!(
+            (
+                status(limiter.try_acquire_for(&ana)),
+                status(limiter.try_acquire_for(&ben))
+            ),
+            (429, 200)
+        );
+        let anonymous_permits = [
+            limiter.try_acquire().unwrap(),
+            limiter.try_acquire().unwrap(),
+        ];
         assert_eq!(status(limiter.try_acquire_for(&ben)), 503);
         drop((ana_permits, anonymous_permits));
         assert_eq!(status(limiter.try_acquire_for(&ana)), 200);

@@ -45,14 +45,34 @@ pub struct Forwarded {
 
 impl Forwarded {
     /// Reads the forwarding headers if the request has the proxy token. Always removes the token from the request.
-    pub fn extract(headers: &mut HeaderMap, expected_token: impl FnOnce() -> String) -> Option<Self> {
-        let presented = headers.remove(PROXY_TOKEN_HEADER).filter(|token| !token.is_empty())?;
+    pub fn extract(
+        headers: &mut HeaderMap,
+        expected_token: impl FnOnce() -> String,
+    ) -> Option<Self> {
+        let presented = headers
+            .remove(PROXY_TOKEN_HEADER)
+            .filter(|token| !token.is_empty())?;
         if !bool::from(presented.as_bytes().ct_eq(expected_token().as_bytes())) {
             return None;
         }
-        let client = headers.get(REAL_IP)?.to_str().ok()?.parse::<IpAddr>().ok()?.to_canonical();
-        let is_https = headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "https");
-        Some(Forwarded { client, scheme: if is_https { Scheme::Https } else { Scheme::Http } })
+        let client = headers
+            .get(REAL_IP)?
+            .to_str()
+            .ok()?
+            .parse::<IpAddr>()
+            .ok()?
+            .to_canonical();
+        let is_https = headers
+            .get(FORWARDED_PROTO)
+            .is_some_and(|scheme| scheme == "https");
+        Some(Forwarded {
+            client,
+            scheme: if is_https {
+                Scheme::Https
+            } else {
+                Scheme::Http
+            },
+        })
     }
 
     /// Gives cookies that were set over plain HTTP their usual names. Cookies that already have those names belong to
@@ -60,8 +80,12 @@ impl Forwarded {
     pub fn adapt_request(self, headers: &mut HeaderMap) {
         if self.scheme == Scheme::Http {
             rewrite(headers, COOKIE, |cookies| {
-                let own = cookies.split(';').filter_map(|cookie| cookie.trim().strip_prefix(PLAIN_COOKIE_PREFIX));
-                own.map(|rest| format!("{SECURE_COOKIE_PREFIX}{rest}")).collect::<Vec<_>>().join("; ")
+                let own = cookies
+                    .split(';')
+                    .filter_map(|cookie| cookie.trim().strip_prefix(PLAIN_COOKIE_PREFIX));
+                own.map(|rest| format!("{SECURE_COOKIE_PREFIX}{rest}"))
+                    .collect::<Vec<_>>()
+                    .join("; ")
             });
         }
     }
@@ -71,18 +95,25 @@ impl Forwarded {
     pub fn adapt_response(self, headers: &mut HeaderMap, is_localhost: bool) {
         match self.scheme {
             Scheme::Http => rewrite(headers, SET_COOKIE, |cookie| {
-                cookie.replacen(SECURE_COOKIE_PREFIX, PLAIN_COOKIE_PREFIX, 1).replacen("; Secure", "", 1)
+                cookie
+                    .replacen(SECURE_COOKIE_PREFIX, PLAIN_COOKIE_PREFIX, 1)
+                    .replacen("; Secure", "", 1)
             }),
             Scheme::Https if is_localhost => {}
-            Scheme::Https => drop(headers.insert(STRICT_TRANSPORT_SECURITY, HeaderValue::from_static(HSTS))),
+            Scheme::Https => {
+                drop(headers.insert(STRICT_TRANSPORT_SECURITY, HeaderValue::from_static(HSTS)))
+            }
         }
     }
 }
 
 /// Replaces each value of a header. Values that are not ASCII text are dropped.
 fn rewrite(headers: &mut HeaderMap, name: HeaderName, change: impl Fn(&str) -> String) {
-    let changed: Vec<HeaderValue> =
-        headers.get_all(&name).iter().filter_map(|value| HeaderValue::try_from(change(value.to_str().ok()?)).ok()).collect();
+    let changed: Vec<HeaderValue> = headers
+        .get_all(&name)
+        .iter()
+        .filter_map(|value| HeaderValue::try_from(change(value.to_str().ok()?)).ok())
+        .collect();
     headers.remove(&name);
     for value in changed {
         headers.append(name.clone(), value);

@@ -64,9 +64,15 @@ impl RateLimitKey {
             RateLimitKey::User(name) => blake3::hash(format!("user {name}").as_bytes()),
             RateLimitKey::Key(id) => blake3::hash(format!("key {id}").as_bytes()),
             RateLimitKey::Address(address) => blake3::hash(format!("address {address}").as_bytes()),
-            RateLimitKey::GitHook(project) => blake3::hash(format!("git hook {project}").as_bytes()),
+            RateLimitKey::GitHook(project) => {
+                blake3::hash(format!("git hook {project}").as_bytes())
+            }
         };
-        u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice is eight bytes long"))
+        u64::from_le_bytes(
+            hash.as_bytes()[..8]
+                .try_into()
+                .expect("the slice is eight bytes long"),
+        )
     }
 }
 
@@ -95,16 +101,29 @@ pub(crate) struct RateLimitStatus {
 impl RateLimiter {
     /// Takes the limits in requests per minute; 0 means unlimited.
     pub fn new(user: u32, address: u32) -> Self {
-        let quota = |max_requests| RateQuota { limit: max_requests, window: RATE_WINDOW };
-        RateLimiter { user: quota(user), address: quota(address), counters: Mutex::default() }
+        let quota = |max_requests| RateQuota {
+            limit: max_requests,
+            window: RATE_WINDOW,
+        };
+        RateLimiter {
+            user: quota(user),
+            address: quota(address),
+            counters: Mutex::default(),
+        }
     }
 
     fn quota(&self, key: &RateLimitKey) -> RateQuota {
         match key {
             RateLimitKey::User(_) => self.user,
-            RateLimitKey::Key(_) => RateQuota { limit: self.user.limit.div_ceil(2), ..self.user },
+            RateLimitKey::Key(_) => RateQuota {
+                limit: self.user.limit.div_ceil(2),
+                ..self.user
+            },
             RateLimitKey::Address(_) => self.address,
-            RateLimitKey::GitHook(_) => RateQuota { limit: self.user.limit.min(GIT_HOOK_RATE), ..self.user },
+            RateLimitKey::GitHook(_) => RateQuota {
+                limit: self.user.limit.min(GIT_HOOK_RATE),
+                ..self.user
+            },
         }
     }
 
@@ -113,7 +132,11 @@ impl RateLimiter {
     }
 
     /// Counts a request, and fails with 429 if the quota is exhausted.
-    pub fn try_acquire(&self, key: RateLimitKey, now: Duration) -> Result<Option<RateLimitStatus>, (ApiError, RateLimitStatus)> {
+    pub fn try_acquire(
+        &self,
+        key: RateLimitKey,
+        now: Duration,
+    ) -> Result<Option<RateLimitStatus>, (ApiError, RateLimitStatus)> {
         let quota = self.quota(&key);
         if quota.limit == 0 {
             return Ok(None);
@@ -126,16 +149,40 @@ impl RateLimiter {
         let counter = counters.entry(key).or_default();
         // Remote usage expires when the reports stop.
         let (elsewhere, reported_at) = counter.remote_usage;
-        let elsewhere = if now.saturating_sub(reported_at) < RATE_WINDOW { elsewhere } else { 0 };
+        let elsewhere = if now.saturating_sub(reported_at) < RATE_WINDOW {
+            elsewhere
+        } else {
+            0
+        };
         match counter.window.try_acquire(quota, elsewhere, now) {
-            RateDecision::Allow { remaining: requests_left, reset } => {
-                Ok(Some(RateLimitStatus { policy, quota, remaining: requests_left, reset }))
-            }
+            RateDecision::Allow {
+                remaining: requests_left,
+                reset,
+            } => Ok(Some(RateLimitStatus {
+                policy,
+                quota,
+                remaining: requests_left,
+                reset,
+            })),
             RateDecision::Deny { retry_after } => {
-                let detail = format!("rate limit exceeded: more than {} requests in {} s", quota.limit, quota.window.as_secs());
-                let mut error = ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail).retry(retry_after);
+                let detail = format!(
+                    "rate limit exceeded: more than {} requests in {} s",
+                    quota.limit,
+                    quota.window.as_secs()
+                );
+                let mut error =
+                    ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
+                        .retry(retry_after);
                 error.violated_policy = Some(policy);
-                Err((error, RateLimitStatus { policy, quota, remaining: 0, reset: retry_after }))
+                Err((
+                    error,
+                    RateLimitStatus {
+                        policy,
+                        quota,
+                        remaining: 0,
+                        reset: retry_after,
+                    },
+                ))
             }
         }
     }
@@ -163,14 +210,21 @@ impl RateLimiter {
     }
 }
 
-fn evict_least_active(counters: &mut BTreeMap<RateLimitKey, RateCounter>, quota: RateQuota, now: Duration) {
+fn evict_least_active(
+    counters: &mut BTreeMap<RateLimitKey, RateCounter>,
+    quota: RateQuota,
+    now: Duration,
+) {
     counters.retain(|_, counter| {
         counter.window.advance(quota, now);
         counter.window.used() > 0
     });
     if counters.len() >= TRACKED_MAX {
         // Evict half, so that a flood from many addresses does not repeat this scan on every request.
-        let mut used: Vec<u32> = counters.values().map(|counter| counter.window.used()).collect();
+        let mut used: Vec<u32> = counters
+            .values()
+            .map(|counter| counter.window.used())
+            .collect();
         used.sort_unstable();
         let median = used[used.len() / 2];
         counters.retain(|_, counter| counter.window.used() > median);
@@ -180,20 +234,43 @@ fn evict_least_active(counters: &mut BTreeMap<RateLimitKey, RateCounter>, quota:
 impl RateLimitStatus {
     /// Writes the headers of the IETF draft: the quota, the remainder, and the time until it is fully restored.
     pub fn write_headers(&self, headers: &mut HeaderMap) {
-        let RateLimitStatus { policy, quota, remaining: requests_left, reset } = self;
+        let RateLimitStatus {
+            policy,
+            quota,
+            remaining: requests_left,
+            reset,
+        } = self;
         let reset = reset.as_millis().div_ceil(1000);
         let texts = [
-            (RATE_LIMIT_POLICY, format!(r#""{policy}";q={};w={}"#, quota.limit, quota.window.as_secs())),
-            (RATE_LIMIT, format!(r#""{policy}";r={requests_left};t={reset}"#)),
+            (
+                RATE_LIMIT_POLICY,
+                format!(
+                    r#""{policy}";q={};w={}"#,
+                    quota.limit,
+                    quota.window.as_secs()
+                ),
+            ),
+            (
+                RATE_LIMIT,
+                format!(r#""{policy}";r={requests_left};t={reset}"#),
+            ),
         ];
         for (name, text) in texts {
-            headers.insert(name, HeaderValue::try_from(text).expect("letters, digits and quotes are a valid header value"));
+            headers.insert(
+                name,
+                HeaderValue::try_from(text)
+                    .expect("letters, digits and quotes are a valid header value"),
+            );
         }
     }
 
     /// Returns the status with fewer requests remaining.
     pub fn tighter(self, other: RateLimitStatus) -> RateLimitStatus {
-        if other.remaining < self.remaining { other } else { self }
+        if other.remaining < self.remaining {
+            other
+        } else {
+            self
+        }
     }
 }
 
@@ -208,10 +285,17 @@ mod tests {
         let user = |name: &str| RateLimitKey::User(name.into());
         let now = Duration::from_secs(1000);
         let mut headers = HeaderMap::new();
-        rates.try_acquire(user("a"), now).unwrap().unwrap().write_headers(&mut headers);
+        rates
+            .try_acquire(user("a"), now)
+            .unwrap()
+            .unwrap()
+            .write_headers(&mut headers);
         assert_eq!(
             (&headers["ratelimit"], &headers["ratelimit-policy"]),
-            (&"\"user\";r=1;t=65".parse::<HeaderValue>().unwrap(), &"\"user\";q=2;w=60".parse::<HeaderValue>().unwrap())
+            (
+                &"\"user\";r=1;t=65".parse::<HeaderValue>().unwrap(),
+                &"\"user\";q=2;w=60".parse::<HeaderValue>().unwrap()
+            )
         );
         rates.try_acquire(user("a"), now).unwrap();
         let (error, _) = rates.try_acquire(user("a"), now).unwrap_err();
@@ -222,7 +306,13 @@ mod tests {
             rates.try_acquire(key(), now).is_ok() && rates.try_acquire(key(), now).is_err(),
             "an API key gets half of its user's quota"
         );
-        assert_eq!(rates.try_acquire(RateLimitKey::address([10, 0, 0, 1].into()), now).unwrap(), None, "a rate of 0 disables the limit");
+        assert_eq!(
+            rates
+                .try_acquire(RateLimitKey::address([10, 0, 0, 1].into()), now)
+                .unwrap(),
+            None,
+            "a rate of 0 disables the limit"
+        );
     }
 
     #[test]
@@ -240,14 +330,24 @@ mod tests {
             second.try_acquire(client_key.clone(), now).unwrap();
         }
         assert!(second.try_acquire(client_key.clone(), now).is_err());
-        assert!(second.try_acquire(client_key, now + 2 * RATE_WINDOW).is_ok(), "remote usage should expire when the reports stop");
+        assert!(
+            second
+                .try_acquire(client_key, now + 2 * RATE_WINDOW)
+                .is_ok(),
+            "remote usage should expire when the reports stop"
+        );
     }
 
     #[test]
     fn the_table_is_bounded() {
         let rates = RateLimiter::new(0, 5);
         for n in 0..TRACKED_MAX as u32 + 100 {
-            rates.try_acquire(RateLimitKey::address(IpAddr::from(n.to_be_bytes())), Duration::from_secs(1000)).unwrap();
+            rates
+                .try_acquire(
+                    RateLimitKey::address(IpAddr::from(n.to_be_bytes())),
+                    Duration::from_secs(1000),
+                )
+                .unwrap();
         }
         assert!(rates.lock_counters().len() <= TRACKED_MAX);
     }

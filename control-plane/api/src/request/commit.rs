@@ -50,7 +50,10 @@ impl Committed {
 
     /// Returns whether the command changed anything, or would have in a dry run.
     pub fn has_changed(&self) -> bool {
-        matches!(self.applied, ApplyResult::Done { .. } | ApplyResult::Deployed { .. })
+        matches!(
+            self.applied,
+            ApplyResult::Done { .. } | ApplyResult::Deployed { .. }
+        )
     }
 
     /// Responds with `value` as the result of the command.
@@ -59,7 +62,11 @@ impl Committed {
     }
 
     /// Responds with the object as a GET would, including the ETag to use for the next change.
-    pub fn respond_with_object<T: Serialize>(&self, ctx: &Ctx, object: &T) -> Result<Response, ApiError> {
+    pub fn respond_with_object<T: Serialize>(
+        &self,
+        ctx: &Ctx,
+        object: &T,
+    ) -> Result<Response, ApiError> {
         // A retrying client has not seen later changes by others. The current ETag would let it overwrite them.
         if self.is_dry_run || self.replayed {
             return self.respond(ctx, object);
@@ -68,23 +75,39 @@ impl Committed {
     }
 
     /// Adds a `Location` header that points to the operation started by the command.
-    pub fn with_operation_location(&self, ctx: &Ctx, mut response: Response, operation: Option<OperationRow<'_>>) -> Response {
+    pub fn with_operation_location(
+        &self,
+        ctx: &Ctx,
+        mut response: Response,
+        operation: Option<OperationRow<'_>>,
+    ) -> Response {
         if let Some(operation) = operation.filter(|_| !self.is_dry_run) {
             let location = format!("/v{}/operations/{}", ctx.version, operation.id());
-            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("an operation path is a valid header value"));
+            response.headers_mut().insert(
+                LOCATION,
+                HeaderValue::try_from(location).expect("an operation path is a valid header value"),
+            );
         }
         response
     }
 
     /// Builds the response to a removal.
     pub fn respond_removed(&self, ctx: &Ctx) -> Result<Response, ApiError> {
-        self.respond(ctx, &RemoveResponse { index: self.index(), changed: self.has_changed() && !self.is_dry_run })
+        self.respond(
+            ctx,
+            &RemoveResponse {
+                index: self.index(),
+                changed: self.has_changed() && !self.is_dry_run,
+            },
+        )
     }
 
     /// Adds the `Idempotency-Replayed` header if the result is that of an earlier request.
     fn with_replay_header(&self, mut response: Response) -> Response {
         if self.replayed {
-            response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+            response
+                .headers_mut()
+                .insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
         response
     }
@@ -99,12 +122,21 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
     command: impl FnOnce(&State) -> Result<C, ApiError>,
 ) -> Result<Committed, ApiError> {
     let before = ctx.store().read().await?;
-    let earlier = before.requests.get(&fingerprint.id).filter(|_| fingerprint.keyed).cloned();
+    let earlier = before
+        .requests
+        .get(&fingerprint.id)
+        .filter(|_| fingerprint.keyed)
+        .cloned();
     if let Some(earlier) = earlier {
         if earlier.digest != fingerprint.digest {
             return Err(CommandError::RequestReused.into());
         }
-        return into_result(Committed { applied: earlier.result.clone(), state: before, replayed: true, is_dry_run: false });
+        return into_result(Committed {
+            applied: earlier.result.clone(),
+            state: before,
+            replayed: true,
+            is_dry_run: false,
+        });
     }
     let command: Option<Command> = command(&before)?.into();
     let condition = preconditions::check(ctx, &before)?;
@@ -118,26 +150,50 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
         });
     };
     let command = match condition {
-        Some((row, etag)) => Command::If { object: row, etag, then: Box::new(command) },
+        Some((row, etag)) => Command::If {
+            object: row,
+            etag,
+            then: Box::new(command),
+        },
         None => command,
     };
     if query.dry_run {
         let mut state = State::clone(&before);
         let applied = dry_run(&mut state, ctx.store().env.clock.now(), command);
-        return into_result(Committed { applied, state: Arc::new(state), replayed: false, is_dry_run: true });
+        return into_result(Committed {
+            applied,
+            state: Arc::new(state),
+            replayed: false,
+            is_dry_run: true,
+        });
     }
     drop(before);
-    let applied = ctx.store().propose_idempotent(fingerprint.id, fingerprint.digest, command).await?;
+    let applied = ctx
+        .store()
+        .propose_idempotent(fingerprint.id, fingerprint.digest, command)
+        .await?;
     // Another request with the same key was committed first.
     let replayed = fingerprint.keyed && index_of(&applied).is_some_and(|index| index <= read_index);
     let state = state_at_index(ctx, index_of(&applied).unwrap_or(read_index)).await;
-    into_result(Committed { applied, state, replayed, is_dry_run: false })
+    into_result(Committed {
+        applied,
+        state,
+        replayed,
+        is_dry_run: false,
+    })
 }
 
 /// Runs the same `apply` as a commit does, on a clone of the state.
 fn dry_run(state: &mut State, at: Timestamp, command: Command) -> ApplyResult {
     let index = state.index + 1;
-    state.apply(index, Proposal { at, request: None, command })
+    state.apply(
+        index,
+        Proposal {
+            at,
+            request: None,
+            command,
+        },
+    )
 }
 
 fn into_result(committed: Committed) -> Result<Committed, ApiError> {
@@ -149,7 +205,9 @@ fn into_result(committed: Committed) -> Result<Committed, ApiError> {
 
 fn index_of(applied: &ApplyResult) -> Option<u64> {
     match applied {
-        ApplyResult::Done { index } | ApplyResult::Unchanged { index } | ApplyResult::Deployed { index, .. } => Some(*index),
+        ApplyResult::Done { index }
+        | ApplyResult::Unchanged { index }
+        | ApplyResult::Deployed { index, .. } => Some(*index),
         ApplyResult::Refused(_) => None,
     }
 }
@@ -166,9 +224,18 @@ async fn state_at_index(ctx: &Ctx, index: u64) -> Arc<State> {
         }
     };
     if tokio::time::timeout(CATCH_UP_MAX, caught_up).await.is_err() {
-        tracing::warn!(index, "responding to a write before this server has applied it");
+        tracing::warn!(
+            index,
+            "responding to a write before this server has applied it"
+        );
     }
     // Leave out later changes by others: an ETag that covers them would let the client overwrite them unseen.
-    let retained = ctx.store().states_after(index.saturating_sub(1)).into_iter().next();
-    retained.filter(|state| state.index == index).unwrap_or_else(|| ctx.store().state())
+    let retained = ctx
+        .store()
+        .states_after(index.saturating_sub(1))
+        .into_iter()
+        .next();
+    retained
+        .filter(|state| state.index == index)
+        .unwrap_or_else(|| ctx.store().state())
 }

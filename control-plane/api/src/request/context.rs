@@ -160,8 +160,15 @@ impl Ctx {
             return Ok(());
         }
         let error = access::denial_error(self.principal(), permission, at);
-        let actor = access::actor(&self.trace, Some(self.principal()), self.route, self.parts.uri.path());
-        self.shared.audit_buffer.record_denial(self.store(), actor, error.to_string());
+        let actor = access::actor(
+            &self.trace,
+            Some(self.principal()),
+            self.route,
+            self.parts.uri.path(),
+        );
+        self.shared
+            .audit_buffer
+            .record_denial(self.store(), actor, error.to_string());
         Err(error.into())
     }
 
@@ -172,24 +179,33 @@ impl Ctx {
     /// Returns a decoded path parameter. `name` is its name in the route template.
     pub fn param(&self, name: &str) -> Result<&str, ApiError> {
         let found = self.params.iter().find(|(n, _)| n == name);
-        found.map(|(_, value)| value.as_str()).ok_or_else(|| ApiError::internal(format!("the route has no parameter {name}")))
+        found
+            .map(|(_, value)| value.as_str())
+            .ok_or_else(|| ApiError::internal(format!("the route has no parameter {name}")))
     }
 
     /// Parses a path parameter as a [`Name`].
     pub fn name(&self, param: &str) -> Result<Name, ApiError> {
-        Name::new(self.param(param)?).map_err(|error| ApiError::bad_request(format!("{param}: {error}")))
+        Name::new(self.param(param)?)
+            .map_err(|error| ApiError::bad_request(format!("{param}: {error}")))
     }
 
     /// Returns the workload key from `/v1/projects/{project}/envs/{env}/workloads/{workload}…`.
     pub fn workload_key(&self) -> Result<WorkloadKey, ApiError> {
-        Ok(WorkloadKey { project: self.name("project")?, environment: self.name("env")?, workload: self.name("workload")? })
+        Ok(WorkloadKey {
+            project: self.name("project")?,
+            environment: self.name("env")?,
+            workload: self.name("workload")?,
+        })
     }
 
     /// Parses the query parameters. Unknown, duplicate and malformed ones are rejected.
     pub fn query<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         Query::<T>::try_from_uri(&self.parts.uri)
             .map(|Query(query)| query)
-            .map_err(|rejection| ApiError::bad_request(format!("query: {}", root_cause(&rejection))))
+            .map_err(|rejection| {
+                ApiError::bad_request(format!("query: {}", root_cause(&rejection)))
+            })
     }
 
     /// Takes the body, for use with [`crate::json`]. Later calls return an empty body.
@@ -228,9 +244,15 @@ impl Ctx {
         tokio::try_join!(confirmed, reached)?;
         if freshness.consistency == Some(Consistency::Stale) {
             let age = self.store().status().leader_age.map(Span::from);
-            if let Some(max_age) = freshness.max_staleness.filter(|max_age| age.is_none_or(|age| age > *max_age)) {
-                let age = age.map_or_else(|| "of unknown age".to_owned(), |age| format!("{age} old"));
-                return Err(ApiError::behind(format!("this server's state is {age}, but the requested maximum staleness is {max_age}")));
+            if let Some(max_age) = freshness
+                .max_staleness
+                .filter(|max_age| age.is_none_or(|age| age > *max_age))
+            {
+                let age =
+                    age.map_or_else(|| "of unknown age".to_owned(), |age| format!("{age} old"));
+                return Err(ApiError::behind(format!(
+                    "this server's state is {age}, but the requested maximum staleness is {max_age}"
+                )));
             }
             let _ = self.staleness.set(age); // a request normally reads once; with two reads, the first is the older
         }
@@ -246,7 +268,9 @@ impl Ctx {
             Ok(Err(_)) => Err(optimus_control_plane::store::ProposeError::Stopping.into()),
             Err(_) => {
                 let at = *self.store().applied().borrow();
-                Err(ApiError::behind(format!("this server is at index {at}, behind the requested index {index}")))
+                Err(ApiError::behind(format!(
+                    "this server is at index {at}, behind the requested index {index}"
+                )))
             }
         }
     }
@@ -254,14 +278,22 @@ impl Ctx {
     /// Turns the request into a long poll or stream: releases its in-flight permit and acquires a waiter permit, which
     /// is held until it is dropped.
     pub fn begin_wait(&self) -> Result<Permit, ApiError> {
-        let permit = self.shared.waiters.try_acquire_for(self.principal().name())?;
+        let permit = self
+            .shared
+            .waiters
+            .try_acquire_for(self.principal().name())?;
         let _ = self.trace.waited.set(());
         self.trace.release_permit();
         Ok(permit)
     }
 
     /// Returns the requested page of a list, together with the list options.
-    pub fn page_request(&self, size: Option<u32>, token: Option<&str>, scope: String) -> Result<PageRequest, ApiError> {
+    pub fn page_request(
+        &self,
+        size: Option<u32>,
+        token: Option<&str>,
+        scope: String,
+    ) -> Result<PageRequest, ApiError> {
         PageRequest::new(size, token, scope, self.list_options.clone())
     }
 
@@ -278,7 +310,9 @@ impl Ctx {
 
     fn json_bytes(&self, index: u64, body: Vec<u8>) -> Response {
         let mut response = Response::new(Body::from(body));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         self.add_state_headers(&mut response, index);
         response
     }
@@ -288,11 +322,20 @@ impl Ctx {
     /// The ETag covers the response bytes as well as the object's revision, because a workload's view includes observed
     /// values (ready replicas) that change without a new revision.
     pub fn object<T: Serialize>(&self, state: &State, value: &T) -> Result<Response, ApiError> {
-        self.object_for_row(state, preconditions::target_row(self, state)?.as_ref(), value)
+        self.object_for_row(
+            state,
+            preconditions::target_row(self, state)?.as_ref(),
+            value,
+        )
     }
 
     /// Like [`Ctx::object`], for handlers that already know the object's row.
-    pub fn object_for_row<T: Serialize>(&self, state: &State, row: Option<&ObjectRef>, value: &T) -> Result<Response, ApiError> {
+    pub fn object_for_row<T: Serialize>(
+        &self,
+        state: &State,
+        row: Option<&ObjectRef>,
+        value: &T,
+    ) -> Result<Response, ApiError> {
         let body = to_json(value)?;
         let tag = preconditions::object_etag(row.and_then(|row| state.etag(row)), &etag(&body));
         Ok(self.respond_with_etag(state.index, tag, body))
@@ -300,7 +343,12 @@ impl Ctx {
 
     /// Like [`Ctx::object`], for an object that the request has changed. Never responds with 304, because the request's
     /// preconditions referred to the previous version.
-    pub fn changed_object<T: Serialize>(&self, index: u64, state: &State, value: &T) -> Result<Response, ApiError> {
+    pub fn changed_object<T: Serialize>(
+        &self,
+        index: u64,
+        state: &State,
+        value: &T,
+    ) -> Result<Response, ApiError> {
         let row = preconditions::target_row(self, state)?;
         let body = to_json(value)?;
         let tag = preconditions::object_etag(row.and_then(|row| state.etag(&row)), &etag(&body));
@@ -322,10 +370,19 @@ impl Ctx {
     /// Returns whether `If-None-Match` matches `tag`. Only the content hash is compared, since the content includes the
     /// revision.
     pub fn matches_if_none_match(&self, tag: &str) -> bool {
-        let content_hash =
-            |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').rsplit('-').next().unwrap_or_default().to_owned();
-        self.if_none_match()
-            .is_some_and(|tags| tags.split(',').any(|given| given.trim() == "*" || content_hash(given) == content_hash(tag)))
+        let content_hash = |tag: &str| {
+            tag.trim()
+                .trim_start_matches("W/")
+                .trim_matches('"')
+                .rsplit('-')
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        };
+        self.if_none_match().is_some_and(|tags| {
+            tags.split(',')
+                .any(|given| given.trim() == "*" || content_hash(given) == content_hash(tag))
+        })
     }
 
     pub fn if_none_match(&self) -> Option<&str> {
@@ -338,7 +395,10 @@ impl Ctx {
         headers.insert(OPTIMUS_INDEX, HeaderValue::from(index));
         if let Some(age) = self.staleness.get() {
             let age = age.map_or_else(|| "unknown".to_owned(), |age| age.to_string());
-            headers.insert(OPTIMUS_STALENESS, HeaderValue::try_from(age).expect("a formatted duration is a valid header value"));
+            headers.insert(
+                OPTIMUS_STALENESS,
+                HeaderValue::try_from(age).expect("a formatted duration is a valid header value"),
+            );
         }
         if let Some(leader) = self.store().leader() {
             headers.insert(OPTIMUS_LEADER, HeaderValue::from(leader));
@@ -352,7 +412,10 @@ pub(crate) fn etag(body: &[u8]) -> String {
 }
 
 fn with_tag(mut response: Response, tag: String) -> Response {
-    response.headers_mut().insert(ETAG, HeaderValue::try_from(tag).expect("a quoted hex string is a valid header value"));
+    response.headers_mut().insert(
+        ETAG,
+        HeaderValue::try_from(tag).expect("a quoted hex string is a valid header value"),
+    );
     response
 }
 

@@ -33,10 +33,18 @@ impl RequestFingerprint {
 
     pub fn from_request(ctx: &Ctx, body: &[u8]) -> Result<Self, ApiError> {
         // The host is left out, because a retry may go to another server under another name.
-        let target = ctx.parts.uri.path_and_query().map_or("", |target| target.as_str());
+        let target = ctx
+            .parts
+            .uri
+            .path_and_query()
+            .map_or("", |target| target.as_str());
         let body = ctx.original_body().unwrap_or(body);
         let mut digest = Sha256::new();
-        for part in [ctx.parts.method.as_str().as_bytes(), target.as_bytes(), body] {
+        for part in [
+            ctx.parts.method.as_str().as_bytes(),
+            target.as_bytes(),
+            body,
+        ] {
             digest.update((part.len() as u64).to_be_bytes());
             digest.update(part);
         }
@@ -44,8 +52,15 @@ impl RequestFingerprint {
         let mut keys = ctx.parts.headers.get_all(IDEMPOTENCY_KEY).iter();
         let (id, keyed) = match (keys.next(), keys.next()) {
             (None, _) => (RequestId(ctx.store().env.new_id()), false),
-            (Some(key), None) => (idempotent_request_id(ctx.principal().name(), parse_key(key)?), true),
-            (Some(_), Some(_)) => return Err(ApiError::bad_request("the request has two Idempotency-Key headers")),
+            (Some(key), None) => (
+                idempotent_request_id(ctx.principal().name(), parse_key(key)?),
+                true,
+            ),
+            (Some(_), Some(_)) => {
+                return Err(ApiError::bad_request(
+                    "the request has two Idempotency-Key headers",
+                ));
+            }
         };
         Ok(RequestFingerprint { id, digest, keyed })
     }
@@ -53,9 +68,17 @@ impl RequestFingerprint {
 
 /// Validates an idempotency key and returns its text. Surrounding quotes (a structured-field string) are removed.
 pub(crate) fn parse_key(key: &HeaderValue) -> Result<&str, ApiError> {
-    let text = key.to_str().ok().map(|text| text.strip_prefix('"').and_then(|t| t.strip_suffix('"')).unwrap_or(text));
+    let text = key.to_str().ok().map(|text| {
+        text.strip_prefix('"')
+            .and_then(|t| t.strip_suffix('"'))
+            .unwrap_or(text)
+    });
     text.filter(|text| (1..=IDEMPOTENCY_KEY_MAX).contains(&text.len()))
-        .ok_or_else(|| ApiError::bad_request(format!("Idempotency-Key must be 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters")))
+        .ok_or_else(|| {
+            ApiError::bad_request(format!(
+                "Idempotency-Key must be 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters"
+            ))
+        })
 }
 
 #[cfg(test)]
@@ -66,7 +89,10 @@ mod tests {
     fn empty_and_overlong_keys_are_rejected() {
         let long = "a".repeat(IDEMPOTENCY_KEY_MAX + 1);
         for bad in ["", "\"\"", long.as_str()] {
-            assert!(HeaderValue::from_str(bad).is_ok_and(|value| parse_key(&value).is_err()), "{bad}");
+            assert!(
+                HeaderValue::from_str(bad).is_ok_and(|value| parse_key(&value).is_err()),
+                "{bad}"
+            );
         }
         let quoted = HeaderValue::from_static("\"abc\"");
         assert!(matches!(parse_key(&quoted), Ok("abc")));

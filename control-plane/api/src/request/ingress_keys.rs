@@ -9,14 +9,25 @@ pub trait IngressKeys: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns the reason, which never contains any part of the key.
-    fn seal_key(&self, state: &State, name: &str, key: &[u8]) -> Result<(Vec<u8>, WrappedDataKey), String>;
+    fn seal_key(
+        &self,
+        state: &State,
+        name: &str,
+        key: &[u8],
+    ) -> Result<(Vec<u8>, WrappedDataKey), String>;
     /// Returns the token that proxies send with the requests that they forward to the API.
     fn proxy_token(&self) -> String;
 }
 
 impl IngressKeys for Identity {
-    fn seal_key(&self, state: &State, name: &str, key: &[u8]) -> Result<(Vec<u8>, WrappedDataKey), String> {
-        self.seal_ingress_key(state, name, key).map_err(|error| error.to_string())
+    fn seal_key(
+        &self,
+        state: &State,
+        name: &str,
+        key: &[u8],
+    ) -> Result<(Vec<u8>, WrappedDataKey), String> {
+        self.seal_ingress_key(state, name, key)
+            .map_err(|error| error.to_string())
     }
 
     fn proxy_token(&self) -> String {

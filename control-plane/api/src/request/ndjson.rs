@@ -34,11 +34,18 @@ pub(crate) struct NdjsonWriter {
 impl NdjsonWriter {
     /// Creates a writer for a stream that is not an HTTP response of its own.
     pub fn new(queue: mpsc::Sender<Bytes>, shutdown: CancellationToken, permit: Permit) -> Self {
-        NdjsonWriter { queue, shutdown, _permit: permit }
+        NdjsonWriter {
+            queue,
+            shutdown,
+            _permit: permit,
+        }
     }
 
     /// Sends the values as one chunk, one line per value.
-    pub async fn send<'a, T: Serialize + 'a>(&self, values: impl IntoIterator<Item = &'a T>) -> bool {
+    pub async fn send<'a, T: Serialize + 'a>(
+        &self,
+        values: impl IntoIterator<Item = &'a T>,
+    ) -> bool {
         let mut chunk = Vec::new();
         for value in values {
             if let Err(error) = serde_json::to_writer(&mut chunk, value) {
@@ -71,7 +78,11 @@ where
     Fut: Future<Output = ()> + Send + 'static,
 {
     let (queue, chunks) = mpsc::channel(QUEUE_CAPACITY);
-    let lines = write(NdjsonWriter { queue, shutdown: ctx.shared.shutdown.clone(), _permit: permit });
+    let lines = write(NdjsonWriter {
+        queue,
+        shutdown: ctx.shared.shutdown.clone(),
+        _permit: permit,
+    });
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let task = async {
         // End the stream when access is revoked or changes. The client must send a new request.
@@ -81,20 +92,28 @@ where
         }
     };
     // The body owns the task, so dropping the connection drops the task too and leaves nothing to join.
-    let body = stream::unfold((Some(Box::pin(task)), chunks), |(mut task, mut chunks)| async move {
-        loop {
-            let Some(running) = task.as_mut() else {
-                return chunks.recv().await.map(|chunk| (Ok::<_, std::convert::Infallible>(chunk), (task, chunks)));
-            };
-            tokio::select! {
-                biased;
-                Some(chunk) = chunks.recv() => return Some((Ok(chunk), (task, chunks))),
-                () = running => task = None,
+    let body = stream::unfold(
+        (Some(Box::pin(task)), chunks),
+        |(mut task, mut chunks)| async move {
+            loop {
+                let Some(running) = task.as_mut() else {
+                    return chunks
+                        .recv()
+                        .await
+                        .map(|chunk| (Ok::<_, std::convert::Infallible>(chunk), (task, chunks)));
+                };
+                tokio::select! {
+                    biased;
+                    Some(chunk) = chunks.recv() => return Some((Ok(chunk), (task, chunks))),
+                    () = running => task = None,
+                }
             }
-        }
-    });
+        },
+    );
     let mut response = Response::new(Body::from_stream(body));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(NDJSON));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(NDJSON));
     ctx.add_state_headers(&mut response, index);
     response
 }

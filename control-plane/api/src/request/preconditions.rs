@@ -7,7 +7,9 @@
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderName, Method, StatusCode};
 use optimus_common::reason::code;
-use optimus_core::state::{EnvironmentKey, ObjectRef, QuotaKey, SecretKey, SecretScope, State, VolumeKey};
+use optimus_core::state::{
+    EnvironmentKey, ObjectRef, QuotaKey, SecretKey, SecretScope, State, VolumeKey,
+};
 
 use super::context::Ctx;
 use super::lookup::{find_node, user_name};
@@ -17,25 +19,44 @@ use crate::problem::ApiError;
 /// Returns the object that a request targets, if that kind of object has a stamp.
 pub(crate) fn target_row(ctx: &Ctx, state: &State) -> Result<Option<ObjectRef>, ApiError> {
     let route = ctx.trace.route.get().copied().unwrap_or_default();
-    let path = split_verb(route).0.splitn(3, '/').nth(2).unwrap_or_default();
+    let path = split_verb(route)
+        .0
+        .splitn(3, '/')
+        .nth(2)
+        .unwrap_or_default();
     Ok(Some(match path {
-        "projects/{project}/envs/{env}/workloads/{workload}" => ObjectRef::Workload(ctx.workload_key()?),
+        "projects/{project}/envs/{env}/workloads/{workload}" => {
+            ObjectRef::Workload(ctx.workload_key()?)
+        }
         "nodes/{node}" => ObjectRef::Node(find_node(state, ctx.param("node")?)?.id),
-        "projects/{project}/quota" => ObjectRef::Quota(QuotaKey { project: ctx.name("project")?, environment: None }),
-        "projects/{project}/envs/{env}/quota" => {
-            ObjectRef::Quota(QuotaKey { project: ctx.name("project")?, environment: Some(ctx.name("env")?) })
-        }
+        "projects/{project}/quota" => ObjectRef::Quota(QuotaKey {
+            project: ctx.name("project")?,
+            environment: None,
+        }),
+        "projects/{project}/envs/{env}/quota" => ObjectRef::Quota(QuotaKey {
+            project: ctx.name("project")?,
+            environment: Some(ctx.name("env")?),
+        }),
         "pools/{pool}" => ObjectRef::Pool(ctx.name("pool")?),
-        "projects/{project}/envs/{env}/volumes/{volume}" => {
-            ObjectRef::Volume(VolumeKey { project: ctx.name("project")?, environment: ctx.name("env")?, name: ctx.name("volume")? })
-        }
+        "projects/{project}/envs/{env}/volumes/{volume}" => ObjectRef::Volume(VolumeKey {
+            project: ctx.name("project")?,
+            environment: ctx.name("env")?,
+            name: ctx.name("volume")?,
+        }),
         "projects/{project}/envs/{env}/secrets/{secret}" => {
-            let scope = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
-            ObjectRef::Secret(SecretKey { scope, name: ctx.param("secret")?.to_owned() })
+            let scope = SecretScope {
+                project: ctx.name("project")?,
+                environment: ctx.name("env")?,
+            };
+            ObjectRef::Secret(SecretKey {
+                scope,
+                name: ctx.param("secret")?.to_owned(),
+            })
         }
-        "projects/{project}/envs/{env}" => {
-            ObjectRef::Environment(EnvironmentKey { project: ctx.name("project")?, environment: ctx.name("env")? })
-        }
+        "projects/{project}/envs/{env}" => ObjectRef::Environment(EnvironmentKey {
+            project: ctx.name("project")?,
+            environment: ctx.name("env")?,
+        }),
         "users/{user}" => ObjectRef::User(user_name(ctx)?),
         "roles/{role}" => ObjectRef::Role(ctx.name("role")?),
         "identity-providers/{provider}" => ObjectRef::IdentityProvider(ctx.name("provider")?),
@@ -59,7 +80,12 @@ pub(crate) fn object_etag(stamp: Option<u64>, hash: &str) -> String {
 
 /// Parses the stamp from an ETag. A tag with only a revision is accepted too.
 fn parse_stamp(tag: &str) -> Option<u64> {
-    let tag = tag.trim().strip_prefix("W/").unwrap_or(tag.trim()).strip_prefix('"')?.strip_suffix('"')?;
+    let tag = tag
+        .trim()
+        .strip_prefix("W/")
+        .unwrap_or(tag.trim())
+        .strip_prefix('"')?
+        .strip_suffix('"')?;
     u64::from_str_radix(tag.split('-').next()?, 16).ok()
 }
 
@@ -70,8 +96,16 @@ pub(crate) fn etag_for_stamp(stamp: u64) -> String {
 
 /// Checks the request's preconditions. Returns the object and the stamp that it must still have when the command is
 /// applied.
-pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Option<u64>)>, ApiError> {
-    let header_value = |name: HeaderName| ctx.parts.headers.get(name).map(|value| value.to_str().unwrap_or_default());
+pub(crate) fn check(
+    ctx: &Ctx,
+    state: &State,
+) -> Result<Option<(ObjectRef, Option<u64>)>, ApiError> {
+    let header_value = |name: HeaderName| {
+        ctx.parts
+            .headers
+            .get(name)
+            .map(|value| value.to_str().unwrap_or_default())
+    };
     let if_match = header_value(IF_MATCH);
     let if_none_match = header_value(IF_NONE_MATCH);
     let has_precondition = if_match.is_some() || if_none_match.is_some();
@@ -79,15 +113,26 @@ pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Optio
         // API keys and sessions are immutable, so `If-Match: *` always refers to the version that the client saw.
         let is_any = if_match.is_some_and(|tags| tags.trim() == "*") && if_none_match.is_none();
         if has_precondition && !(is_any && ctx.parts.method == Method::DELETE) {
-            return Err(ApiError::bad_request("If-Match and If-None-Match are not supported here: the resource has no revision"));
+            return Err(ApiError::bad_request(
+                "If-Match and If-None-Match are not supported here: the resource has no revision",
+            ));
         }
         return Ok(None);
     };
     if !has_precondition {
         // From v2 on, a request that replaces or removes an object must state which version the client saw.
-        if ctx.version >= 2 && matches!(ctx.parts.method, Method::PUT | Method::PATCH | Method::DELETE) {
+        if ctx.version >= 2
+            && matches!(
+                ctx.parts.method,
+                Method::PUT | Method::PATCH | Method::DELETE
+            )
+        {
             let detail = "an If-Match or If-None-Match header is required";
-            let error = ApiError::new(StatusCode::PRECONDITION_REQUIRED, code::PRECONDITION_REQUIRED, detail);
+            let error = ApiError::new(
+                StatusCode::PRECONDITION_REQUIRED,
+                code::PRECONDITION_REQUIRED,
+                detail,
+            );
             return Err(error.hint(
                 "send the object's ETag in If-Match, `If-Match: *` to match any revision, or `If-None-Match: *` to create the object",
             ));
@@ -95,19 +140,37 @@ pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Optio
         return Ok(None);
     }
     let stamp = state.etag(&row);
-    let precondition_failed = |detail: String| ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail);
+    let precondition_failed = |detail: String| {
+        ApiError::new(
+            StatusCode::PRECONDITION_FAILED,
+            code::PRECONDITION_FAILED,
+            detail,
+        )
+    };
     match if_none_match.map(str::trim) {
-        Some("*") if stamp.is_some() => return Err(precondition_failed(format!("{row} already exists"))),
+        Some("*") if stamp.is_some() => {
+            return Err(precondition_failed(format!("{row} already exists")));
+        }
         Some("*") | None => {}
-        Some(_) => return Err(ApiError::bad_request("If-None-Match on a write must be `*` (create only)")),
+        Some(_) => {
+            return Err(ApiError::bad_request(
+                "If-None-Match on a write must be `*` (create only)",
+            ));
+        }
     }
     if let Some(tags) = if_match {
         let is_any = tags.trim() == "*";
         if stamp.is_none() {
             return Err(precondition_failed(format!("{row} not found")));
         }
-        if !is_any && !tags.split(',').any(|tag| parse_stamp(tag).is_some() && parse_stamp(tag) == stamp) {
-            return Err(precondition_failed(format!("{row} has changed since it was read")));
+        if !is_any
+            && !tags
+                .split(',')
+                .any(|tag| parse_stamp(tag).is_some() && parse_stamp(tag) == stamp)
+        {
+            return Err(precondition_failed(format!(
+                "{row} has changed since it was read"
+            )));
         }
         if is_any {
             return Ok(None);

@@ -18,7 +18,8 @@ use crate::listing::item_schema::{ItemSchema, SCHEMA_REF_PREFIX};
 use crate::problem::ApiError;
 
 /// A route handler. It runs after the permission check.
-pub(crate) type Handler = fn(Ctx) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>>;
+pub(crate) type Handler =
+    fn(Ctx) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>>;
 
 /// Selects the time limit for a handler to start its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,15 +75,22 @@ pub(crate) const V1_ONLY_ROUTES: [(&str, &str); 1] = [("/v1/status", "/v2/fleet/
 
 /// Returns the API version of a path. Unversioned paths are the same in all versions and count as 1.
 pub(crate) fn version_of(path: &str) -> u8 {
-    path.strip_prefix("/v").and_then(|rest| rest.split('/').next()?.parse().ok()).unwrap_or(1)
+    path.strip_prefix("/v")
+        .and_then(|rest| rest.split('/').next()?.parse().ok())
+        .unwrap_or(1)
 }
 
 /// Returns a route's paths in the versions after v1.
 pub(crate) fn paths_after_v1(path: &str) -> Vec<&'static str> {
-    let Some(rest) = path.strip_prefix("/v1/").filter(|_| V1_ONLY_ROUTES.iter().all(|(v1_path, _)| *v1_path != path)) else {
+    let Some(rest) = path
+        .strip_prefix("/v1/")
+        .filter(|_| V1_ONLY_ROUTES.iter().all(|(v1_path, _)| *v1_path != path))
+    else {
         return vec![];
     };
-    (2..=LATEST_VERSION).map(|version| &*format!("/v{version}/{rest}").leak()).collect()
+    (2..=LATEST_VERSION)
+        .map(|version| &*format!("/v{version}/{rest}").leak())
+        .collect()
 }
 
 impl Route {
@@ -97,21 +105,38 @@ impl Route {
 
     /// Returns the name of the route's page schema, if the route is a paginated list.
     pub(crate) fn page_schema_name(&self) -> Option<&str> {
-        let Some(RefOr::T(response)) = self.operation.responses.responses.get("200") else { return None };
-        let Some(RefOr::T(content)) = response.content.get("application/json") else { return None };
-        let Some(RefOr::Ref(page)) = &content.schema else { return None };
-        page.ref_location.strip_prefix(SCHEMA_REF_PREFIX).filter(|name| name.starts_with("Page_"))
+        let Some(RefOr::T(response)) = self.operation.responses.responses.get("200") else {
+            return None;
+        };
+        let Some(RefOr::T(content)) = response.content.get("application/json") else {
+            return None;
+        };
+        let Some(RefOr::Ref(page)) = &content.schema else {
+            return None;
+        };
+        page.ref_location
+            .strip_prefix(SCHEMA_REF_PREFIX)
+            .filter(|name| name.starts_with("Page_"))
     }
 
     /// Returns the schema of the list's items, building it on first use. `None` if the route is not a list.
     pub(crate) fn item_schema(&self) -> Option<&ItemSchema> {
-        let build = || ItemSchema::build(self.page_schema_name().filter(|_| self.method == Method::GET)?, self.schemas);
+        let build = || {
+            ItemSchema::build(
+                self.page_schema_name()
+                    .filter(|_| self.method == Method::GET)?,
+                self.schemas,
+            )
+        };
         self.fields.get_or_init(build).as_ref()
     }
 
     /// Returns the path that replaces this route, if it is deprecated.
     pub fn successor(&self) -> Option<&'static str> {
-        V1_ONLY_ROUTES.iter().find(|(v1_path, _)| *v1_path == self.path).map(|(_, successor)| *successor)
+        V1_ONLY_ROUTES
+            .iter()
+            .find(|(v1_path, _)| *v1_path == self.path)
+            .map(|(_, successor)| *successor)
     }
 }
 

@@ -85,7 +85,11 @@ impl ApiState {
     ) -> Result<Self, prometheus::Error> {
         deps.breakers.register(deps.metrics.registry())?;
         deps.store = breakers::guarded(&deps.store, deps.breakers.clone());
-        let hub = Arc::new(Hub::new(deps.store.clone(), deps.agents.clone(), deps.metrics.registry())?);
+        let hub = Arc::new(Hub::new(
+            deps.store.clone(),
+            deps.agents.clone(),
+            deps.metrics.registry(),
+        )?);
         Ok(ApiState {
             deps,
             hosts,
@@ -94,7 +98,10 @@ impl ApiState {
             analytics: Analytics::default(),
             streams: Streams::new(hub, limits.streams, limits.streams_per_user),
             in_flight: ConcurrencyLimiter::with_half_per_user("requests", limits.in_flight),
-            waiters: ConcurrencyLimiter::with_half_per_user("long polls and streams", limits.waiters),
+            waiters: ConcurrencyLimiter::with_half_per_user(
+                "long polls and streams",
+                limits.waiters,
+            ),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
             audit_buffer: access::AuditBuffer::default(),
             limits,

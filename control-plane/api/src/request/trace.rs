@@ -18,7 +18,10 @@ const PATH_DISPLAY_MAX: usize = 200;
 
 /// Truncates a path or path segment for display.
 pub(crate) fn truncate_path(path: &str) -> &str {
-    let end = path.char_indices().nth(PATH_DISPLAY_MAX).map_or(path.len(), |(at, _)| at);
+    let end = path
+        .char_indices()
+        .nth(PATH_DISPLAY_MAX)
+        .map_or(path.len(), |(at, _)| at);
     &path[..end]
 }
 
@@ -85,7 +88,10 @@ impl RequestTrace {
     /// Assigns the in-flight permit to `user`, so that one user cannot hold all permits.
     pub fn assign_user(&self, shared: &ApiState, user: &Arc<str>) -> Result<(), ApiError> {
         // A sub-request of a batch has no permit of its own.
-        self.in_flight.lock().as_mut().map_or(Ok(()), |permit| shared.in_flight.assign(permit, user))
+        self.in_flight
+            .lock()
+            .as_mut()
+            .map_or(Ok(()), |permit| shared.in_flight.assign(permit, user))
     }
 
     /// Builds the response that reports `error` for this request.
@@ -99,12 +105,18 @@ impl RequestTrace {
     }
 
     pub fn check_address_rate(&self, shared: &ApiState) -> Result<(), ApiError> {
-        if self.root.is_some() { Ok(()) } else { self.check_rate(shared, RateLimitKey::address(self.client)) }
+        if self.root.is_some() {
+            Ok(())
+        } else {
+            self.check_rate(shared, RateLimitKey::address(self.client))
+        }
     }
 
     /// Counts the request against the rate limit of `key`.
     pub fn check_rate(&self, shared: &ApiState, key: RateLimitKey) -> Result<(), ApiError> {
-        let counted = shared.rates.try_acquire(key, shared.deps.store.env.clock.monotonic());
+        let counted = shared
+            .rates
+            .try_acquire(key, shared.deps.store.env.clock.monotonic());
         let (status, error) = match counted {
             Ok(status) => (status, None),
             Err((error, status)) => (Some(status), Some(error)),

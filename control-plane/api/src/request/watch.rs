@@ -43,13 +43,17 @@ pub(crate) struct LongPoll {
 }
 
 /// Parses `index` and `wait`. Returns `None` if the request is not a long poll.
-pub(crate) fn parse_long_poll(index: Option<u64>, wait: Option<Span>, headers: &HeaderMap) -> Result<Option<LongPoll>, ApiError> {
+pub(crate) fn parse_long_poll(
+    index: Option<u64>,
+    wait: Option<Span>,
+    headers: &HeaderMap,
+) -> Result<Option<LongPoll>, ApiError> {
     let limit = wait.map_or(WAIT_DEFAULT, Span::as_duration).min(WAIT_MAX);
     match (index, wait) {
         (None, None) => Ok(None),
-        (None, Some(_)) if !headers.contains_key(http::header::IF_NONE_MATCH) => {
-            Err(ApiError::bad_request("query: wait requires index=N or an If-None-Match header"))
-        }
+        (None, Some(_)) if !headers.contains_key(http::header::IF_NONE_MATCH) => Err(
+            ApiError::bad_request("query: wait requires index=N or an If-None-Match header"),
+        ),
         (index, _) => Ok(Some(LongPoll { index, limit })),
     }
 }
@@ -88,16 +92,28 @@ pub(crate) async fn poll_list(ctx: Ctx, wait: LongPoll) -> Result<Response, ApiE
     let call_handler = |state: Option<Arc<State>>| (ctx.route.handler)(ctx.clone_with_state(state));
     let tag = |response: &Response| response.headers().get(ETAG).cloned();
     let mut response = call_handler(None).await?;
-    let index = response.headers().get(OPTIMUS_INDEX).and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
+    let index = response
+        .headers()
+        .get(OPTIMUS_INDEX)
+        .and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
     // Responses that are not pages are returned as they are.
-    let Some(mut last_index) = index.filter(|_| tag(&response).is_some()) else { return Ok(response) };
+    let Some(mut last_index) = index.filter(|_| tag(&response).is_some()) else {
+        return Ok(response);
+    };
     let client_is_current = match (ctx.if_none_match(), wait.index) {
         (Some(_), _) => response.status() == StatusCode::NOT_MODIFIED,
         (None, Some(index)) if index >= last_index => true,
         (None, Some(index)) => {
-            let earlier_state = ctx.store().states_after(index.saturating_sub(1)).into_iter().next().filter(|state| state.index == index);
+            let earlier_state = ctx
+                .store()
+                .states_after(index.saturating_sub(1))
+                .into_iter()
+                .next()
+                .filter(|state| state.index == index);
             match earlier_state {
-                Some(earlier_state) => tag(&call_handler(Some(earlier_state)).await?) == tag(&response),
+                Some(earlier_state) => {
+                    tag(&call_handler(Some(earlier_state)).await?) == tag(&response)
+                }
                 None => false, // the state at that index is no longer retained
             }
         }
@@ -140,7 +156,10 @@ impl StateChanges {
             deadline: Instant::now() + limit,
             yielded_at: None,
             shutdown: ctx.shared.shutdown.clone(),
-            revoked: Box::pin(access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone())),
+            revoked: Box::pin(access::wait_until_revoked(
+                ctx.shared.clone(),
+                ctx.authorized.clone(),
+            )),
         })
     }
 
@@ -177,7 +196,10 @@ impl StateChanges {
 }
 
 fn revoked_error() -> ApiError {
-    ApiError::unauthenticated("your credential or permissions changed while the request was waiting", "retry the request")
+    ApiError::unauthenticated(
+        "your credential or permissions changed while the request was waiting",
+        "retry the request",
+    )
 }
 
 /// Returns whether a matching event occurred after `index`, or may have been evicted since.
@@ -188,15 +210,26 @@ fn changed_since(state: &State, index: u64, matches_subject: impl Fn(&str) -> bo
     if is_before_window(state, index) {
         return true;
     }
-    state.events.range((index + 1, 0)..).any(|(_, event)| matches_subject(&event.subject))
-        || state.event_series.values().any(|series| series.last_index > index && matches_subject(&series.subject))
+    state
+        .events
+        .range((index + 1, 0)..)
+        .any(|(_, event)| matches_subject(&event.subject))
+        || state
+            .event_series
+            .values()
+            .any(|series| series.last_index > index && matches_subject(&series.subject))
 }
 
 /// Returns whether an event's subject is the workload or one of its replicas (`shop/prod/web`, `shop/prod/web-0`).
 pub(crate) fn is_about(subject: &str, key: &WorkloadKey) -> bool {
     let key = key.to_string();
-    let Some(rest) = subject.strip_prefix(key.as_str()) else { return false };
-    rest.is_empty() || rest.strip_prefix('-').is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
+    let Some(rest) = subject.strip_prefix(key.as_str()) else {
+        return false;
+    };
+    rest.is_empty()
+        || rest
+            .strip_prefix('-')
+            .is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
 }
 
 #[cfg(test)]
@@ -209,10 +242,20 @@ mod tests {
     #[test]
     fn replica_subjects_match_only_their_workload() {
         let name = |text: &str| Name::new(text).unwrap();
-        let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
+        let key = WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name("web"),
+        };
         assert!(is_about("shop/prod/web", &key));
         assert!(is_about("shop/prod/web-12", &key));
-        for other in ["shop/prod/web-", "shop/prod/web-api", "shop/prod/webs", "shop/prod/web-api-0", "node/web"] {
+        for other in [
+            "shop/prod/web-",
+            "shop/prod/web-api",
+            "shop/prod/webs",
+            "shop/prod/web-api-0",
+            "node/web",
+        ] {
             assert!(!is_about(other, &key), "{other}");
         }
     }

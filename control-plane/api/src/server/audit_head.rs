@@ -19,7 +19,10 @@ pub(super) struct AuditHeadTask {
 
 impl AuditHeadTask {
     pub fn new(deps: &ApiDeps) -> Self {
-        AuditHeadTask { auth: deps.auth.clone(), last_logged: deps.store.state().audit.newest }
+        AuditHeadTask {
+            auth: deps.auth.clone(),
+            last_logged: deps.store.state().audit.newest,
+        }
     }
 }
 

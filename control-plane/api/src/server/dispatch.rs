@@ -60,53 +60,102 @@ pub(crate) fn router(shared: Arc<ApiState>) -> Router {
         let trace = request_trace(&request);
         if let Some(code) = request.uri().path().strip_prefix(DOCS_PREFIX) {
             let _ = trace.route.set("/errors/{code}");
-            return error_pages::serve(request.method(), code).unwrap_or_else(|error| trace.error_response(error));
+            return error_pages::serve(request.method(), code)
+                .unwrap_or_else(|error| trace.error_response(error));
         }
         if let Some(page) = console::try_serve(&request) {
             let _ = trace.route.set("console");
             return page;
         }
-        let error = ApiError::not_found(format!("path {} not found", truncate_path(request.uri().path())));
+        let error = ApiError::not_found(format!(
+            "path {} not found",
+            truncate_path(request.uri().path())
+        ));
         trace.error_response(error.hint("GET /v1/openapi.json lists every path"))
     });
     router.layer(compress::layer())
 }
 
 fn request_trace(request: &Request<Body>) -> Arc<RequestTrace> {
-    request.extensions().get::<Arc<RequestTrace>>().expect("the pipeline puts a trace into every request").clone()
+    request
+        .extensions()
+        .get::<Arc<RequestTrace>>()
+        .expect("the pipeline puts a trace into every request")
+        .clone()
 }
 
 /// Selects the route, checks its permission and runs its handler under the time limit.
-async fn dispatch(shared: Arc<ApiState>, routes: &PathRoutes, mut request: Request<Body>) -> Result<Response, ApiError> {
+async fn dispatch(
+    shared: Arc<ApiState>,
+    routes: &PathRoutes,
+    mut request: Request<Body>,
+) -> Result<Response, ApiError> {
     let trace = request_trace(&request);
     let params = request
         .extract_parts::<RawPathParams>()
         .await
-        .map_err(|rejection| ApiError::bad_request(format!("the path is malformed: {}", rejection.body_text().to_lowercase())))?;
-    let mut params: Vec<(String, String)> = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        .map_err(|rejection| {
+            ApiError::bad_request(format!(
+                "the path is malformed: {}",
+                rejection.body_text().to_lowercase()
+            ))
+        })?;
+    let mut params: Vec<(String, String)> = params
+        .iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
 
     let route = routes.choose(request.method(), &mut params)?;
     let version = version_of(request.uri().path());
-    let _ = trace.route.set(route.path_in(version).unwrap_or(route.path));
-    stream::redeem_ticket(&shared.streams, &mut request, shared.deps.store.env.clock.now())?;
-    let authorized =
-        access::authorize(&shared, &trace, route, &params, (request.method(), request.headers(), request.uri().path())).await?;
+    let _ = trace
+        .route
+        .set(route.path_in(version).unwrap_or(route.path));
+    stream::redeem_ticket(
+        &shared.streams,
+        &mut request,
+        shared.deps.store.env.clock.now(),
+    )?;
+    let authorized = access::authorize(
+        &shared,
+        &trace,
+        route,
+        &params,
+        (request.method(), request.headers(), request.uri().path()),
+    )
+    .await?;
     if !authorized.principal.is_anonymous() {
         trace.assign_user(&shared, authorized.principal.name())?;
         if let auth::PrincipalKind::User(_, AuthMethod::Key(id)) = authorized.principal.kind() {
             trace.check_rate(&shared, RateLimitKey::Key(*id))?;
         }
-        trace.check_rate(&shared, RateLimitKey::User(authorized.principal.name().clone()))?;
+        trace.check_rate(
+            &shared,
+            RateLimitKey::User(authorized.principal.name().clone()),
+        )?;
     }
 
     // Always reject a malformed key, even on routes where a retry would get the same response without one.
     if let Some(key) = request.headers().get(IDEMPOTENCY_KEY) {
         idempotency::parse_key(key)?;
     }
-    let options = ListOptions::extract(request.uri_mut(), route.timeout == TimeoutClass::Normal, || route.item_schema())?;
+    let options = ListOptions::extract(
+        request.uri_mut(),
+        route.timeout == TimeoutClass::Normal,
+        || route.item_schema(),
+    )?;
     let wait = watch::parse_long_poll(options.index, options.wait, request.headers())?;
-    let limit = wait.map_or(route.timeout, |_| TimeoutClass::LongPoll).limit(shared.limits.request);
-    let ctx = Ctx::new(shared.clone(), trace.clone(), route, authorized, options, params, request);
+    let limit = wait
+        .map_or(route.timeout, |_| TimeoutClass::LongPoll)
+        .limit(shared.limits.request);
+    let ctx = Ctx::new(
+        shared.clone(),
+        trace.clone(),
+        route,
+        authorized,
+        options,
+        params,
+        request,
+    );
     let audit = access::audit_context(&trace, &ctx.authorized, route, &ctx.parts);
     let response: Pin<Box<dyn Future<Output = _> + Send>> = match wait {
         None => (route.handler)(ctx),
@@ -126,7 +175,8 @@ async fn dispatch(shared: Arc<ApiState>, routes: &PathRoutes, mut request: Reque
         let headers = response.headers_mut();
         headers.insert("deprecation", HeaderValue::from_static(DEPRECATED_SINCE));
         headers.insert("sunset", HeaderValue::from_static(SUNSET));
-        let link = HeaderValue::try_from(format!("<{successor}>; rel=\"successor-version\"")).expect("a path is a valid header value");
+        let link = HeaderValue::try_from(format!("<{successor}>; rel=\"successor-version\""))
+            .expect("a path is a valid header value");
         headers.insert("link", link);
     }
     Ok(response)
@@ -142,27 +192,49 @@ struct PathRoutes {
 
 impl PathRoutes {
     fn new(path: &str, routes: Vec<&'static Route>) -> Self {
-        let routes: Vec<_> = routes.into_iter().map(|route| (split_verb(route.path).1, route)).collect();
+        let routes: Vec<_> = routes
+            .into_iter()
+            .map(|route| (split_verb(route.path).1, route))
+            .collect();
         let has_verbs = path.ends_with('}') && routes.iter().any(|(verb, _)| verb.is_some());
         PathRoutes { routes, has_verbs }
     }
 
     /// Selects the route by method and custom verb, and strips the verb from the last parameter.
-    fn choose(&self, method: &Method, params: &mut [(String, String)]) -> Result<&'static Route, ApiError> {
-        let verb = params.last_mut().filter(|_| self.has_verbs).and_then(|(_, value)| {
-            let at = value.rfind(':')?;
-            let verb = value[at + 1..].to_owned();
-            value.truncate(at);
-            Some(verb)
-        });
+    fn choose(
+        &self,
+        method: &Method,
+        params: &mut [(String, String)],
+    ) -> Result<&'static Route, ApiError> {
+        let verb = params
+            .last_mut()
+            .filter(|_| self.has_verbs)
+            .and_then(|(_, value)| {
+                let at = value.rfind(':')?;
+                let verb = value[at + 1..].to_owned();
+                value.truncate(at);
+                Some(verb)
+            });
         let requested_verb = verb.as_deref();
-        let candidates = || self.routes.iter().filter(move |(route_verb, _)| *route_verb == requested_verb).map(|(_, route)| *route);
+        let candidates = || {
+            self.routes
+                .iter()
+                .filter(move |(route_verb, _)| *route_verb == requested_verb)
+                .map(|(_, route)| *route)
+        };
         // HEAD is served by the GET route; the middleware drops the body.
-        let route_method = if method == Method::HEAD { &Method::GET } else { method };
+        let route_method = if method == Method::HEAD {
+            &Method::GET
+        } else {
+            method
+        };
         if let Some(route) = candidates().find(|route| route.method == *route_method) {
             return Ok(route);
         }
-        let mut allow = candidates().map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ");
+        let mut allow = candidates()
+            .map(|route| route.method.as_str())
+            .collect::<Vec<_>>()
+            .join(", ");
         if allow.is_empty() {
             return Err(ApiError::not_found(match requested_verb {
                 Some(verb) => format!("unknown action `:{}` for this path", truncate_path(verb)),
@@ -184,14 +256,26 @@ mod tests {
     #[test]
     fn verb_and_method_choose_among_the_routes_of_a_path() {
         let path = "/v1/projects/{project}/envs/{env}/workloads/{workload}";
-        let routes = PathRoutes::new(path, table().iter().filter(|route| split_verb(route.path).0 == path).collect());
+        let routes = PathRoutes::new(
+            path,
+            table()
+                .iter()
+                .filter(|route| split_verb(route.path).0 == path)
+                .collect(),
+        );
         let choose = |method: Method, last: &str| {
             let mut params = [("workload".to_owned(), last.to_owned())];
-            let chosen = routes.choose(&method, &mut params).map(|route| route.path).map_err(|error| error.status.as_u16());
+            let chosen = routes
+                .choose(&method, &mut params)
+                .map(|route| route.path)
+                .map_err(|error| error.status.as_u16());
             (chosen, params[0].1.clone())
         };
         assert_eq!(choose(Method::HEAD, "web"), (Ok(path), "web".to_owned()));
-        assert_eq!(choose(Method::POST, "web:scale"), (Ok(&*format!("{path}:scale")), "web".to_owned()));
+        assert_eq!(
+            choose(Method::POST, "web:scale"),
+            (Ok(&*format!("{path}:scale")), "web".to_owned())
+        );
         assert_eq!(choose(Method::GET, "web:scale").0, Err(405));
         assert_eq!(choose(Method::POST, "web:scal").0, Err(404));
     }

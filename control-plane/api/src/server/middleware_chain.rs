@@ -10,7 +10,10 @@ use axum::Router;
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::FutureExt;
-use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    X_FRAME_OPTIONS,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
 use parking_lot::Mutex;
 use tower::ServiceExt;
@@ -30,7 +33,12 @@ pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub const REQUEST_ID_MAX: usize = 64;
 /// Paths that skip the host check, because probes and joining hosts use the names of pods and load balancers. They accept no
 /// cookie and reveal nothing, so DNS rebinding gains nothing from them.
-const ANY_HOST_PATHS: [&str; 4] = ["/healthz", "/readyz", "/v1/join-tokens:exchange", "/v2/join-tokens:exchange"];
+const ANY_HOST_PATHS: [&str; 4] = [
+    "/healthz",
+    "/readyz",
+    "/v1/join-tokens:exchange",
+    "/v2/join-tokens:exchange",
+];
 
 /// The remote end of a connection.
 #[derive(Debug, Clone)]
@@ -42,11 +50,19 @@ pub(crate) enum Peer {
 }
 
 /// Handles one request. Errors and panics are turned into responses.
-pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: Peer, mut request: Request<Body>) -> Response {
+pub(crate) async fn handle_request(
+    shared: Arc<ApiState>,
+    router: Router,
+    peer: Peer,
+    mut request: Request<Body>,
+) -> Response {
     let started = Instant::now();
     let method = request.method().clone();
-    let forwarded = Forwarded::extract(request.headers_mut(), || shared.deps.ingress_keys.proxy_token());
-    let is_localhost = forwarded.is_some() && allowed_hosts::is_for_localhost(request.uri(), request.headers());
+    let forwarded = Forwarded::extract(request.headers_mut(), || {
+        shared.deps.ingress_keys.proxy_token()
+    });
+    let is_localhost =
+        forwarded.is_some() && allowed_hosts::is_for_localhost(request.uri(), request.headers());
     let (client, root) = match (peer, forwarded) {
         (Peer::Network(_, permit), Some(forwarded)) => {
             // A proxy carries many clients' connections, so the limit for one address does not apply to it.
@@ -54,7 +70,10 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
             forwarded.adapt_request(request.headers_mut());
             (forwarded.client, None)
         }
-        (Peer::Network(address, _), None) => (client_ip::resolve(&shared.proxies, address, request.headers()), None),
+        (Peer::Network(address, _), None) => (
+            client_ip::resolve(&shared.proxies, address, request.headers()),
+            None,
+        ),
         (Peer::Root(root), _) => (Ipv4Addr::LOCALHOST.into(), Some(root)),
     };
     let trace = Arc::new(RequestTrace {
@@ -76,7 +95,10 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
         Ok(()) => {
             request.extensions_mut().insert(trace.clone());
             request.extensions_mut().insert(router.clone()); // used to dispatch the sub-requests of a batch
-            match AssertUnwindSafe(router.oneshot(request)).catch_unwind().await {
+            match AssertUnwindSafe(router.oneshot(request))
+                .catch_unwind()
+                .await
+            {
                 Ok(Ok(response)) => response,
                 Ok(Err(never)) => match never {},
                 Err(panic) => {
@@ -102,13 +124,17 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
     }
     if let Some(id) = &trace.trace_id {
         let span = shared.deps.store.env.new_id().as_u64_pair().1;
-        let value = HeaderValue::try_from(format!("00-{id}-{span:016x}-01")).expect("hex digits are a valid header value");
+        let value = HeaderValue::try_from(format!("00-{id}-{span:016x}-01"))
+            .expect("hex digits are a valid header value");
         response.headers_mut().insert(TRACEPARENT, value);
     }
     let route = trace.route.get().copied().unwrap_or("unmatched");
     let status = response.status();
     let took = started.elapsed();
-    shared.deps.metrics.observe_request(&method, route, status, took);
+    shared
+        .deps
+        .metrics
+        .observe_request(&method, route, status, took);
     let principal = trace.principal.get().map_or("-", |name| &**name);
     let address;
     let client = match principal {
@@ -120,8 +146,18 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
     };
     let waited = trace.waited.get().is_some();
     let request_id = &trace.request_id;
-    let completed = CompletedRequest { method: &method, route, status, duration: took, is_long_poll: waited, client, request_id };
-    shared.analytics.observe(completed, shared.deps.store.env.clock.now());
+    let completed = CompletedRequest {
+        method: &method,
+        route,
+        status,
+        duration: took,
+        is_long_poll: waited,
+        client,
+        request_id,
+    };
+    shared
+        .analytics
+        .observe(completed, shared.deps.store.env.clock.now());
     let millis = took.as_secs_f64() * 1000.0;
     let trace_id = trace.trace_id.as_deref();
     if status.is_server_error() {
@@ -140,9 +176,24 @@ fn admit(shared: &ApiState, trace: &RequestTrace, request: &Request<Body>) -> Re
         return Ok(());
     }
     *trace.in_flight.lock() = Some(shared.in_flight.try_acquire()?);
-    let is_api_domain = |host: &str| shared.deps.store.state().ingress.settings.api_domain.as_deref() == Some(host);
+    let is_api_domain = |host: &str| {
+        shared
+            .deps
+            .store
+            .state()
+            .ingress
+            .settings
+            .api_domain
+            .as_deref()
+            == Some(host)
+    };
     if !ANY_HOST_PATHS.contains(&request.uri().path()) {
-        shared.hosts.check(request.uri(), request.headers(), trace.scheme, is_api_domain)?;
+        shared.hosts.check(
+            request.uri(),
+            request.headers(),
+            trace.scheme,
+            is_api_domain,
+        )?;
     }
     trace.check_address_rate(shared)
 }
@@ -154,7 +205,11 @@ fn trace_id(headers: &HeaderMap) -> Option<String> {
     let id = parts.next()?;
     let span = parts.next()?;
     let hex = |text: &str, length: usize| {
-        text.len() == length && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) && text.bytes().any(|b| b != b'0')
+        text.len() == length
+            && text
+                .bytes()
+                .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
+            && text.bytes().any(|b| b != b'0')
     };
     (version.len() == 2 && version != "ff" && hex(id, 32) && hex(span, 16)).then(|| id.to_owned())
 }
@@ -169,25 +224,38 @@ fn request_id(shared: &ApiState, headers: &HeaderMap) -> String {
 }
 
 fn is_valid_request_id(id: &str) -> bool {
-    (1..=REQUEST_ID_MAX).contains(&id.len()) && id.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+    (1..=REQUEST_ID_MAX).contains(&id.len())
+        && id
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
-    panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("unknown")
+    panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("unknown")
 }
 
 fn add_standard_headers(headers: &mut HeaderMap, request_id: &str) {
-    let id = HeaderValue::from_str(request_id).unwrap_or_else(|_| HeaderValue::from_static("unknown"));
+    let id =
+        HeaderValue::from_str(request_id).unwrap_or_else(|_| HeaderValue::from_static("unknown"));
     headers.insert(REQUEST_ID, id);
     for (name, value) in [
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (CACHE_CONTROL, "no-store"),
-        (CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'"),
+        (
+            CONTENT_SECURITY_POLICY,
+            "default-src 'none'; frame-ancestors 'none'",
+        ),
         (X_FRAME_OPTIONS, "DENY"),
         (REFERRER_POLICY, "no-referrer"),
     ] {
         // Keep existing values: console pages set their own policy.
-        headers.entry(name).or_insert(HeaderValue::from_static(value));
+        headers
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
     }
 }
 
@@ -198,11 +266,25 @@ mod tests {
 
     #[test]
     fn trace_id_requires_a_valid_traceparent() {
-        let parse = |value: &str| trace_id(&HeaderMap::from_iter([(TRACEPARENT, HeaderValue::from_str(value).unwrap())]));
+        let parse = |value: &str| {
+            trace_id(&HeaderMap::from_iter([(
+                TRACEPARENT,
+                HeaderValue::from_str(value).unwrap(),
+            )]))
+        };
         let id = "4bf92f3577b34da6a3ce929d0e0e4736";
-        assert_eq!(parse(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
+        assert_eq!(
+            parse(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(),
+            Some(id)
+        );
         let zeros = format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32));
-        for bad in ["", "00", "00-xyz-00f067aa0ba902b7-01", &zeros, &format!("ff-{id}-00f067aa0ba902b7-01")] {
+        for bad in [
+            "",
+            "00",
+            "00-xyz-00f067aa0ba902b7-01",
+            &zeros,
+            &format!("ff-{id}-00f067aa0ba902b7-01"),
+        ] {
             assert_eq!(parse(bad), None, "{bad}");
         }
     }
@@ -210,7 +292,14 @@ mod tests {
     #[test]
     fn unsafe_request_ids_are_rejected() {
         assert!(is_valid_request_id("ci-42_a.b"));
-        for bad in ["", "a b", "a\nb", "é", "<script>", &"a".repeat(REQUEST_ID_MAX + 1)] {
+        for bad in [
+            "",
+            "a b",
+            "a\nb",
+            "é",
+            "<script>",
+            &"a".repeat(REQUEST_ID_MAX + 1),
+        ] {
             assert!(!is_valid_request_id(bad), "{bad}");
         }
     }

@@ -101,9 +101,13 @@ impl RootSocket {
         }
         // Bind through the directory's descriptor, because a socket path is limited to 107 bytes.
         let dir = File::open(data_dir)?;
-        let listener = UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd()))?;
+        let listener =
+            UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd()))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-        Ok(RootSocket { listener, root: Principal::root(name) })
+        Ok(RootSocket {
+            listener,
+            root: Principal::root(name),
+        })
     }
 }
 
@@ -120,10 +124,14 @@ enum Accepted {
 impl Listener {
     async fn accept(&self) -> io::Result<Accepted> {
         match self {
-            Listener::Network(listener, tls) => listener.accept().await.map(|(stream, peer)| Accepted::Network(stream, peer, tls.clone())),
-            Listener::Root(RootSocket { listener, root }) => {
-                listener.accept().await.map(|(stream, _)| Accepted::Root(stream, root.clone()))
-            }
+            Listener::Network(listener, tls) => listener
+                .accept()
+                .await
+                .map(|(stream, peer)| Accepted::Network(stream, peer, tls.clone())),
+            Listener::Root(RootSocket { listener, root }) => listener
+                .accept()
+                .await
+                .map(|(stream, _)| Accepted::Root(stream, root.clone())),
         }
     }
 }
@@ -141,13 +149,29 @@ impl Api {
     /// # Errors
     /// Fails if a listener has no address, or if the API's metrics are already registered.
     pub fn new(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> io::Result<Self> {
-        let addresses = config.listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<SocketAddr>>>()?;
+        let addresses = config
+            .listeners
+            .iter()
+            .map(TcpListener::local_addr)
+            .collect::<io::Result<Vec<SocketAddr>>>()?;
         let hosts = AllowedHosts::new(&addresses, &config.allowed_hosts);
         let proxies = config.trusted_proxies.clone();
-        let shared = ApiState::new(deps, hosts, proxies, config.limits, routes::table(), openapi::cached_document, shutdown);
+        let shared = ApiState::new(
+            deps,
+            hosts,
+            proxies,
+            config.limits,
+            routes::table(),
+            openapi::cached_document,
+            shutdown,
+        );
         let shared = Arc::new(shared.map_err(io::Error::other)?);
         let router = dispatch::router(shared.clone());
-        Ok(Api { config, shared, router })
+        Ok(Api {
+            config,
+            shared,
+            router,
+        })
     }
 
     /// Returns the dependencies of the pipeline tasks, which call this API in-process and share its circuit breakers.
@@ -170,33 +194,84 @@ impl Api {
 }
 
 async fn run(config: ApiConfig, shared: Arc<ApiState>, router: Router) -> io::Result<()> {
-    let ApiConfig { listeners, root, tls, limits, .. } = config;
+    let ApiConfig {
+        listeners,
+        root,
+        tls,
+        limits,
+        ..
+    } = config;
     let shutdown = shared.shutdown.clone();
     let mut tls = ServerConfig::clone(&tls);
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
-    let limiter = Arc::new(ConcurrencyLimiter::new("connections", limits.connections, limits.connections_per_address));
+    let limiter = Arc::new(ConcurrencyLimiter::new(
+        "connections",
+        limits.connections,
+        limits.connections_per_address,
+    ));
     let mut loops = JoinSet::new();
-    loops.spawn(supervise("streams", shared.clone(), shutdown.clone(), |shared, stop| async move { shared.streams.hub.run(stop).await }));
-    loops.spawn(supervise("rates", shared.clone(), shutdown.clone(), sync_rate_limits));
-    loops.spawn(supervise(AuditHeadTask::NAME, shared.clone(), shutdown.clone(), |shared, stop| {
-        driver::run(shared.deps.store.clone(), AuditHeadTask::new(&shared.deps), stop)
-    }));
+    loops.spawn(supervise(
+        "streams",
+        shared.clone(),
+        shutdown.clone(),
+        |shared, stop| async move { shared.streams.hub.run(stop).await },
+    ));
+    loops.spawn(supervise(
+        "rates",
+        shared.clone(),
+        shutdown.clone(),
+        sync_rate_limits,
+    ));
+    loops.spawn(supervise(
+        AuditHeadTask::NAME,
+        shared.clone(),
+        shutdown.clone(),
+        |shared, stop| {
+            driver::run(
+                shared.deps.store.clone(),
+                AuditHeadTask::new(&shared.deps),
+                stop,
+            )
+        },
+    ));
     for listener in listeners {
         let listener = Listener::Network(listener, acceptor.clone());
-        loops.spawn(accept_loop(listener, limiter.clone(), shared.clone(), router.clone(), shutdown.clone()));
+        loops.spawn(accept_loop(
+            listener,
+            limiter.clone(),
+            shared.clone(),
+            router.clone(),
+            shutdown.clone(),
+        ));
     }
     if let Some(root) = root {
-        let limiter = Arc::new(ConcurrencyLimiter::new("root connections", ROOT_CONNECTIONS_MAX, ROOT_CONNECTIONS_MAX));
-        loops.spawn(accept_loop(Listener::Root(root), limiter, shared.clone(), router.clone(), shutdown.clone()));
+        let limiter = Arc::new(ConcurrencyLimiter::new(
+            "root connections",
+            ROOT_CONNECTIONS_MAX,
+            ROOT_CONNECTIONS_MAX,
+        ));
+        loops.spawn(accept_loop(
+            Listener::Root(root),
+            limiter,
+            shared.clone(),
+            router.clone(),
+            shutdown.clone(),
+        ));
     }
     while let Some(ended) = loops.join_next().await {
         ended.map_err(io::Error::other)?;
     }
     // Upgraded WebSockets are detached from their connections and send their own close frames.
     shared.streams.tasks.close();
-    if tokio::time::timeout(GRACE, shared.streams.tasks.wait()).await.is_err() {
-        tracing::warn!(streams = shared.streams.tasks.len(), "abandoning streams still open after the shutdown grace period");
+    if tokio::time::timeout(GRACE, shared.streams.tasks.wait())
+        .await
+        .is_err()
+    {
+        tracing::warn!(
+            streams = shared.streams.tasks.len(),
+            "abandoning streams still open after the shutdown grace period"
+        );
     }
     Ok(())
 }
@@ -209,7 +284,10 @@ async fn supervise<F: Future<Output = ()>>(
     run: impl Fn(Arc<ApiState>, CancellationToken) -> F,
 ) {
     let clock = shared.deps.store.env.clock.clone();
-    restart_on_panic(name, &*clock, &shutdown, || run(shared.clone(), shutdown.clone())).await;
+    restart_on_panic(name, &*clock, &shutdown, || {
+        run(shared.clone(), shutdown.clone())
+    })
+    .await;
 }
 
 /// Periodically reports this server's busiest clients and receives their usage on the other servers.
@@ -224,7 +302,9 @@ async fn sync_rate_limits(shared: Arc<ApiState>, shutdown: CancellationToken) {
         if !busy.is_empty()
             && let Ok(remote_usage) = shared.deps.cluster.share_rates(busy).await
         {
-            shared.rates.record_remote_usage(&remote_usage, clock.monotonic());
+            shared
+                .rates
+                .record_remote_usage(&remote_usage, clock.monotonic());
         }
     }
 }
@@ -256,12 +336,20 @@ async fn accept_loop(
             Ok(accepted) => {
                 if let Accepted::Network(_, peer, _) = &accepted
                     && !shared.proxies.iter().any(|proxy| proxy.contains(peer.ip()))
-                    && limiter.assign(&mut permit, &client_prefix(peer.ip()).to_string().into()).is_err()
+                    && limiter
+                        .assign(&mut permit, &client_prefix(peer.ip()).to_string().into())
+                        .is_err()
                 {
                     tracing::debug!(%peer, "connection closed: per-address connection limit reached");
                     continue;
                 }
-                connections.spawn(handle_connection(accepted, permit, shared.clone(), router.clone(), shutdown.clone()));
+                connections.spawn(handle_connection(
+                    accepted,
+                    permit,
+                    shared.clone(),
+                    router.clone(),
+                    shutdown.clone(),
+                ));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
@@ -276,7 +364,10 @@ async fn accept_loop(
         }
     };
     if tokio::time::timeout(GRACE, drained).await.is_err() {
-        tracing::warn!(connections = connections.len(), "closing connections still open after the shutdown grace period");
+        tracing::warn!(
+            connections = connections.len(),
+            "closing connections still open after the shutdown grace period"
+        );
         connections.shutdown().await;
     }
 }
@@ -290,16 +381,31 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
 }
 
 /// Serves one connection, and holds its permit until it ends.
-async fn handle_connection(accepted: Accepted, permit: Permit, shared: Arc<ApiState>, router: Router, shutdown: CancellationToken) {
+async fn handle_connection(
+    accepted: Accepted,
+    permit: Permit,
+    shared: Arc<ApiState>,
+    router: Router,
+    shutdown: CancellationToken,
+) {
     let (stream, peer, acceptor) = match accepted {
         Accepted::Network(stream, peer, acceptor) => (stream, peer, acceptor),
         Accepted::Root(stream, root) if is_root_or_same_user(&stream) => {
             return serve_http(stream, false, Peer::Root(root), shared, router, shutdown).await;
         }
-        Accepted::Root(..) => return tracing::warn!("rejected a non-root connection to the socket in the data directory"),
+        Accepted::Root(..) => {
+            return tracing::warn!(
+                "rejected a non-root connection to the socket in the data directory"
+            );
+        }
     };
     let unacknowledged = UNACKNOWLEDGED_MAX.as_millis() as u32;
-    if let Err(error) = stream.set_nodelay(true).and_then(|()| Ok(rustix::net::sockopt::set_tcp_user_timeout(&stream, unacknowledged)?)) {
+    if let Err(error) = stream.set_nodelay(true).and_then(|()| {
+        Ok(rustix::net::sockopt::set_tcp_user_timeout(
+            &stream,
+            unacknowledged,
+        )?)
+    }) {
         tracing::debug!(%error, %peer, "failed to set socket options");
     }
     let handshake = tokio::time::timeout(shared.limits.handshake, acceptor.accept(stream));
@@ -313,14 +419,24 @@ async fn handle_connection(accepted: Accepted, permit: Permit, shared: Arc<ApiSt
     };
     // Use the protocol negotiated by ALPN. Detecting it from the first bytes would wait for them without a timeout.
     let h2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
-    serve_http(tls, h2, Peer::Network(peer.ip(), Arc::new(Mutex::new(permit))), shared, router, shutdown).await;
+    serve_http(
+        tls,
+        h2,
+        Peer::Network(peer.ip(), Arc::new(Mutex::new(permit))),
+        shared,
+        router,
+        shutdown,
+    )
+    .await;
 }
 
 /// Checks the peer's uid, in case the socket's file mode was changed. A process with the server's own uid could read
 /// all its data anyway.
 fn is_root_or_same_user(stream: &UnixStream) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
-    stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own_uid)
+    stream
+        .peer_cred()
+        .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own_uid)
 }
 
 /// Serves a connection's requests until either side closes it.
@@ -338,10 +454,16 @@ async fn serve_http(
         let shared = shared.clone();
         let router = router.clone();
         let peer = service_peer.clone();
-        async move { Ok::<_, std::convert::Infallible>(middleware_chain::handle_request(shared, router, peer, request.map(Body::new)).await) }
+        async move {
+            Ok::<_, std::convert::Infallible>(
+                middleware_chain::handle_request(shared, router, peer, request.map(Body::new))
+                    .await,
+            )
+        }
     });
     let builder = builder(h2, header_timeout);
-    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut connection =
+        pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let result = tokio::select! {
         result = connection.as_mut() => result,
         () = shutdown.cancelled() => {
@@ -360,7 +482,11 @@ async fn serve_http(
 
 fn builder(h2: bool, header_timeout: Duration) -> auto::Builder<TokioExecutor> {
     let builder = auto::Builder::new(TokioExecutor::new());
-    let mut builder = if h2 { builder.http2_only() } else { builder.http1_only() };
+    let mut builder = if h2 {
+        builder.http2_only()
+    } else {
+        builder.http1_only()
+    };
     builder
         .http1()
         .timer(TokioTimer::new())

@@ -39,9 +39,11 @@ pub(crate) enum Channel {
 impl Channel {
     pub fn permission(&self) -> Permission {
         match self {
-            Channel::Fleet | Channel::Services { .. } | Channel::Service(_) | Channel::Deployment(_) | Channel::Metrics(_) => {
-                Permission::View
-            }
+            Channel::Fleet
+            | Channel::Services { .. }
+            | Channel::Service(_)
+            | Channel::Deployment(_)
+            | Channel::Metrics(_) => Permission::View,
             Channel::Nodes | Channel::NodeMetrics => Permission::Nodes,
             Channel::Events => Permission::Events,
             Channel::Logs(_) => Permission::Logs,
@@ -51,9 +53,16 @@ impl Channel {
     /// Returns the scope in which the permission is required. Cluster-wide channels require cluster-wide permission.
     pub fn scope(&self, state: &State) -> Option<Scope> {
         Some(match self {
-            Channel::Fleet | Channel::Nodes | Channel::NodeMetrics | Channel::Events => Scope::Everything,
-            Channel::Services { project, environment } => Scope::new(project.clone(), environment.clone())?,
-            Channel::Service(key) | Channel::Metrics(key) | Channel::Logs(key) => Scope::for_workload(key),
+            Channel::Fleet | Channel::Nodes | Channel::NodeMetrics | Channel::Events => {
+                Scope::Everything
+            }
+            Channel::Services {
+                project,
+                environment,
+            } => Scope::new(project.clone(), environment.clone())?,
+            Channel::Service(key) | Channel::Metrics(key) | Channel::Logs(key) => {
+                Scope::for_workload(key)
+            }
             Channel::Deployment(id) => Scope::for_workload(&state.deployments.get(id)?.key),
         })
     }
@@ -66,10 +75,22 @@ impl Channel {
     /// Returns whether the change is visible on this channel.
     pub fn includes(&self, changed: &ChangedObject) -> bool {
         match (self, changed) {
-            (Channel::Services { project, environment }, ChangedObject::Workload(key)) => {
-                project.as_ref().is_none_or(|name| *name == key.project) && environment.as_ref().is_none_or(|name| *name == key.environment)
+            (
+                Channel::Services {
+                    project,
+                    environment,
+                },
+                ChangedObject::Workload(key),
+            ) => {
+                project.as_ref().is_none_or(|name| *name == key.project)
+                    && environment
+                        .as_ref()
+                        .is_none_or(|name| *name == key.environment)
             }
-            (Channel::Service(ours), ChangedObject::Workload(key) | ChangedObject::Replica(key, _)) => ours == key,
+            (
+                Channel::Service(ours),
+                ChangedObject::Workload(key) | ChangedObject::Replica(key, _),
+            ) => ours == key,
             (Channel::Deployment(ours), ChangedObject::Deployment(id)) => ours == id,
             (Channel::Nodes, ChangedObject::Node(_)) => true,
             _ => false,
@@ -82,9 +103,18 @@ impl Channel {
             ChangedObject::Workload(key) => {
                 let project = Some(key.project.clone());
                 vec![
-                    Channel::Services { project: None, environment: None },
-                    Channel::Services { project: project.clone(), environment: None },
-                    Channel::Services { project, environment: Some(key.environment.clone()) },
+                    Channel::Services {
+                        project: None,
+                        environment: None,
+                    },
+                    Channel::Services {
+                        project: project.clone(),
+                        environment: None,
+                    },
+                    Channel::Services {
+                        project,
+                        environment: Some(key.environment.clone()),
+                    },
                     Channel::Service(key.clone()),
                 ]
             }
@@ -100,8 +130,14 @@ impl fmt::Display for Channel {
         match self {
             Channel::Fleet => f.write_str("fleet"),
             Channel::Services { project: None, .. } => f.write_str("services"),
-            Channel::Services { project: Some(project), environment: None } => write!(f, "services/{project}"),
-            Channel::Services { project: Some(project), environment: Some(environment) } => write!(f, "services/{project}/{environment}"),
+            Channel::Services {
+                project: Some(project),
+                environment: None,
+            } => write!(f, "services/{project}"),
+            Channel::Services {
+                project: Some(project),
+                environment: Some(environment),
+            } => write!(f, "services/{project}/{environment}"),
             Channel::Service(key) => write!(f, "service/{key}"),
             Channel::Deployment(id) => write!(f, "deployment/{id}"),
             Channel::Nodes => f.write_str("nodes"),
@@ -126,25 +162,42 @@ impl FromStr for Channel {
         };
         let name = |text: &str| Name::new(text).map_err(|_| unknown());
         let key = |project, environment, workload| {
-            Ok::<_, ApiError>(WorkloadKey { project: name(project)?, environment: name(environment)?, workload: name(workload)? })
+            Ok::<_, ApiError>(WorkloadKey {
+                project: name(project)?,
+                environment: name(environment)?,
+                workload: name(workload)?,
+            })
         };
         if text.len() > CHANNEL_MAX {
             return Err(unknown());
         }
         Ok(match text.split('/').collect::<Vec<_>>()[..] {
             ["fleet"] => Channel::Fleet,
-            ["services"] => Channel::Services { project: None, environment: None },
-            ["services", project] => Channel::Services { project: Some(name(project)?), environment: None },
-            ["services", project, environment] => {
-                Channel::Services { project: Some(name(project)?), environment: Some(name(environment)?) }
+            ["services"] => Channel::Services {
+                project: None,
+                environment: None,
+            },
+            ["services", project] => Channel::Services {
+                project: Some(name(project)?),
+                environment: None,
+            },
+            ["services", project, environment] => Channel::Services {
+                project: Some(name(project)?),
+                environment: Some(name(environment)?),
+            },
+            ["service", project, environment, workload] => {
+                Channel::Service(key(project, environment, workload)?)
             }
-            ["service", project, environment, workload] => Channel::Service(key(project, environment, workload)?),
             ["deployment", id] => Channel::Deployment(id.parse().map_err(|_| unknown())?),
             ["nodes"] => Channel::Nodes,
             ["events"] => Channel::Events,
             ["metrics", "nodes"] => Channel::NodeMetrics,
-            ["metrics", project, environment, workload] => Channel::Metrics(key(project, environment, workload)?),
-            ["logs", project, environment, workload] => Channel::Logs(key(project, environment, workload)?),
+            ["metrics", project, environment, workload] => {
+                Channel::Metrics(key(project, environment, workload)?)
+            }
+            ["logs", project, environment, workload] => {
+                Channel::Logs(key(project, environment, workload)?)
+            }
             _ => return Err(unknown()),
         })
     }
@@ -172,7 +225,16 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Channel>().unwrap().to_string(), text);
         }
-        for bad in ["", "service", "service/shop", "services/shop/prod/web", "nodes/", "Fleet", "logs/../../x", "deployment/x"] {
+        for bad in [
+            "",
+            "service",
+            "service/shop",
+            "services/shop/prod/web",
+            "nodes/",
+            "Fleet",
+            "logs/../../x",
+            "deployment/x",
+        ] {
             assert!(bad.parse::<Channel>().is_err(), "{bad}");
         }
     }
@@ -180,10 +242,19 @@ mod tests {
     #[test]
     fn affected_channels_include_the_change() {
         let name = |text: &str| Name::new(text).unwrap();
-        let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
-        for changed in [ChangedObject::Workload(key.clone()), ChangedObject::Replica(key, optimus_common::AllocId(uuid::Uuid::nil()))] {
+        let key = WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name("web"),
+        };
+        for changed in [
+            ChangedObject::Workload(key.clone()),
+            ChangedObject::Replica(key, optimus_common::AllocId(uuid::Uuid::nil())),
+        ] {
             let affected = Channel::affected_by(&changed);
-            assert!(!affected.is_empty() && affected.iter().all(|channel| channel.includes(&changed)));
+            assert!(
+                !affected.is_empty() && affected.iter().all(|channel| channel.includes(&changed))
+            );
         }
     }
 }

@@ -40,8 +40,18 @@ pub(crate) struct Lagged;
 
 impl Feed {
     pub fn new(channel: Channel, base: u64) -> Self {
-        let inner = Inner { steps: VecDeque::new(), bytes: 0, base, readers: BTreeMap::new(), snapshot: None };
-        Feed { channel, newest: AtomicU64::new(base), inner: Mutex::new(inner) }
+        let inner = Inner {
+            steps: VecDeque::new(),
+            bytes: 0,
+            base,
+            readers: BTreeMap::new(),
+            snapshot: None,
+        };
+        Feed {
+            channel,
+            newest: AtomicU64::new(base),
+            inner: Mutex::new(inner),
+        }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -65,9 +75,15 @@ impl Feed {
         inner.bytes += frames.iter().map(|text| text.len()).sum::<usize>();
         inner.steps.push_back((seq, frames));
         // Metrics channels keep only the latest step.
-        let max_steps = if self.channel.is_metrics() { 1 } else { STEPS_KEPT };
+        let max_steps = if self.channel.is_metrics() {
+            1
+        } else {
+            STEPS_KEPT
+        };
         while inner.steps.len() > max_steps || (inner.bytes > BYTES_KEPT && inner.steps.len() > 1) {
-            let Some((seq, frames)) = inner.steps.pop_front() else { break };
+            let Some((seq, frames)) = inner.steps.pop_front() else {
+                break;
+            };
             inner.bytes -= frames.iter().map(|text| text.len()).sum::<usize>();
             inner.base = seq;
         }
@@ -103,7 +119,11 @@ impl Feed {
             return Err(Lagged);
         }
         let first = inner.steps.partition_point(|(at, _)| *at <= seq);
-        let frames = inner.steps.range(first..).map(|(_, frames)| frames.clone()).collect();
+        let frames = inner
+            .steps
+            .range(first..)
+            .map(|(_, frames)| frames.clone())
+            .collect();
         Ok((frames, inner.steps.back().map_or(newest, |(seq, _)| *seq)))
     }
 
@@ -134,8 +154,14 @@ mod tests {
         let feed = Feed::new(Channel::Nodes, 10);
         feed.publish(12, make_frames("a"));
         feed.publish(15, make_frames("b"));
-        let read =
-            |seq| feed.frames_after(seq).ok().map(|(frames, seq)| (frames.iter().map(|t| t[0].to_string()).collect::<String>(), seq));
+        let read = |seq| {
+            feed.frames_after(seq).ok().map(|(frames, seq)| {
+                (
+                    frames.iter().map(|t| t[0].to_string()).collect::<String>(),
+                    seq,
+                )
+            })
+        };
         assert_eq!(read(10), Some(("ab".into(), 15)));
         assert_eq!(read(12), Some(("b".into(), 15)));
         assert_eq!(read(13), Some(("b".into(), 15)));
@@ -151,9 +177,17 @@ mod tests {
         }
         assert!(feed.inner().bytes <= BYTES_KEPT && feed.inner().steps.len() <= STEPS_KEPT);
         assert!(feed.frames_after(1).is_err());
-        assert!(feed.frames_after(999).is_ok_and(|(frames, seq)| frames.len() == 1 && seq == 1000));
+        assert!(
+            feed.frames_after(999)
+                .is_ok_and(|(frames, seq)| frames.len() == 1 && seq == 1000)
+        );
         let metrics_feed = Feed::new(Channel::NodeMetrics, 0);
         (1..=3).for_each(|seq| metrics_feed.publish(seq, make_frames("x")));
-        assert!(metrics_feed.frames_after(0).is_ok_and(|(frames, _)| frames.len() == 1), "a metrics feed keeps only the newest step");
+        assert!(
+            metrics_feed
+                .frames_after(0)
+                .is_ok_and(|(frames, _)| frames.len() == 1),
+            "a metrics feed keeps only the newest step"
+        );
     }
 }

@@ -68,11 +68,21 @@ impl StreamMetrics {
     fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let open = IntGauge::new("optimus_streams", "Open WebSocket connections.")?;
         let frames = IntCounter::new("optimus_stream_frames_total", "Frames sent to WebSockets.")?;
-        let ended = IntCounterVec::new(Opts::new("optimus_streams_ended_total", "Closed WebSocket connections, by reason."), &["why"])?;
+        let ended = IntCounterVec::new(
+            Opts::new(
+                "optimus_streams_ended_total",
+                "Closed WebSocket connections, by reason.",
+            ),
+            &["why"],
+        )?;
         registry.register(Box::new(open.clone()))?;
         registry.register(Box::new(frames.clone()))?;
         registry.register(Box::new(ended.clone()))?;
-        Ok(StreamMetrics { open, frames, ended })
+        Ok(StreamMetrics {
+            open,
+            frames,
+            ended,
+        })
     }
 }
 
@@ -87,7 +97,11 @@ pub(crate) struct SubscriptionStart {
 }
 
 impl Hub {
-    pub fn new(store: Store, agents: Arc<dyn AgentCalls>, registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub fn new(
+        store: Store,
+        agents: Arc<dyn AgentCalls>,
+        registry: &Registry,
+    ) -> Result<Self, prometheus::Error> {
         let state = store.state();
         let published_tx = watch::Sender::new(state.index);
         let since = state.index;
@@ -101,7 +115,13 @@ impl Hub {
             feeds: BTreeMap::new(),
             fleet_is_stale: false,
         };
-        Ok(Hub { store, agents, inner: Mutex::new(inner), published: published_tx, metrics: StreamMetrics::register(registry)? })
+        Ok(Hub {
+            store,
+            agents,
+            inner: Mutex::new(inner),
+            published: published_tx,
+            metrics: StreamMetrics::register(registry)?,
+        })
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -170,10 +190,18 @@ impl Hub {
         };
         if !feeds.is_empty() {
             let consensus = self.store.status();
-            let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
+            let view = RenderContext {
+                state: &state,
+                summaries: &summary_cache,
+                now,
+                consensus: &consensus,
+            };
             for feed in feeds {
                 let items = view.changed_items(&feed.channel, from, &changed);
-                feed.publish(state.index, render::changes(&feed.channel, from, state.index, &items));
+                feed.publish(
+                    state.index,
+                    render::changes(&feed.channel, from, state.index, &items),
+                );
             }
         }
         self.published.send_replace(state.index);
@@ -184,18 +212,44 @@ impl Hub {
         let now = self.store.env.clock.now();
         let (state, summary_cache, fleet, metrics_feeds) = {
             let mut inner = self.inner();
-            let fleet = std::mem::take(&mut inner.fleet_is_stale).then(|| inner.feeds.get(&Channel::Fleet).cloned()).flatten();
-            let metrics_feeds: Vec<_> = inner.feeds.values().filter(|feed| feed.channel.is_metrics()).cloned().collect();
-            (inner.state.clone(), inner.summaries.clone(), fleet, metrics_feeds)
+            let fleet = std::mem::take(&mut inner.fleet_is_stale)
+                .then(|| inner.feeds.get(&Channel::Fleet).cloned())
+                .flatten();
+            let metrics_feeds: Vec<_> = inner
+                .feeds
+                .values()
+                .filter(|feed| feed.channel.is_metrics())
+                .cloned()
+                .collect();
+            (
+                inner.state.clone(),
+                inner.summaries.clone(),
+                fleet,
+                metrics_feeds,
+            )
         };
         if let Some(feed) = fleet {
             let consensus = self.store.status();
-            let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
+            let view = RenderContext {
+                state: &state,
+                summaries: &summary_cache,
+                now,
+                consensus: &consensus,
+            };
             let items = view.changed_items(&Channel::Fleet, 0, &BTreeSet::new());
-            feed.publish(state.index, render::changes(&Channel::Fleet, 0, state.index, &items));
+            feed.publish(
+                state.index,
+                render::changes(&Channel::Fleet, 0, state.index, &items),
+            );
         }
         if !metrics_feeds.is_empty() {
-            metrics::publish(&metrics_feeds, &state, &self.agents.local_usages(true), self.store.env.clock.monotonic(), now);
+            metrics::publish(
+                &metrics_feeds,
+                &state,
+                &self.agents.local_usages(true),
+                self.store.env.clock.monotonic(),
+                now,
+            );
         }
     }
 
@@ -213,7 +267,11 @@ impl Hub {
     /// Waits until this server has published up to `seq`, a position that may come from another server.
     pub async fn wait_for_index(&self, seq: u64) {
         // Cannot fail: the sender lives as long as the hub.
-        let _ = self.published.subscribe().wait_for(|index| *index >= seq).await;
+        let _ = self
+            .published
+            .subscribe()
+            .wait_for(|index| *index >= seq)
+            .await;
     }
 
     /// Returns the published index. A subscriber that has read all its feeds is complete up to here.
@@ -234,18 +292,35 @@ impl Hub {
         let (state, summary_cache, feed, changed) = {
             let mut inner = self.inner();
             let base = inner.state.index;
-            let feed = inner.feeds.entry(channel.clone()).or_insert_with(|| Arc::new(Feed::new(channel.clone(), base))).clone();
+            let feed = inner
+                .feeds
+                .entry(channel.clone())
+                .or_insert_with(|| Arc::new(Feed::new(channel.clone(), base)))
+                .clone();
             feed.add_reader(reader, wake.clone());
             let changed = match since {
-                Since::After { epoch, seq } if epoch == epoch_of(base) => inner.changed_after(channel, seq),
+                Since::After { epoch, seq } if epoch == epoch_of(base) => {
+                    inner.changed_after(channel, seq)
+                }
                 _ => None,
             };
             (inner.state.clone(), inner.summaries.clone(), feed, changed)
         };
-        let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
+        let view = RenderContext {
+            state: &state,
+            summaries: &summary_cache,
+            now,
+            consensus: &consensus,
+        };
         let index = state.index;
         let epoch = epoch_of(state.index);
-        let start = |seq, mode, gap, encoded| SubscriptionStart { feed: feed.clone(), seq, mode, gap, frames: encoded };
+        let start = |seq, mode, gap, encoded| SubscriptionStart {
+            feed: feed.clone(),
+            seq,
+            mode,
+            gap,
+            frames: encoded,
+        };
         let from_snapshot = |gap| {
             // Existence is only checked when the snapshot is rendered; a cached one may have been made for another
             // client.
@@ -253,27 +328,51 @@ impl Hub {
             let (seq, encoded) = feed.snapshot(|| {
                 let items = view.all_items(channel);
                 exists = items.is_some();
-                (index, render::snapshot(channel, index, &items.unwrap_or_default()))
+                (
+                    index,
+                    render::snapshot(channel, index, &items.unwrap_or_default()),
+                )
             });
             exists.then(|| start(seq, Mode::Snapshot, gap, encoded))
         };
         let started = match since {
-            _ if channel.is_metrics() => view.all_items(channel).map(|_| start(0, Mode::Live, None, Arc::new([]))),
-            Since::Now => view.all_items(channel).map(|_| start(index, Mode::Live, None, Arc::new([]))),
+            _ if channel.is_metrics() => view
+                .all_items(channel)
+                .map(|_| start(0, Mode::Live, None, Arc::new([]))),
+            Since::Now => view
+                .all_items(channel)
+                .map(|_| start(index, Mode::Live, None, Arc::new([]))),
             // The caller has already resolved `Acked` to an index, unless nothing was acknowledged.
             Since::Snapshot | Since::Acked => from_snapshot(None),
             Since::After { seq, .. } => match changed {
                 Some(changed) => {
                     let items = view.changed_items(channel, seq, &changed);
-                    Some(start(index, Mode::Replayed, None, render::changes(channel, seq, index, &items)))
+                    Some(start(
+                        index,
+                        Mode::Replayed,
+                        None,
+                        render::changes(channel, seq, index, &items),
+                    ))
                 }
                 None => {
-                    let reason = if epoch_of(seq) == epoch { GapReason::Expired } else { GapReason::EpochChanged };
+                    let reason = if epoch_of(seq) == epoch {
+                        GapReason::Expired
+                    } else {
+                        GapReason::EpochChanged
+                    };
                     if *channel == Channel::Events {
                         // Replay from the oldest retained event, which loses less than a snapshot of the latest few.
                         let items = view.changed_items(channel, 0, &BTreeSet::new());
-                        let first = state.events.get_min().map_or(index, |((first, _), _)| *first);
-                        Some(start(index, Mode::Replayed, Some((seq, first, reason)), render::changes(channel, seq, index, &items)))
+                        let first = state
+                            .events
+                            .get_min()
+                            .map_or(index, |((first, _), _)| *first);
+                        Some(start(
+                            index,
+                            Mode::Replayed,
+                            Some((seq, first, reason)),
+                            render::changes(channel, seq, index, &items),
+                        ))
                     } else {
                         from_snapshot(Some((seq, index, reason)))
                     }
@@ -282,44 +381,76 @@ impl Hub {
         };
         started.ok_or_else(|| {
             self.unsubscribe(&feed, reader);
-            ApiError::not_found(format!("the resource for channel `{channel}` was not found"))
+            ApiError::not_found(format!(
+                "the resource for channel `{channel}` was not found"
+            ))
         })
     }
 
     pub(crate) fn unsubscribe(&self, feed: &Feed, reader: u64) {
         // Hold the lock, so that no client joins the feed between its last subscriber leaving and its removal.
         let mut inner = self.inner();
-        if feed.remove_reader(reader) && inner.feeds.get(&feed.channel).is_some_and(|current| std::ptr::eq(&**current, feed)) {
+        if feed.remove_reader(reader)
+            && inner
+                .feeds
+                .get(&feed.channel)
+                .is_some_and(|current| std::ptr::eq(&**current, feed))
+        {
             inner.feeds.remove(&feed.channel);
         }
     }
 
     /// Returns any gap, the next frames for a subscriber at `seq`, and its new position. With `coalesce`, each object
     /// is sent only in its current state.
-    pub(crate) fn next_frames(&self, feed: &Feed, seq: u64, coalesce: bool) -> (Option<(u64, u64, GapReason)>, Vec<Frames>, u64) {
+    pub(crate) fn next_frames(
+        &self,
+        feed: &Feed,
+        seq: u64,
+        coalesce: bool,
+    ) -> (Option<(u64, u64, GapReason)>, Vec<Frames>, u64) {
         let buffered = feed.frames_after(seq).ok();
-        if let Some((steps, seq)) = buffered.as_ref().filter(|(steps, _)| !coalesce || steps.len() < 2) {
+        if let Some((steps, seq)) = buffered
+            .as_ref()
+            .filter(|(steps, _)| !coalesce || steps.len() < 2)
+        {
             return (None, steps.clone(), *seq);
         }
         let now = self.store.env.clock.now();
         let (state, summary_cache, changed) = {
             let inner = self.inner();
-            (inner.state.clone(), inner.summaries.clone(), inner.changed_after(&feed.channel, seq))
+            (
+                inner.state.clone(),
+                inner.summaries.clone(),
+                inner.changed_after(&feed.channel, seq),
+            )
         };
         let consensus = self.store.status();
         let index = state.index;
-        let view = RenderContext { state: &state, summaries: &summary_cache, now, consensus: &consensus };
+        let view = RenderContext {
+            state: &state,
+            summaries: &summary_cache,
+            now,
+            consensus: &consensus,
+        };
         match changed {
             Some(changed) => {
                 let items = view.changed_items(&feed.channel, seq, &changed);
-                (None, vec![render::changes(&feed.channel, seq, index, &items)], index)
+                (
+                    None,
+                    vec![render::changes(&feed.channel, seq, index, &items)],
+                    index,
+                )
             }
             None => {
                 if let Some((steps, seq)) = buffered {
                     return (None, steps, seq);
                 }
                 let items = view.all_items(&feed.channel).unwrap_or_default();
-                (Some((seq, index, GapReason::SlowConsumer)), vec![render::snapshot(&feed.channel, index, &items)], index)
+                (
+                    Some((seq, index, GapReason::SlowConsumer)),
+                    vec![render::snapshot(&feed.channel, index, &items)],
+                    index,
+                )
             }
         }
     }
@@ -332,7 +463,9 @@ impl Inner {
             self.log.push_back((index, changed));
         }
         while self.logged > CHANGES_KEPT {
-            let Some((index, changed)) = self.log.pop_front() else { break };
+            let Some((index, changed)) = self.log.pop_front() else {
+                break;
+            };
             self.logged -= changed.len();
             self.since = index;
         }
@@ -343,11 +476,21 @@ impl Inner {
         if self.feeds.is_empty() {
             return vec![];
         }
-        let mut channels: BTreeSet<Channel> = changed.iter().flat_map(Channel::affected_by).collect();
-        if self.state.events.get_max().is_some_and(|((index, _), _)| *index > from) {
+        let mut channels: BTreeSet<Channel> =
+            changed.iter().flat_map(Channel::affected_by).collect();
+        if self
+            .state
+            .events
+            .get_max()
+            .is_some_and(|((index, _), _)| *index > from)
+        {
             channels.insert(Channel::Events);
         }
-        channels.iter().filter_map(|channel| self.feeds.get(channel)).cloned().collect()
+        channels
+            .iter()
+            .filter_map(|channel| self.feeds.get(channel))
+            .cloned()
+            .collect()
     }
 
     /// Returns the channel's changes after `seq`, or `None` if they are older than the retained history.
@@ -361,7 +504,12 @@ impl Inner {
         }
         let first = self.log.partition_point(|(index, _)| *index <= seq);
         let changed = self.log.range(first..).flat_map(|(_, changed)| changed);
-        Some(changed.filter(|changed| channel.includes(changed)).cloned().collect())
+        Some(
+            changed
+                .filter(|changed| channel.includes(changed))
+                .cloned()
+                .collect(),
+        )
     }
 }
 
@@ -382,7 +530,13 @@ mod tests {
     async fn entries_applied_before_the_loop_starts_are_published() {
         let store = memory_store(HostEnv::new());
         let hub = Hub::new(store.clone(), Arc::new(NoAgents), &Registry::new()).unwrap();
-        store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
+        store
+            .propose(Command::AckEvents {
+                subscriber: "root/test".to_owned(),
+                seq: 0,
+            })
+            .await
+            .unwrap();
         let index = store.state().index;
         tokio::select! {
             () = hub.run(CancellationToken::new()) => unreachable!("the hub runs until it is cancelled"),
@@ -395,14 +549,26 @@ mod tests {
         let store = memory_store(HostEnv::new());
         let hub = Hub::new(store.clone(), Arc::new(NoAgents), &Registry::new()).unwrap();
         let wake = Arc::new(Notify::new());
-        let start = hub.subscribe(&Channel::Events, Since::Now, 1, &wake).unwrap();
-        store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
+        let start = hub
+            .subscribe(&Channel::Events, Since::Now, 1, &wake)
+            .unwrap();
+        store
+            .propose(Command::SetRebalance {
+                automatic: true,
+                moves: 1,
+                every: Span::secs(1),
+            })
+            .await
+            .unwrap();
         hub.inner().state = store.state(); // simulates a step that panicked at this point
         tokio::select! {
             () = hub.run(CancellationToken::new()) => unreachable!("the hub runs until it is cancelled"),
             woken = tokio::time::timeout(Duration::from_secs(10), wake.notified()) => woken.unwrap(),
         }
         let (_, steps, seq) = hub.next_frames(&start.feed, start.seq, false);
-        assert_eq!((steps.iter().map(|frames| frames.len()).sum::<usize>(), seq), (1, store.state().index));
+        assert_eq!(
+            (steps.iter().map(|frames| frames.len()).sum::<usize>(), seq),
+            (1, store.state().index)
+        );
     }
 }

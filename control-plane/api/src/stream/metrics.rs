@@ -13,14 +13,30 @@ use super::render;
 use crate::usage::{UsageSubject, usage_rows};
 
 /// Publishes the current resource usage to each of the given metrics feeds.
-pub(super) fn publish(feeds: &[Arc<Feed>], state: &State, usages: &[(NodeId, NodeUsage)], monotonic: std::time::Duration, now: Timestamp) {
+pub(super) fn publish(
+    feeds: &[Arc<Feed>],
+    state: &State,
+    usages: &[(NodeId, NodeUsage)],
+    monotonic: std::time::Duration,
+    now: Timestamp,
+) {
     for feed in feeds {
         let is_selected = |key: &WorkloadKey| matches!(&feed.channel, Channel::Metrics(subject) if subject == key);
-        let subject = if feed.channel == Channel::NodeMetrics { UsageSubject::Nodes } else { UsageSubject::Allocations };
-        let key = |row: &UsageRow| row.allocation.as_ref().map_or_else(|| row.node.to_string(), |replica| replica.id.to_string());
+        let subject = if feed.channel == Channel::NodeMetrics {
+            UsageSubject::Nodes
+        } else {
+            UsageSubject::Allocations
+        };
+        let key = |row: &UsageRow| {
+            row.allocation
+                .as_ref()
+                .map_or_else(|| row.node.to_string(), |replica| replica.id.to_string())
+        };
         let items: Vec<String> = usages
             .iter()
-            .flat_map(|(node, usage)| usage_rows(state, *node, usage, monotonic, subject, &is_selected))
+            .flat_map(|(node, usage)| {
+                usage_rows(state, *node, usage, monotonic, subject, &is_selected)
+            })
             .map(|row| render::item(key(&row), Some(row)))
             .collect();
         // Metrics have no log index. The timestamp serves as the sequence number, so that each sample is newer than the

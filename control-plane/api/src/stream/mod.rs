@@ -67,18 +67,38 @@ pub(crate) fn redeem_ticket(
     request: &mut http::Request<axum::body::Body>,
     now: optimus_common::Timestamp,
 ) -> Result<(), ApiError> {
-    let is_stream = |path: &str| path.rsplit_once('/').is_some_and(|(version, last)| last == "stream" && version.matches('/').count() == 1);
-    let Some(query) = request.uri().query().filter(|_| is_stream(request.uri().path())) else { return Ok(()) };
-    let Some((_, ticket)) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == TICKET) else { return Ok(()) };
+    let is_stream = |path: &str| {
+        path.rsplit_once('/')
+            .is_some_and(|(version, last)| last == "stream" && version.matches('/').count() == 1)
+    };
+    let Some(query) = request
+        .uri()
+        .query()
+        .filter(|_| is_stream(request.uri().path()))
+    else {
+        return Ok(());
+    };
+    let Some((_, ticket)) =
+        form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == TICKET)
+    else {
+        return Ok(());
+    };
     // A ticket together with an Authorization header is ambiguous, so the ticket is treated as invalid.
-    let redeemed = if request.headers().contains_key(AUTHORIZATION) { None } else { streams.tickets.redeem(&ticket, now) };
+    let redeemed = if request.headers().contains_key(AUTHORIZATION) {
+        None
+    } else {
+        streams.tickets.redeem(&ticket, now)
+    };
     let headers = request.headers_mut();
     headers.remove(COOKIE);
     match redeemed {
         Some(credential) => headers.extend(credential),
         // Fail like any other wrong credential, so that guessing is throttled.
         None => {
-            headers.insert(AUTHORIZATION, HeaderValue::from_static("Bearer no-such-ticket"));
+            headers.insert(
+                AUTHORIZATION,
+                HeaderValue::from_static("Bearer no-such-ticket"),
+            );
         }
     }
     Ok(())
@@ -89,5 +109,7 @@ pub(crate) fn is_before_window(state: &State, index: u64) -> bool {
     if state.events.len() < optimus_core::state::EVENTS_KEPT {
         return false;
     }
-    state.events.get_min().is_some_and(|((first, n), _)| index.saturating_add(1) < *first || (index + 1 == *first && *n > 0))
+    state.events.get_min().is_some_and(|((first, n), _)| {
+        index.saturating_add(1) < *first || (index + 1 == *first && *n > 0)
+    })
 }

@@ -31,30 +31,63 @@ pub(crate) struct RenderContext<'a> {
 
 /// Encodes one item as JSON. `data` is `None` for a deleted object.
 pub(crate) fn item<T: Serialize>(key: impl ToString, data: Option<T>) -> String {
-    let item = Item { key: key.to_string(), data };
+    let item = Item {
+        key: key.to_string(),
+        data,
+    };
     serde_json::to_string(&item).expect("views always serialize to JSON")
 }
 
 impl RenderContext<'_> {
     /// Renders all items of a channel, or returns `None` if its subject does not exist.
     pub fn all_items(&self, channel: &Channel) -> Option<Vec<String>> {
-        let RenderContext { state, summaries: summary_cache, now, consensus } = *self;
+        let RenderContext {
+            state,
+            summaries: summary_cache,
+            now,
+            consensus,
+        } = *self;
         Some(match channel {
             Channel::Fleet => {
-                let status = view::status(state, consensus.leader, consensus.term, consensus.voters, summary_cache, |_| true)?;
+                let status = view::status(
+                    state,
+                    consensus.leader,
+                    consensus.term,
+                    consensus.voters,
+                    summary_cache,
+                    |_| true,
+                )?;
                 vec![item("fleet", Some(status))]
             }
             Channel::Services { .. } => {
-                let rows = state.workloads.iter().filter(|(key, _)| channel.includes(&ChangedObject::Workload((*key).clone())));
-                rows.map(|(key, row)| item(key, Some(self.row(row)))).collect()
+                let rows = state
+                    .workloads
+                    .iter()
+                    .filter(|(key, _)| channel.includes(&ChangedObject::Workload((*key).clone())));
+                rows.map(|(key, row)| item(key, Some(self.row(row))))
+                    .collect()
             }
             Channel::Service(key) => {
                 let workload = view::workload(state, state.workload(key)?, now);
-                let replicas = state.allocs_of(key).map(|alloc| item(allocation_key(alloc.id), Some(view::allocation(state, alloc))));
-                std::iter::once(item("workload", Some(workload))).chain(replicas).collect()
+                let replicas = state.allocs_of(key).map(|alloc| {
+                    item(
+                        allocation_key(alloc.id),
+                        Some(view::allocation(state, alloc)),
+                    )
+                });
+                std::iter::once(item("workload", Some(workload)))
+                    .chain(replicas)
+                    .collect()
             }
-            Channel::Deployment(id) => vec![item(id, Some(view::deployment(state, state.deployments.get(id)?)))],
-            Channel::Nodes => state.nodes.values().map(|row| item(row.id, Some(view::node(state, row, now)))).collect(),
+            Channel::Deployment(id) => vec![item(
+                id,
+                Some(view::deployment(state, state.deployments.get(id)?)),
+            )],
+            Channel::Nodes => state
+                .nodes
+                .values()
+                .map(|row| item(row.id, Some(view::node(state, row, now))))
+                .collect(),
             Channel::Events => {
                 let newest: Vec<_> = state.events.values().rev().take(INITIAL_EVENTS).collect();
                 newest.into_iter().rev().map(|row| event(row)).collect()
@@ -68,23 +101,47 @@ impl RenderContext<'_> {
     }
 
     /// Renders the current state of the channel's items that changed after `from`.
-    pub fn changed_items(&self, channel: &Channel, from: u64, changed: &BTreeSet<ChangedObject>) -> Vec<String> {
+    pub fn changed_items(
+        &self,
+        channel: &Channel,
+        from: u64,
+        changed: &BTreeSet<ChangedObject>,
+    ) -> Vec<String> {
         let RenderContext { state, now, .. } = *self;
         match channel {
             Channel::Fleet => self.all_items(channel).unwrap_or_default(),
-            Channel::Events => state.events.range((from.saturating_add(1), 0)..).map(|(_, row)| event(row)).collect(),
+            Channel::Events => state
+                .events
+                .range((from.saturating_add(1), 0)..)
+                .map(|(_, row)| event(row))
+                .collect(),
             _ => {
                 let visible = changed.iter().filter(|changed| channel.includes(changed));
                 let items = visible.map(|changed| match (channel, changed) {
-                    (Channel::Service(_), ChangedObject::Workload(key)) => {
-                        item("workload", state.workload(key).map(|row| view::workload(state, row, now)))
+                    (Channel::Service(_), ChangedObject::Workload(key)) => item(
+                        "workload",
+                        state
+                            .workload(key)
+                            .map(|row| view::workload(state, row, now)),
+                    ),
+                    (_, ChangedObject::Workload(key)) => {
+                        item(key, state.workload(key).map(|row| self.row(row)))
                     }
-                    (_, ChangedObject::Workload(key)) => item(key, state.workload(key).map(|row| self.row(row))),
-                    (_, ChangedObject::Replica(_, id)) => {
-                        item(allocation_key(*id), state.allocs.get(id).map(|row| view::allocation(state, row)))
-                    }
-                    (_, ChangedObject::Deployment(id)) => item(id, state.deployments.get(id).map(|row| view::deployment(state, row))),
-                    (_, ChangedObject::Node(id)) => item(id, state.nodes.get(id).map(|row| view::node(state, row, now))),
+                    (_, ChangedObject::Replica(_, id)) => item(
+                        allocation_key(*id),
+                        state.allocs.get(id).map(|row| view::allocation(state, row)),
+                    ),
+                    (_, ChangedObject::Deployment(id)) => item(
+                        id,
+                        state
+                            .deployments
+                            .get(id)
+                            .map(|row| view::deployment(state, row)),
+                    ),
+                    (_, ChangedObject::Node(id)) => item(
+                        id,
+                        state.nodes.get(id).map(|row| view::node(state, row, now)),
+                    ),
                 });
                 items.collect()
             }
@@ -128,13 +185,30 @@ pub(crate) fn snapshot(channel: &Channel, seq: u64, items: &[String]) -> Frames 
 /// `to`, because a client that disconnects earlier has not seen all changes.
 pub(crate) fn changes(channel: &Channel, from: u64, to: u64, items: &[String]) -> Frames {
     let frame_count = items.len().div_ceil(ITEMS_PER_FRAME);
-    let frame =
-        |(n, items): (usize, &[String])| encode_frame("ev", channel, if n + 1 < frame_count { from } else { to }, items.iter(), false);
-    items.chunks(ITEMS_PER_FRAME).enumerate().map(frame).collect()
+    let frame = |(n, items): (usize, &[String])| {
+        encode_frame(
+            "ev",
+            channel,
+            if n + 1 < frame_count { from } else { to },
+            items.iter(),
+            false,
+        )
+    };
+    items
+        .chunks(ITEMS_PER_FRAME)
+        .enumerate()
+        .map(frame)
+        .collect()
 }
 
 /// Encodes a [`FromServer::Snap`](optimus_api_types::stream::FromServer) or `Ev` frame from already encoded items.
-fn encode_frame<'a>(kind: &str, channel: &Channel, seq: u64, items: impl Iterator<Item = &'a String>, more: bool) -> Utf8Bytes {
+fn encode_frame<'a>(
+    kind: &str,
+    channel: &Channel,
+    seq: u64,
+    items: impl Iterator<Item = &'a String>,
+    more: bool,
+) -> Utf8Bytes {
     let mut text = format!(r#"{{"type":"{kind}","channel":"{channel}","seq":{seq},"items":["#);
     for (n, item) in items.enumerate() {
         if n > 0 {
@@ -149,8 +223,11 @@ fn encode_frame<'a>(kind: &str, channel: &Channel, seq: u64, items: impl Iterato
 /// Wraps NDJSON lines in a frame, for channels that have no log index.
 pub(crate) fn log_frame(channel: &Channel, lines: &[u8]) -> Option<Utf8Bytes> {
     let lines = std::str::from_utf8(lines).ok()?;
-    let items: Vec<String> =
-        lines.lines().filter(|line| !line.is_empty()).map(|line| format!(r#"{{"key":"line","data":{line}}}"#)).collect();
+    let items: Vec<String> = lines
+        .lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| format!(r#"{{"key":"line","data":{line}}}"#))
+        .collect();
     (!items.is_empty()).then(|| encode_frame("ev", channel, 0, items.iter(), false))
 }
 
@@ -166,10 +243,25 @@ mod tests {
         let items: Vec<String> = (0..1001).map(|n| item(n, (n > 0).then_some(n))).collect();
         let frames = changes(&Channel::Nodes, 5, 9, &items);
         assert_eq!(frames.len(), 3);
-        let read: Vec<StreamServerMessage> = frames.iter().map(|text| serde_json::from_str(text).unwrap()).collect();
-        let StreamServerMessage::Ev { channel, seq, items: first } = &read[0] else { panic!("{:?}", read[0]) };
-        assert_eq!((channel.as_str(), *seq, first.len(), first[0].data.as_ref()), ("nodes", 5, 500, None));
-        assert!(matches!(&read[2], StreamServerMessage::Ev { seq: 9, items, .. } if items.len() == 1));
+        let read: Vec<StreamServerMessage> = frames
+            .iter()
+            .map(|text| serde_json::from_str(text).unwrap())
+            .collect();
+        let StreamServerMessage::Ev {
+            channel,
+            seq,
+            items: first,
+        } = &read[0]
+        else {
+            panic!("{:?}", read[0])
+        };
+        assert_eq!(
+            (channel.as_str(), *seq, first.len(), first[0].data.as_ref()),
+            ("nodes", 5, 500, None)
+        );
+        assert!(
+            matches!(&read[2], StreamServerMessage::Ev { seq: 9, items, .. } if items.len() == 1)
+        );
         assert!(changes(&Channel::Nodes, 5, 9, &[]).is_empty());
 
         let frames = snapshot(&Channel::Nodes, 9, &items);

@@ -26,7 +26,12 @@ struct Ticket {
 pub(crate) struct Tickets(Mutex<Vec<Ticket>>);
 
 impl Tickets {
-    pub fn issue(&self, credential: HeaderMap, now: Timestamp, entropy: &dyn Entropy) -> StreamTicket {
+    pub fn issue(
+        &self,
+        credential: HeaderMap,
+        now: Timestamp,
+        entropy: &dyn Entropy,
+    ) -> StreamTicket {
         let mut bytes = [0u8; 24];
         entropy.fill(&mut bytes);
         let ticket = URL_SAFE_NO_PAD.encode(bytes);
@@ -36,8 +41,16 @@ impl Tickets {
         if tickets.len() >= TICKETS_MAX {
             tickets.remove(0);
         }
-        tickets.push(Ticket { hash: blake3::hash(ticket.as_bytes()), expires_at, credential });
-        StreamTicket { ticket, expires_at, expires_in: TICKET_TTL }
+        tickets.push(Ticket {
+            hash: blake3::hash(ticket.as_bytes()),
+            expires_at,
+            credential,
+        });
+        StreamTicket {
+            ticket,
+            expires_at,
+            expires_in: TICKET_TTL,
+        }
     }
 
     /// Consumes a ticket and returns the credential that it stands for.
@@ -45,7 +58,9 @@ impl Tickets {
         let hash = blake3::hash(ticket.as_bytes());
         let mut tickets = self.0.lock();
         // Hashes are compared in constant time.
-        let at = tickets.iter().position(|ticket| ticket.hash == hash && ticket.expires_at > now)?;
+        let at = tickets
+            .iter()
+            .position(|ticket| ticket.hash == hash && ticket.expires_at > now)?;
         Some(tickets.remove(at).credential)
     }
 }
@@ -66,13 +81,25 @@ mod tests {
     fn ticket_is_single_use_and_expires() {
         let tickets = Tickets::default();
         let entropy = CountingEntropy(Default::default());
-        let credential = HeaderMap::from_iter([(http::header::AUTHORIZATION, "Bearer x".parse().unwrap())]);
+        let credential =
+            HeaderMap::from_iter([(http::header::AUTHORIZATION, "Bearer x".parse().unwrap())]);
         let now = Timestamp(1_000_000);
         let ticket = tickets.issue(credential.clone(), now, &entropy);
         assert_eq!(tickets.redeem("other", now), None);
-        assert_eq!(tickets.redeem(&ticket.ticket, now), Some(credential.clone()));
-        assert_eq!(tickets.redeem(&ticket.ticket, now), None, "a ticket must be single-use");
+        assert_eq!(
+            tickets.redeem(&ticket.ticket, now),
+            Some(credential.clone())
+        );
+        assert_eq!(
+            tickets.redeem(&ticket.ticket, now),
+            None,
+            "a ticket must be single-use"
+        );
         let late = tickets.issue(credential, now, &entropy);
-        assert_eq!(tickets.redeem(&late.ticket, late.expires_at), None, "an expired ticket must be rejected");
+        assert_eq!(
+            tickets.redeem(&late.ticket, late.expires_at),
+            None,
+            "an expired ticket must be rejected"
+        );
     }
 }

@@ -21,36 +21,94 @@ pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let ScaleRequest { copies, cpu, memory_request, memory_limit } = json::parse(&bytes)?;
+    let ScaleRequest {
+        copies,
+        cpu,
+        memory_request,
+        memory_limit,
+    } = json::parse(&bytes)?;
     if let Some(copies) = copies.filter(|copies| *copies > REPLICAS_MAX) {
-        let error = FieldError { pointer: "/copies".into(), message: format!("must be at most {REPLICAS_MAX}") };
-        return Err(ApiError::invalid(code::INVALID_SPEC, format!("{copies} replicas exceed the limit of {REPLICAS_MAX}"), vec![error]));
+        let error = FieldError {
+            pointer: "/copies".into(),
+            message: format!("must be at most {REPLICAS_MAX}"),
+        };
+        return Err(ApiError::invalid(
+            code::INVALID_SPEC,
+            format!("{copies} replicas exceed the limit of {REPLICAS_MAX}"),
+            vec![error],
+        ));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
-    let limits = NewLimits { cpu, memory_request, memory_limit };
+    let limits = NewLimits {
+        cpu,
+        memory_request,
+        memory_limit,
+    };
     if limits != NewLimits::default() {
         let follows = Some((key.clone(), None));
-        let command = Command::Resize { key, limits, replicas: copies, deployment };
-        return commit_workload_change(ctx, &bytes, follows, |state| validate_resize(state, command)).await;
+        let command = Command::Resize {
+            key,
+            limits,
+            replicas: copies,
+            deployment,
+        };
+        return commit_workload_change(ctx, &bytes, follows, |state| {
+            validate_resize(state, command)
+        })
+        .await;
     }
     let Some(copies) = copies else {
-        let error = FieldError { pointer: "/copies".into(), message: "specify replicas, cpu or memory".into() };
-        return Err(ApiError::invalid(code::INVALID_SPEC, "no changes specified", vec![error]));
+        let error = FieldError {
+            pointer: "/copies".into(),
+            message: "specify replicas, cpu or memory".into(),
+        };
+        return Err(ApiError::invalid(
+            code::INVALID_SPEC,
+            "no changes specified",
+            vec![error],
+        ));
     };
-    commit_action(ctx, &bytes, Command::Scale { key, replicas: copies, deployment }).await
+    commit_action(
+        ctx,
+        &bytes,
+        Command::Scale {
+            key,
+            replicas: copies,
+            deployment,
+        },
+    )
+    .await
 }
 
 /// Returns the command if the resized spec is valid.
 fn validate_resize(state: &State, command: Command) -> Result<Command, ApiError> {
-    let Command::Resize { key, limits, .. } = &command else { return Ok(command) };
-    let Some(release) = state.workload(key).and_then(|w| state.release(key, w.release)) else { return Ok(command) };
-    let spec = WorkloadSpec { resources: limits.applied_to(release.spec.resources), ..(*release.spec).clone() };
+    let Command::Resize { key, limits, .. } = &command else {
+        return Ok(command);
+    };
+    let Some(release) = state
+        .workload(key)
+        .and_then(|w| state.release(key, w.release))
+    else {
+        return Ok(command);
+    };
+    let spec = WorkloadSpec {
+        resources: limits.applied_to(release.spec.resources),
+        ..(*release.spec).clone()
+    };
     let project = key.project.clone();
     let environment = key.environment.clone();
-    let errors = spec::check(&ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec)].into() });
+    let errors = spec::check(&ProjectSpec {
+        project,
+        environment,
+        workloads: [(key.workload.clone(), spec)].into(),
+    });
     match errors.first() {
         None => Ok(command),
-        Some(first) => Err(ApiError::invalid(code::INVALID_SPEC, first.message.clone(), errors)),
+        Some(first) => Err(ApiError::invalid(
+            code::INVALID_SPEC,
+            first.message.clone(),
+            errors,
+        )),
     }
 }
 
@@ -89,18 +147,28 @@ pub(crate) async fn read_empty_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> 
     if !bytes.is_empty() {
         let fields: serde_json::Map<String, serde_json::Value> = json::parse(&bytes)?;
         if let Some(field) = fields.keys().next() {
-            return Err(ApiError::bad_request(format!("this action takes no parameters, found `{field}`")));
+            return Err(ApiError::bad_request(format!(
+                "this action takes no parameters, found `{field}`"
+            )));
         }
     }
     Ok(bytes)
 }
 
 /// Commits a workload command and responds with the deployment that it started or changed, if any.
-pub(crate) async fn commit_action(ctx: Ctx, body: &[u8], command: Command) -> Result<Response, ApiError> {
+pub(crate) async fn commit_action(
+    ctx: Ctx,
+    body: &[u8],
+    command: Command,
+) -> Result<Response, ApiError> {
     let follows = match &command {
-        Command::Restart { key, .. } | Command::ControlDeployment { key, .. } => Some((key.clone(), None)),
+        Command::Restart { key, .. } | Command::ControlDeployment { key, .. } => {
+            Some((key.clone(), None))
+        }
         // Scaling starts no deployment if a failed release was left in place.
-        Command::Scale { key, deployment, .. } => Some((key.clone(), Some(*deployment))),
+        Command::Scale {
+            key, deployment, ..
+        } => Some((key.clone(), Some(*deployment))),
         _ => None,
     };
     commit_workload_change(ctx, body, follows, |_| Ok(command)).await
@@ -133,6 +201,17 @@ async fn commit_workload_change(
         let row = state.deployments.get(&state.workload(&key)?.deployment?)?;
         (!row.phase.is_final() || started.is_none_or(|id| id == row.id)).then_some(row)
     });
-    let response = committed.respond(&ctx, &ActionResponse { index, deployment: row.map(|row| view::deployment(state, row)), changed })?;
-    Ok(committed.with_operation_location(&ctx, response, row.map(|row| OperationRow::Deployment(row))))
+    let response = committed.respond(
+        &ctx,
+        &ActionResponse {
+            index,
+            deployment: row.map(|row| view::deployment(state, row)),
+            changed,
+        },
+    )?;
+    Ok(committed.with_operation_location(
+        &ctx,
+        response,
+        row.map(|row| OperationRow::Deployment(row)),
+    ))
 }

@@ -38,8 +38,19 @@ pub(crate) struct RuleQuery {
 }
 
 fn parse_query(ctx: &Ctx) -> Result<(AlertScope, ChangeQuery), ApiError> {
-    let RuleQuery { nodes, project, environment, workload, dry_run } = ctx.query()?;
-    let scope = AlertScope { nodes, project, environment, workload };
+    let RuleQuery {
+        nodes,
+        project,
+        environment,
+        workload,
+        dry_run,
+    } = ctx.query()?;
+    let scope = AlertScope {
+        nodes,
+        project,
+        environment,
+        workload,
+    };
     match scope.error() {
         Some(error) => Err(ApiError::bad_request(format!("query: {error}"))),
         None => Ok((scope, ChangeQuery { dry_run })),
@@ -50,16 +61,31 @@ fn parse_query(ctx: &Ctx) -> Result<(AlertScope, ChangeQuery), ApiError> {
 fn is_visible(ctx: &Ctx, scope: &AlertScope) -> bool {
     match scope {
         _ if *scope == AlertScope::WORKLOADS => true,
-        AlertScope { project: Some(_), environment: None, .. } => ctx.principal().may_know_of(&access_scope(scope)),
+        AlertScope {
+            project: Some(_),
+            environment: None,
+            ..
+        } => ctx.principal().may_know_of(&access_scope(scope)),
         _ => may_view(ctx, scope),
     }
 }
 
 /// Returns the position of a rule in the list: by name, and then each rule after those that it replaces.
 fn list_key(rule: &AlertRule) -> String {
-    let AlertScope { nodes, project, environment, workload } = &rule.scope;
+    let AlertScope {
+        nodes,
+        project,
+        environment,
+        workload,
+    } = &rule.scope;
     let names = [project, environment, workload].map(|name| name.as_ref().map_or("", Name::as_str));
-    format!("{} {} {} {}", rule.name, u8::from(!nodes), names.join(" "), rule.source as u8)
+    format!(
+        "{} {} {} {}",
+        rule.name,
+        u8::from(!nodes),
+        names.join(" "),
+        rule.source as u8
+    )
 }
 
 /// List the alert rules from all sources. Each rule comes after those that it replaces.
@@ -69,11 +95,22 @@ pub(crate) async fn list_alert_rules(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ScopedQuery = ctx.query()?;
     let request = query.page(&ctx, "alert rules")?;
     let state = ctx.read(query.fresh()).await?;
-    let selected = alerts::all_rules(&state).filter(|rule| overlaps(&query, &rule.scope) && is_visible(&ctx, &rule.scope));
+    let selected = alerts::all_rules(&state)
+        .filter(|rule| overlaps(&query, &rule.scope) && is_visible(&ctx, &rule.scope));
     let mut rows: Vec<(String, AlertRule)> = selected.map(|rule| (list_key(&rule), rule)).collect();
-    rows.retain(|(key, _)| request.after.as_deref().is_none_or(|after| key.as_str() > after));
+    rows.retain(|(key, _)| {
+        request
+            .after
+            .as_deref()
+            .is_none_or(|after| key.as_str() > after)
+    });
     rows.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-    ctx.page(&request.list(state.index, rows.into_iter(), |(key, _)| key.clone(), |(_, rule)| Some(rule))?)
+    ctx.page(&request.list(
+        state.index,
+        rows.into_iter(),
+        |(key, _)| key.clone(),
+        |(_, rule)| Some(rule),
+    )?)
 }
 
 /// Add or replace an alert rule in a scope. It replaces broader rules of the same name there. A rule for nodes also needs
@@ -88,9 +125,27 @@ pub(crate) async fn set_alert_rule(mut ctx: Ctx) -> Result<Response, ApiError> {
     if let Some(error) = alerts::rule_error(&scope, &spec) {
         return Err(ApiError::bad_request(format!("alert rule {name}: {error}")));
     }
-    let command = Command::Alerts(AlertChange::SetRule { scope: scope.clone(), name: name.clone(), spec: spec.clone() });
-    let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
-    committed.respond(&ctx, &AlertRule { name, scope, source: AlertRuleSource::Api, spec })
+    let command = Command::Alerts(AlertChange::SetRule {
+        scope: scope.clone(),
+        name: name.clone(),
+        spec: spec.clone(),
+    });
+    let committed = commit(
+        &ctx,
+        RequestFingerprint::from_request(&ctx, &bytes)?,
+        &query,
+        |_| Ok(command),
+    )
+    .await?;
+    committed.respond(
+        &ctx,
+        &AlertRule {
+            name,
+            scope,
+            source: AlertRuleSource::Api,
+            spec,
+        },
+    )
 }
 
 /// Remove an alert rule that was set through the API. A broader rule of the same name applies again.

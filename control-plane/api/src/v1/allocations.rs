@@ -59,14 +59,23 @@ pub(crate) async fn list_workload_allocations(ctx: Ctx) -> Result<Response, ApiE
     let state = ctx.read(query.fresh()).await?;
     workloads::find_workload(&state, &key)?;
     let rows = for_workload(&state, &key).into_iter();
-    let rows = rows.filter(|alloc| (query.all || !alloc.has_ended()) && after.is_none_or(|after| (alloc.index, alloc.id) > after));
-    let page =
-        request.list(state.index, rows, |alloc| format!("{}/{}", alloc.index, alloc.id), |alloc| Some(view::allocation(&state, &alloc)))?;
+    let rows = rows.filter(|alloc| {
+        (query.all || !alloc.has_ended())
+            && after.is_none_or(|after| (alloc.index, alloc.id) > after)
+    });
+    let page = request.list(
+        state.index,
+        rows,
+        |alloc| format!("{}/{}", alloc.index, alloc.id),
+        |alloc| Some(view::allocation(&state, &alloc)),
+    )?;
     ctx.page(&page)
 }
 
 fn parse_cursor(text: &str) -> Result<(u32, AllocId), ApiError> {
-    let parsed = text.split_once('/').and_then(|(index, id)| Some((index.parse().ok()?, id.parse().ok()?)));
+    let parsed = text
+        .split_once('/')
+        .and_then(|(index, id)| Some((index.parse().ok()?, id.parse().ok()?)));
     parsed.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))
 }
 
@@ -75,25 +84,51 @@ fn parse_cursor(text: &str) -> Result<(u32, AllocId), ApiError> {
     responses((status = 200, body = Page<Allocation>)))]
 pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
     let query: AllocationsQuery = ctx.query()?;
-    let AllocationsQuery { project, environment, workload, node, all, .. } = &query;
+    let AllocationsQuery {
+        project,
+        environment,
+        workload,
+        node,
+        all,
+        ..
+    } = &query;
     let scope = format!("allocations {project:?} {environment:?} {workload:?} {node:?} {all}");
     let request = query.page_of(&ctx, scope)?;
     let after: Option<AllocId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
-    let node: Option<NodeId> = node.as_ref().map(|node| find_node(&state, node).map(|node| node.id)).transpose()?;
+    let node: Option<NodeId> = node
+        .as_ref()
+        .map(|node| find_node(&state, node).map(|node| node.id))
+        .transpose()?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let prefilter = request.prefilter(&AllocationOutline::FIELDS);
-    let rows = state.allocs.range((from, Bound::Unbounded)).map(|(_, alloc)| alloc).filter(|alloc| {
-        project.as_ref().is_none_or(|name| *name == alloc.key.project)
-            && environment.as_ref().is_none_or(|name| *name == alloc.key.environment)
-            && workload.as_ref().is_none_or(|name| *name == alloc.key.workload)
-            && node.is_none_or(|node| node == alloc.node)
-            && (*all || !alloc.has_ended())
-            && ctx.can_see(&alloc.key)
-            && prefilter.as_ref().is_none_or(|prefilter| prefilter.may_match(&AllocationOutline::new(alloc)))
-    });
-    let page =
-        request.list(state.index, rows, |alloc: &&Arc<Alloc>| alloc.id.to_string(), |alloc| Some(view::allocation(&state, alloc)))?;
+    let rows = state
+        .allocs
+        .range((from, Bound::Unbounded))
+        .map(|(_, alloc)| alloc)
+        .filter(|alloc| {
+            project
+                .as_ref()
+                .is_none_or(|name| *name == alloc.key.project)
+                && environment
+                    .as_ref()
+                    .is_none_or(|name| *name == alloc.key.environment)
+                && workload
+                    .as_ref()
+                    .is_none_or(|name| *name == alloc.key.workload)
+                && node.is_none_or(|node| node == alloc.node)
+                && (*all || !alloc.has_ended())
+                && ctx.can_see(&alloc.key)
+                && prefilter
+                    .as_ref()
+                    .is_none_or(|prefilter| prefilter.may_match(&AllocationOutline::new(alloc)))
+        });
+    let page = request.list(
+        state.index,
+        rows,
+        |alloc: &&Arc<Alloc>| alloc.id.to_string(),
+        |alloc| Some(view::allocation(&state, alloc)),
+    )?;
     ctx.page(&page)
 }
 
@@ -109,13 +144,21 @@ impl AllocationOutline {
     const FIELDS: [&'static str; 3] = ["phase", "ready", "restarts"];
 
     fn new(row: &Alloc) -> Self {
-        AllocationOutline { phase: row.phase(), ready: row.is_ready(), restarts: row.status.as_ref().map_or(0, |status| status.restarts) }
+        AllocationOutline {
+            phase: row.phase(),
+            ready: row.is_ready(),
+            restarts: row.status.as_ref().map_or(0, |status| status.restarts),
+        }
     }
 }
 
 /// Finds an allocation by id or name (`web-0`). If a slot has several, prefers the one that should be running, then the
 /// newest.
-pub(crate) fn find(state: &State, key: &WorkloadKey, id_or_name: &str) -> Result<Arc<Alloc>, ApiError> {
+pub(crate) fn find(
+    state: &State,
+    key: &WorkloadKey,
+    id_or_name: &str,
+) -> Result<Arc<Alloc>, ApiError> {
     workloads::find_workload(state, key)?;
     if let Ok(id) = id_or_name.parse::<AllocId>()
         && let Some(alloc) = state.allocs.get(&id).filter(|alloc| alloc.key == *key)
@@ -125,12 +168,22 @@ pub(crate) fn find(state: &State, key: &WorkloadKey, id_or_name: &str) -> Result
     let index: Option<u32> = id_or_name
         .strip_prefix(key.workload.as_str())
         .and_then(|rest| rest.strip_prefix('-'))
-        .and_then(|n| if n == "release" { Some(RELEASE_SLOT) } else { n.parse().ok() });
-    let in_slot = state.allocs_of(key).filter(|alloc| Some(alloc.index) == index);
+        .and_then(|n| {
+            if n == "release" {
+                Some(RELEASE_SLOT)
+            } else {
+                n.parse().ok()
+            }
+        });
+    let in_slot = state
+        .allocs_of(key)
+        .filter(|alloc| Some(alloc.index) == index);
     let best = in_slot.max_by_key(|alloc| (alloc.run, !alloc.has_ended(), alloc.release, alloc.id));
     best.cloned().ok_or_else(|| {
-        ApiError::not_found(format!("workload {key} has no replica `{id_or_name}`"))
-            .hint(format!("its replicas are named {}-0, {0}-1, ...", key.workload))
+        ApiError::not_found(format!("workload {key} has no replica `{id_or_name}`")).hint(format!(
+            "its replicas are named {}-0, {0}-1, ...",
+            key.workload
+        ))
     })
 }
 
@@ -153,5 +206,8 @@ pub(crate) async fn explain_allocation(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
     let alloc = find(&state, &key, ctx.param("allocation")?)?;
-    ctx.object(&state, &view::explain_allocation(&state, &alloc, ctx.store().env.clock.now()))
+    ctx.object(
+        &state,
+        &view::explain_allocation(&state, &alloc, ctx.store().env.clock.now()),
+    )
 }

@@ -30,7 +30,11 @@ pub(crate) struct PartQuery {
 }
 
 fn digest_param(ctx: &Ctx) -> Result<Digest, ApiError> {
-    ctx.param("digest")?.parse().map_err(|error: optimus_common::artifact::ParseDigestError| ApiError::bad_request(error.to_string()))
+    ctx.param("digest")?
+        .parse()
+        .map_err(|error: optimus_common::artifact::ParseDigestError| {
+            ApiError::bad_request(error.to_string())
+        })
 }
 
 fn to_api(artifacts: &Artifacts, state: &State, digest: Digest) -> Artifact {
@@ -54,9 +58,17 @@ pub(crate) async fn list_artifacts(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, "artifacts")?;
     let after: Option<Digest> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.artifacts.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+    let rows = state.artifacts.range((
+        after.map_or(Bound::Unbounded, Bound::Excluded),
+        Bound::Unbounded,
+    ));
     let artifacts = &ctx.shared.deps.artifacts;
-    ctx.page(&request.list(state.index, rows, |(digest, _)| digest.to_string(), |(digest, _)| Some(to_api(artifacts, &state, *digest)))?)
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |(digest, _)| digest.to_string(),
+        |(digest, _)| Some(to_api(artifacts, &state, *digest)),
+    )?)
 }
 
 /// Get an artifact's status: the offset at which an upload to this server resumes, and whether a majority of servers
@@ -66,7 +78,10 @@ pub(crate) async fn list_artifacts(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn get_artifact(ctx: Ctx) -> Result<Response, ApiError> {
     let digest = digest_param(&ctx)?;
     let state = ctx.store().state();
-    ctx.json(state.index, &to_api(&ctx.shared.deps.artifacts, &state, digest))
+    ctx.json(
+        state.index,
+        &to_api(&ctx.shared.deps.artifacts, &state, digest),
+    )
 }
 
 /// Upload one part of an artifact, at most 8 MiB.
@@ -84,11 +99,19 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
     let is_complete = if artifacts.files.complete_size(digest) == Some(size) {
         true // already uploaded
     } else {
-        let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(upload_error)?;
+        let mut receiving = artifacts
+            .files
+            .receive(digest, size, offset)
+            .await
+            .map_err(upload_error)?;
         let mut received_bytes = 0;
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| ApiError::bad_request(format!("failed to read the request body: {error}")))?;
-            let Ok(bytes) = frame.into_data() else { continue };
+            let frame = frame.map_err(|error| {
+                ApiError::bad_request(format!("failed to read the request body: {error}"))
+            })?;
+            let Ok(bytes) = frame.into_data() else {
+                continue;
+            };
             received_bytes += bytes.len();
             if received_bytes > UPLOAD_PART_MAX {
                 return Err(ApiError::too_large(UPLOAD_PART_MAX));
@@ -98,25 +121,42 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
         receiving.finish().await.map_err(upload_error)?
     };
     if is_complete {
-        artifacts.register_held(digest, size, None).await.map_err(register_error)?;
+        artifacts
+            .register_held(digest, size, None)
+            .await
+            .map_err(register_error)?;
     }
     let state = ctx.store().state();
     ctx.json(state.index, &to_api(&artifacts, &state, digest))
 }
 
 /// Stores an artifact that this server made, and waits until a majority of the servers has it.
-pub(super) async fn store_artifact(artifacts: &Artifacts, digest: Digest, bytes: &[u8]) -> Result<(), ApiError> {
+pub(super) async fn store_artifact(
+    artifacts: &Artifacts,
+    digest: Digest,
+    bytes: &[u8],
+) -> Result<(), ApiError> {
     let size = Bytes(bytes.len() as u64);
     if artifacts.files.complete_size(digest) != Some(size) {
-        let mut receiving = artifacts.files.receive(digest, size, 0).await.map_err(|error| match error {
-            ReceiveError::Busy(_) => ApiError::overloaded(error.to_string()),
-            _ => upload_error(error),
-        })?;
+        let mut receiving = artifacts
+            .files
+            .receive(digest, size, 0)
+            .await
+            .map_err(|error| match error {
+                ReceiveError::Busy(_) => ApiError::overloaded(error.to_string()),
+                _ => upload_error(error),
+            })?;
         receiving.write(bytes).await.map_err(upload_error)?;
         receiving.finish().await.map_err(upload_error)?;
     }
-    artifacts.register_held(digest, size, None).await.map_err(register_error)?;
-    artifacts.wait_until_stored(digest).await.map_err(|error| ApiError::overloaded(ErrorChain(&error).to_string()))
+    artifacts
+        .register_held(digest, size, None)
+        .await
+        .map_err(register_error)?;
+    artifacts
+        .wait_until_stored(digest)
+        .await
+        .map_err(|error| ApiError::overloaded(ErrorChain(&error).to_string()))
 }
 
 fn register_error(error: RegisterError) -> ApiError {
@@ -129,15 +169,26 @@ fn register_error(error: RegisterError) -> ApiError {
 fn upload_error(error: ReceiveError) -> ApiError {
     let detail = error.to_string();
     match error {
-        ReceiveError::Busy(_) => {
-            ApiError::conflict(detail).hint("wait for the other upload of this artifact; its data does not need to be sent again")
+        ReceiveError::Busy(_) => ApiError::conflict(detail).hint(
+            "wait for the other upload of this artifact; its data does not need to be sent again",
+        ),
+        ReceiveError::Offset { .. } => ApiError::conflict(detail)
+            .hint("GET the artifact and resume the upload at offset `received`"),
+        ReceiveError::Corrupt(_) => {
+            ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail)
         }
-        ReceiveError::Offset { .. } => ApiError::conflict(detail).hint("GET the artifact and resume the upload at offset `received`"),
-        ReceiveError::Corrupt(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
         ReceiveError::Size(_) => ApiError::bad_request(detail),
-        ReceiveError::NoSpace { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, detail),
+        ReceiveError::NoSpace { .. } => ApiError::new(
+            StatusCode::INSUFFICIENT_STORAGE,
+            code::SERVER_DISK_FULL,
+            detail,
+        ),
         ReceiveError::Io(ref cause) if cause.kind() == std::io::ErrorKind::StorageFull => {
-            ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, "not enough disk space on this server for the artifact")
+            ApiError::new(
+                StatusCode::INSUFFICIENT_STORAGE,
+                code::SERVER_DISK_FULL,
+                "not enough disk space on this server for the artifact",
+            )
         }
         ReceiveError::Io(_) => ApiError::internal(ErrorChain(&error)),
     }

@@ -11,7 +11,10 @@ use axum::response::Response;
 use futures_util::{SinkExt, StreamExt};
 use http::StatusCode;
 use optimus_api_types::v1::{ActionResponse, CheckResults, SignalRequest};
-use optimus_common::attach::{ARGS_MAX, AttachExit, AttachRequest, COMMAND_MAX, STREAM_CHUNK_MAX, Terminal, TerminalSize, channel};
+use optimus_common::attach::{
+    ARGS_MAX, AttachExit, AttachRequest, COMMAND_MAX, STREAM_CHUNK_MAX, Terminal, TerminalSize,
+    channel,
+};
 use optimus_common::protocol::{Attach, Blob, Message as Frame, Phase, StreamChunk};
 use optimus_common::reason::code;
 use optimus_common::spec::{Driver, WorkloadSpec};
@@ -89,13 +92,22 @@ pub(crate) struct FilesQuery {
     pub path: String,
 }
 
-fn terminal(columns: Option<u16>, rows: Option<u16>, name: Option<String>) -> Result<Option<Terminal>, ApiError> {
+fn terminal(
+    columns: Option<u16>,
+    rows: Option<u16>,
+    name: Option<String>,
+) -> Result<Option<Terminal>, ApiError> {
     let name = name.unwrap_or_else(|| "xterm".to_owned());
     let plain = |c: char| c.is_ascii_alphanumeric() || "-+._".contains(c);
     if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
-        return Err(ApiError::bad_request("query: term is not a valid terminal name"));
+        return Err(ApiError::bad_request(
+            "query: term is not a valid terminal name",
+        ));
     }
-    Ok(columns.zip(rows).map(|(columns, rows)| Terminal { size: TerminalSize { columns, rows }, name }))
+    Ok(columns.zip(rows).map(|(columns, rows)| Terminal {
+        size: TerminalSize { columns, rows },
+        name,
+    }))
 }
 
 /// Formats a command line as a user would type it, truncated for use in an event.
@@ -104,7 +116,11 @@ fn format_command(argv: &[String]) -> String {
         .iter()
         .map(|word| {
             let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,+@%".contains(c);
-            if !word.is_empty() && word.chars().all(plain) { word.clone() } else { format!("'{}'", word.escape_debug()) }
+            if !word.is_empty() && word.chars().all(plain) {
+                word.clone()
+            } else {
+                format!("'{}'", word.escape_debug())
+            }
         })
         .collect();
     let line = words.join(" ");
@@ -119,24 +135,44 @@ fn format_command(argv: &[String]) -> String {
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:exec", tag = "inside",
     operation_id = "exec", params(ExecQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {
-    let ExecQuery { command, columns, rows, term } = ctx.query()?;
-    let argv: Vec<String> =
-        serde_json::from_str(&command).map_err(|_| ApiError::bad_request("query: command must be a JSON list of strings"))?;
+    let ExecQuery {
+        command,
+        columns,
+        rows,
+        term,
+    } = ctx.query()?;
+    let argv: Vec<String> = serde_json::from_str(&command)
+        .map_err(|_| ApiError::bad_request("query: command must be a JSON list of strings"))?;
     let length: usize = argv.iter().map(String::len).sum();
-    if argv.first().is_none_or(String::is_empty) || argv.len() > ARGS_MAX || length > COMMAND_MAX || command.contains("\\u0000") {
+    if argv.first().is_none_or(String::is_empty)
+        || argv.len() > ARGS_MAX
+        || length > COMMAND_MAX
+        || command.contains("\\u0000")
+    {
         return Err(ApiError::bad_request(format!(
             "query: command must have 1 to {ARGS_MAX} arguments, at most {COMMAND_MAX} bytes and no NUL characters"
         )));
     }
     let terminal = terminal(columns, rows, term)?;
-    open_session(ctx, |_, _| Ok((format!("ran `{}`", format_command(&argv)), AttachRequest::Exec { argv, terminal }))).await
+    open_session(ctx, |_, _| {
+        Ok((
+            format!("ran `{}`", format_command(&argv)),
+            AttachRequest::Exec { argv, terminal },
+        ))
+    })
+    .await
 }
 
 /// Run a named action from the workload's spec in a replica. Works like `:exec`, with the command taken from the spec.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:action", tag = "inside",
     operation_id = "run_action", params(ActionQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
-    let ActionQuery { name, columns, rows, term } = ctx.query()?;
+    let ActionQuery {
+        name,
+        columns,
+        rows,
+        term,
+    } = ctx.query()?;
     let terminal = terminal(columns, rows, term)?;
     open_session(ctx, |alloc, spec| {
         let Some(run) = spec.runtime.actions.get(&name) else {
@@ -146,9 +182,17 @@ pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
             } else {
                 format!("available actions: {}", known.join(", "))
             };
-            return Err(ApiError::not_found(format!("{} has no action `{name}`", alloc.key)).hint(hint));
+            return Err(
+                ApiError::not_found(format!("{} has no action `{name}`", alloc.key)).hint(hint),
+            );
         };
-        Ok((format!("ran action {name}"), AttachRequest::Exec { argv: run.argv(), terminal }))
+        Ok((
+            format!("ran action {name}"),
+            AttachRequest::Exec {
+                argv: run.argv(),
+                terminal,
+            },
+        ))
     })
     .await
 }
@@ -160,24 +204,39 @@ pub(crate) async fn forward(ctx: Ctx) -> Result<Response, ApiError> {
     let ForwardQuery { port } = ctx.query()?;
     open_session(ctx, |alloc, spec| {
         let port = inner_port(alloc, spec, port.as_deref())?;
-        Ok((format!("connected to port {port}"), AttachRequest::Forward { port }))
+        Ok((
+            format!("connected to port {port}"),
+            AttachRequest::Forward { port },
+        ))
     })
     .await
 }
 
 /// Resolves the `port` parameter to a port inside the replica.
 fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<u16, ApiError> {
-    if let Some(number) = port.and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0) {
+    if let Some(number) = port
+        .and_then(|port| port.parse::<u16>().ok())
+        .filter(|port| *port != 0)
+    {
         return Ok(number);
     }
-    let exposed = spec.network.expose.iter().find(|exposed| port.map_or(alloc.ports.is_empty(), |port| port == exposed.name.as_str()));
+    let exposed =
+        spec.network.expose.iter().find(|exposed| {
+            port.map_or(alloc.ports.is_empty(), |port| port == exposed.name.as_str())
+        });
     if let Some(exposed) = exposed {
         return Ok(exposed.port);
     }
-    let found = alloc.ports.iter().find(|(name, _)| port.is_none_or(|port| port == name));
+    let found = alloc
+        .ports
+        .iter()
+        .find(|(name, _)| port.is_none_or(|port| port == name));
     let (name, host) = found.ok_or_else(|| match port {
         Some(port) => ApiError::not_found(format!("{} has no port `{port}`", alloc.key)),
-        None => ApiError::bad_request(format!("{} declares no ports; specify a port number", alloc.key)),
+        None => ApiError::bad_request(format!(
+            "{} declares no ports; specify a port number",
+            alloc.key
+        )),
     })?;
     Ok(match &spec.driver {
         Driver::Container(container) => container.inner_port(name, *host),
@@ -190,7 +249,10 @@ fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<
     operation_id = "download", params(FilesQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn download(ctx: Ctx) -> Result<Response, ApiError> {
     let FilesQuery { path } = validate_path(ctx.query()?)?;
-    open_session(ctx, |_, _| Ok((format!("read {path}"), AttachRequest::Download { path }))).await
+    open_session(ctx, |_, _| {
+        Ok((format!("read {path}"), AttachRequest::Download { path }))
+    })
+    .await
 }
 
 /// Upload a tar archive and unpack it in a replica. Opens a WebSocket like `:exec`.
@@ -198,12 +260,23 @@ pub(crate) async fn download(ctx: Ctx) -> Result<Response, ApiError> {
     operation_id = "upload", params(FilesQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn upload(ctx: Ctx) -> Result<Response, ApiError> {
     let FilesQuery { path } = validate_path(ctx.query()?)?;
-    open_session(ctx, |_, _| Ok((format!("wrote {path}"), AttachRequest::Upload { path }))).await
+    open_session(ctx, |_, _| {
+        Ok((format!("wrote {path}"), AttachRequest::Upload { path }))
+    })
+    .await
 }
 
 fn validate_path(query: FilesQuery) -> Result<FilesQuery, ApiError> {
-    let is_valid = !query.path.is_empty() && query.path.len() <= 4096 && !query.path.contains(char::is_control);
-    if is_valid { Ok(query) } else { Err(ApiError::bad_request("query: path must have 1 to 4096 bytes and no control characters")) }
+    let is_valid = !query.path.is_empty()
+        && query.path.len() <= 4096
+        && !query.path.contains(char::is_control);
+    if is_valid {
+        Ok(query)
+    } else {
+        Err(ApiError::bad_request(
+            "query: path must have 1 to 4096 bytes and no control characters",
+        ))
+    }
 }
 
 /// Send a signal to a replica's main process.
@@ -218,16 +291,35 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (alloc, _) = find_running(&ctx, &state)?;
     let by = ctx.principal().name().to_string();
     let description = format!("sent SIG{}", signal.name());
-    let command = Command::RecordAttach { alloc: alloc.id, by, action: description };
-    let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &query, |_| Ok(command)).await?;
+    let command = Command::RecordAttach {
+        alloc: alloc.id,
+        by,
+        action: description,
+    };
+    let committed = commit(
+        &ctx,
+        RequestFingerprint::from_request(&ctx, &bytes)?,
+        &query,
+        |_| Ok(command),
+    )
+    .await?;
     // A retry with the same key must not send the signal again.
     if !committed.replayed && !query.dry_run {
         let (exit, _) = call_agent(&ctx, &alloc, &AttachRequest::Signal { signal }).await?;
         if let AttachExit::Error(reason) = exit {
-            return Err(ApiError::conflict(format!("the node rejected the request: {reason}")));
+            return Err(ApiError::conflict(format!(
+                "the node rejected the request: {reason}"
+            )));
         }
     }
-    committed.respond(&ctx, &ActionResponse { index: committed.index(), deployment: None, changed: true })
+    committed.respond(
+        &ctx,
+        &ActionResponse {
+            index: committed.index(),
+            deployment: None,
+            changed: true,
+        },
+    )
 }
 
 /// Get the latest results of a replica's health checks.
@@ -238,18 +330,37 @@ pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
     let alloc = allocations::find(&state, &ctx.workload_key()?, ctx.param("allocation")?)?;
     let (exit, bytes) = call_agent(&ctx, &alloc, &AttachRequest::Checks).await?;
     match (exit, serde_json::from_slice::<CheckResults>(&bytes)) {
-        (AttachExit::Error(reason), _) => Err(ApiError::conflict(format!("the node rejected the request: {reason}"))),
+        (AttachExit::Error(reason), _) => Err(ApiError::conflict(format!(
+            "the node rejected the request: {reason}"
+        ))),
         (_, Ok(results)) => ctx.json(state.index, &results),
         (_, Err(error)) => Err(ApiError::internal(error)),
     }
 }
 
 /// Sends an agent a request that takes no input, and waits for the complete response.
-async fn call_agent(ctx: &Ctx, alloc: &Alloc, request: &AttachRequest) -> Result<(AttachExit, Vec<u8>), ApiError> {
-    let mut stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, request: Blob::encode(request) }).await?;
+async fn call_agent(
+    ctx: &Ctx,
+    alloc: &Alloc,
+    request: &AttachRequest,
+) -> Result<(AttachExit, Vec<u8>), ApiError> {
+    let mut stream = ctx
+        .shared
+        .deps
+        .agents
+        .attach(
+            alloc.node,
+            Attach {
+                alloc: alloc.id,
+                request: Blob::encode(request),
+            },
+        )
+        .await?;
     let mut output = Vec::new();
     let response = async {
-        while let Ok(Some(Frame::StreamChunk(StreamChunk { channel, bytes }))) = stream.from_agent.next().await {
+        while let Ok(Some(Frame::StreamChunk(StreamChunk { channel, bytes }))) =
+            stream.from_agent.next().await
+        {
             match channel {
                 channel::END => return serde_json::from_slice(&bytes).ok(),
                 _ if output.len() + bytes.len() > RESPONSE_MAX => return None,
@@ -260,20 +371,29 @@ async fn call_agent(ctx: &Ctx, alloc: &Alloc, request: &AttachRequest) -> Result
     };
     match tokio::time::timeout(AGENT_TIMEOUT, response).await {
         Ok(Some(exit)) => Ok((exit, output)),
-        Ok(None) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, "the connection to the node was lost")),
+        Ok(None) => Err(ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            code::NODE_DOWN,
+            "the connection to the node was lost",
+        )),
         Err(_) => Err(ApiError::timed_out(AGENT_TIMEOUT)),
     }
 }
 
 /// Returns the allocation named in the path and its spec. Fails if it is not running.
-fn find_running(ctx: &Ctx, state: &State) -> Result<(std::sync::Arc<Alloc>, std::sync::Arc<WorkloadSpec>), ApiError> {
+fn find_running(
+    ctx: &Ctx,
+    state: &State,
+) -> Result<(std::sync::Arc<Alloc>, std::sync::Arc<WorkloadSpec>), ApiError> {
     let key = ctx.workload_key()?;
     let alloc = allocations::find(state, &key, ctx.param("allocation")?)?;
     if !matches!(alloc.phase(), Phase::Running | Phase::Stopping) {
         let hint = format!("run `optimus explain {}` to see why", alloc.name());
         return Err(ApiError::conflict(format!("{} is not running", alloc.name())).hint(hint));
     }
-    let release = state.release(&key, alloc.release).ok_or_else(|| ApiError::internal("a running replica has no release"))?;
+    let release = state
+        .release(&key, alloc.release)
+        .ok_or_else(|| ApiError::internal("a running replica has no release"))?;
     Ok((alloc, release.spec.clone()))
 }
 
@@ -297,35 +417,73 @@ async fn open_session(
     let permit = ctx.begin_wait()?;
     let by = ctx.principal().name().to_string();
     let now = ctx.store().env.clock.now();
-    if !(matches!(request, AttachRequest::Forward { .. }) && has_recent_event(&state, &alloc, &by, &description, now)) {
-        ctx.store().propose(Command::RecordAttach { alloc: alloc.id, by, action: description }).await?;
+    if !(matches!(request, AttachRequest::Forward { .. })
+        && has_recent_event(&state, &alloc, &by, &description, now))
+    {
+        ctx.store()
+            .propose(Command::RecordAttach {
+                alloc: alloc.id,
+                by,
+                action: description,
+            })
+            .await?;
     }
-    let stream = ctx.shared.deps.agents.attach(alloc.node, Attach { alloc: alloc.id, request: Blob::encode(&request) }).await?;
+    let stream = ctx
+        .shared
+        .deps
+        .agents
+        .attach(
+            alloc.node,
+            Attach {
+                alloc: alloc.id,
+                request: Blob::encode(&request),
+            },
+        )
+        .await?;
     let shutdown = ctx.shared.shutdown.clone();
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
-    Ok(upgrade.max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX).on_upgrade(move |socket| async move {
-        tokio::select! {
-            () = relay(socket, stream, shutdown) => {}
-            () = revoked => {}
-        }
-        drop(permit);
-    }))
+    Ok(upgrade
+        .max_message_size(MESSAGE_MAX)
+        .max_frame_size(MESSAGE_MAX)
+        .on_upgrade(move |socket| async move {
+            tokio::select! {
+                () = relay(socket, stream, shutdown) => {}
+                () = revoked => {}
+            }
+            drop(permit);
+        }))
 }
 
 /// Returns whether an identical event was recorded recently. A browser opens many connections at once, and one event is
 /// enough. Checks only the newest events.
-fn has_recent_event(state: &State, alloc: &Alloc, by: &str, description: &str, now: Timestamp) -> bool {
+fn has_recent_event(
+    state: &State,
+    alloc: &Alloc,
+    by: &str,
+    description: &str,
+    now: Timestamp,
+) -> bool {
     const SCAN_MAX: usize = 200;
     let message = optimus_core::apply::attach_message(by, description);
-    let newest = state.events.values().rev().take(SCAN_MAX).take_while(|event| event.at.0 + FORWARD_EVENT_INTERVAL_MS > now.0);
+    let newest = state
+        .events
+        .values()
+        .rev()
+        .take(SCAN_MAX)
+        .take_while(|event| event.at.0 + FORWARD_EVENT_INTERVAL_MS > now.0);
     let subject = alloc.subject();
-    newest.into_iter().any(|event| event.subject == subject && event.render_message() == message)
+    newest
+        .into_iter()
+        .any(|event| event.subject == subject && event.render_message() == message)
 }
 
 /// Relays data in both directions until the agent reports the end or the client disconnects.
 async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationToken) {
     let (mut to_client, mut from_client) = socket.split();
-    let AttachStream { mut to_agent, mut from_agent } = stream;
+    let AttachStream {
+        mut to_agent,
+        mut from_agent,
+    } = stream;
     let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNK_QUEUE);
     let error_chunk = |why: &str| StreamChunk {
         channel: channel::END,
@@ -346,7 +504,8 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
     };
     let write = async {
         // Pings continue while output flows, because a client that only reads sends nothing but pongs.
-        let mut pings = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        let mut pings =
+            tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             let chunk = tokio::select! {
                 chunk = chunk_rx.recv() => chunk,
@@ -358,26 +517,54 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
                 }
                 () = shutdown.cancelled() => Some(error_chunk("this server is stopping; try again")),
             };
-            let Some(StreamChunk { channel, bytes }) = chunk else { return };
+            let Some(StreamChunk { channel, bytes }) = chunk else {
+                return;
+            };
             let mut message = Vec::with_capacity(1 + bytes.len());
             message.push(channel);
             message.extend(bytes);
-            if to_client.send(Message::Binary(message.into())).await.is_err() {
+            if to_client
+                .send(Message::Binary(message.into()))
+                .await
+                .is_err()
+            {
                 return;
             }
             if channel == channel::END {
-                let _ = to_client.send(Message::Close(Some(ws::CloseFrame { code: ws::close_code::NORMAL, reason: "".into() }))).await;
+                let _ = to_client
+                    .send(Message::Close(Some(ws::CloseFrame {
+                        code: ws::close_code::NORMAL,
+                        reason: "".into(),
+                    })))
+                    .await;
                 return;
             }
         }
     };
     let forward_input = async {
-        while let Ok(Some(Ok(message))) = tokio::time::timeout(IDLE_TIMEOUT, from_client.next()).await {
-            let Message::Binary(message) = message else { continue };
-            let Some((&channel, bytes)) = message.split_first() else { continue };
-            let input_chunks = if bytes.is_empty() { vec![bytes] } else { bytes.chunks(STREAM_CHUNK_MAX).collect() };
+        while let Ok(Some(Ok(message))) =
+            tokio::time::timeout(IDLE_TIMEOUT, from_client.next()).await
+        {
+            let Message::Binary(message) = message else {
+                continue;
+            };
+            let Some((&channel, bytes)) = message.split_first() else {
+                continue;
+            };
+            let input_chunks = if bytes.is_empty() {
+                vec![bytes]
+            } else {
+                bytes.chunks(STREAM_CHUNK_MAX).collect()
+            };
             for chunk in input_chunks {
-                if to_agent.send(StreamChunk { channel, bytes: chunk.to_vec() }).await.is_err() {
+                if to_agent
+                    .send(StreamChunk {
+                        channel,
+                        bytes: chunk.to_vec(),
+                    })
+                    .await
+                    .is_err()
+                {
                     // The agent accepts no more input and is about to send the reason.
                     std::future::pending::<()>().await;
                 }
@@ -396,8 +583,13 @@ mod tests {
 
     #[test]
     fn command_is_quoted_and_truncated() {
-        let words = |words: &[&str]| format_command(&words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>());
-        assert_eq!(words(&["sh", "-c", "echo $HOME\n"]), "sh -c 'echo $HOME\\n'");
+        let words = |words: &[&str]| {
+            format_command(&words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>())
+        };
+        assert_eq!(
+            words(&["sh", "-c", "echo $HOME\n"]),
+            "sh -c 'echo $HOME\\n'"
+        );
         assert!(words(&[&"x".repeat(1000)]).chars().count() == EVENT_COMMAND_MAX + 1);
     }
 }

@@ -30,20 +30,41 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn describe(entry: &AuditEntry, wording: Wording) -> AuditText {
-    let (before, after) = entry.change.as_ref().map(|(before, after)| (before.describe(wording), after.describe(wording))).unzip();
+    let (before, after) = entry
+        .change
+        .as_ref()
+        .map(|(before, after)| (before.describe(wording), after.describe(wording)))
+        .unzip();
     let who = match (wording, entry.actor.principal.as_str()) {
         (Wording::Export, who) => who.to_owned(),
         (Wording::Display, "nobody known") => "anonymous".to_owned(),
         (Wording::Display, who) => who.replacen("somebody as ", "anonymous as ", 1),
     };
-    AuditText { who, result: entry.result.describe(wording), before, after }
+    AuditText {
+        who,
+        result: entry.result.describe(wording),
+        before,
+        after,
+    }
 }
 
 /// Converts an audit row to its export form, including the bytes that were hashed.
 pub(crate) fn to_api(number: u64, row: &AuditRow) -> AuditRecord {
     let AuditRow { entry, hash } = row;
-    let AuditEntry { at, actor, subject, result: _, change: _, count } = entry;
-    let AuditText { who, result, before, after } = describe(entry, Wording::Export);
+    let AuditEntry {
+        at,
+        actor,
+        subject,
+        result: _,
+        change: _,
+        count,
+    } = entry;
+    let AuditText {
+        who,
+        result,
+        before,
+        after,
+    } = describe(entry, Wording::Export);
     AuditRecord {
         number,
         at: *at,
@@ -51,7 +72,10 @@ pub(crate) fn to_api(number: u64, row: &AuditRow) -> AuditRecord {
         by: actor.by.clone(),
         address: actor.address.clone(),
         verb: actor.operation.clone(),
-        object: subject.as_ref().map_or_else(|| actor.object.clone(), |subject| format!("{}: {subject}", actor.object)),
+        object: subject.as_ref().map_or_else(
+            || actor.object.clone(),
+            |subject| format!("{}: {subject}", actor.object),
+        ),
         request_id: actor.request.clone(),
         trace_id: actor.trace.clone(),
         result,
@@ -79,20 +103,33 @@ pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let matches_user = |(_, row): &(&u64, &Arc<AuditRow>)| {
         let who = &row.entry.actor.principal;
-        user.as_ref().is_none_or(|user| [format!("user {user}"), format!("somebody as {user}")].contains(who))
+        user.as_ref().is_none_or(|user| {
+            [format!("user {user}"), format!("somebody as {user}")].contains(who)
+        })
     };
     let rows = &state.audit.rows;
     let key = |(number, _): &(&u64, &Arc<AuditRow>)| number.to_string();
     let to_record = |(number, row): (&u64, &Arc<AuditRow>)| {
-        Some(AuditRecord { display: Some(describe(&row.entry, Wording::Display)), ..to_api(*number, row) })
+        Some(AuditRecord {
+            display: Some(describe(&row.entry, Wording::Display)),
+            ..to_api(*number, row)
+        })
     };
     let page = match after {
         Some(after) => {
-            let found = rows.range((Bound::Excluded(cursor.unwrap_or(*after)), Bound::Unbounded)).filter(matches_user);
+            let found = rows
+                .range((Bound::Excluded(cursor.unwrap_or(*after)), Bound::Unbounded))
+                .filter(matches_user);
             request.list(state.index, found, key, to_record)
         }
         None => {
-            let found = rows.range((Bound::Unbounded, cursor.map_or(Bound::Unbounded, Bound::Excluded))).rev().filter(matches_user);
+            let found = rows
+                .range((
+                    Bound::Unbounded,
+                    cursor.map_or(Bound::Unbounded, Bound::Excluded),
+                ))
+                .rev()
+                .filter(matches_user);
             request.list(state.index, found, key, to_record)
         }
     };
@@ -127,7 +164,9 @@ pub enum AuditChainError {
 impl AuditChainVerifier {
     /// Returns the number and hex-encoded hash of the last verified record.
     pub fn last(&self) -> Option<(u64, String)> {
-        self.previous.as_ref().map(|(number, hash)| (*number, hex(hash)))
+        self.previous
+            .as_ref()
+            .map(|(number, hash)| (*number, hex(hash)))
     }
 
     /// Verifies the next record. The first record's hash is trusted if its predecessor is not in the export.
@@ -139,18 +178,37 @@ impl AuditChainVerifier {
         let sealed = STANDARD.decode(&row.sealed).map_err(|_| changed())?;
         let entry: AuditEntry = codec::from_msgpack(&sealed).map_err(|_| changed())?;
         let previous_hash = match &self.previous {
-            Some((last, _)) if last + 1 < row.number => return Err(AuditChainError::Missing { from: last + 1, to: row.number - 1 }),
+            Some((last, _)) if last + 1 < row.number => {
+                return Err(AuditChainError::Missing {
+                    from: last + 1,
+                    to: row.number - 1,
+                });
+            }
             Some((last, _)) if last + 1 > row.number => return Err(changed()),
             Some((_, hash)) => Some(hash.as_slice()),
             None if row.number == 1 => Some(&[][..]),
             None => None,
         };
-        let hash = (0..row.hash.len()).step_by(2).map(|at| u8::from_str_radix(row.hash.get(at..at + 2)?, 16).ok());
+        let hash = (0..row.hash.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(row.hash.get(at..at + 2)?, 16).ok());
         let hash = hash.collect::<Option<Vec<u8>>>().ok_or_else(changed)?;
-        let hash_matches =
-            previous_hash.is_none_or(|previous_hash| optimus_core::state::audit::chain_hash(previous_hash, row.number, &entry) == hash);
+        let hash_matches = previous_hash.is_none_or(|previous_hash| {
+            optimus_core::state::audit::chain_hash(previous_hash, row.number, &entry) == hash
+        });
         // The human-readable fields must match the hashed bytes.
-        if !hash_matches || to_api(row.number, &AuditRow { entry, hash: hash.clone() }) != (AuditRecord { display: None, ..row.clone() }) {
+        if !hash_matches
+            || to_api(
+                row.number,
+                &AuditRow {
+                    entry,
+                    hash: hash.clone(),
+                },
+            ) != (AuditRecord {
+                display: None,
+                ..row.clone()
+            })
+        {
             return Err(changed());
         }
         self.previous = Some((row.number, hash));

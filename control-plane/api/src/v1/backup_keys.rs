@@ -19,8 +19,14 @@ use crate::request::idempotency::RequestFingerprint;
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}:rotate-backup-key", tag = "backups", operation_id = "rotate_backup_key",
     params(ChangeQuery), responses((status = 200, body = BackupKeyResponse)))]
 pub(crate) async fn rotate_backup_key(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let name = |param: &str| optimus_common::Name::new(ctx.param(param)?).map_err(|error| ApiError::bad_request(error.to_string()));
-    let environment = SecretScope { project: name("project")?, environment: name("env")? };
+    let name = |param: &str| {
+        optimus_common::Name::new(ctx.param(param)?)
+            .map_err(|error| ApiError::bad_request(error.to_string()))
+    };
+    let environment = SecretScope {
+        project: name("project")?,
+        environment: name("env")?,
+    };
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
@@ -28,14 +34,26 @@ pub(crate) async fn rotate_backup_key(mut ctx: Ctx) -> Result<Response, ApiError
     let entropy = ctx.store().env.entropy.clone();
     let command = |state: &State| {
         if !state.backup_keys.contains_key(&environment) {
-            return Err(ApiError::not_found(format!("{environment} has no backups yet")));
+            return Err(ApiError::not_found(format!(
+                "{environment} has no backups yet"
+            )));
         }
-        keys.rotate_password(state, environment.clone(), &*entropy).map_err(ApiError::conflict)
+        keys.rotate_password(state, environment.clone(), &*entropy)
+            .map_err(ApiError::conflict)
     };
     let committed = commit(&ctx, fingerprint, &query, command).await?;
     let state = &committed.state;
-    let key = state.backup_keys.get(&environment).ok_or_else(|| ApiError::not_found(format!("{environment} has no backups")))?;
-    committed.respond(&ctx, &BackupKeyResponse { index: committed.index(), created_at: key.created_at })
+    let key = state
+        .backup_keys
+        .get(&environment)
+        .ok_or_else(|| ApiError::not_found(format!("{environment} has no backups")))?;
+    committed.respond(
+        &ctx,
+        &BackupKeyResponse {
+            index: committed.index(),
+            created_at: key.created_at,
+        },
+    )
 }
 
 /// Get the recovery key's creation time and the data needed to verify a copy of the key.
@@ -48,11 +66,24 @@ pub(crate) async fn get_recovery_key(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn recovery_key_to_api(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError> {
-    let no_key = || ApiError::not_found("there is no recovery key yet").hint("`optimus backup keys create` creates one and prints it once");
+    let no_key = || {
+        ApiError::not_found("there is no recovery key yet")
+            .hint("`optimus backup keys create` creates one and prints it once")
+    };
     let created_at = state.recovery_key.as_ref().ok_or_else(no_key)?.created_at;
-    let access = BackupKeys(ctx.shared.deps.secrets.clone()).recovery_access(state).map_err(ApiError::conflict)?.ok_or_else(no_key)?;
-    let check = Sha256::digest(access.derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(RecoveryKey { created_at, salt: access.salt, check })
+    let access = BackupKeys(ctx.shared.deps.secrets.clone())
+        .recovery_access(state)
+        .map_err(ApiError::conflict)?
+        .ok_or_else(no_key)?;
+    let check = Sha256::digest(access.derived.reveal())
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    Ok(RecoveryKey {
+        created_at,
+        salt: access.salt,
+        check,
+    })
 }
 
 /// Set a new recovery key. Each repository accepts it from its next backup on. The previous key stays valid for
@@ -62,13 +93,22 @@ fn recovery_key_to_api(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError
 pub(crate) async fn set_recovery_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let body = ctx.take_body();
-    let bytes = zeroize::Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?.to_vec());
-    let RecoveryKeyRequest { salt, derived } = serde_json::from_slice(&bytes)
-        .map_err(|_| ApiError::bad_request("the request body must be {\"salt\": BASE64, \"derived\": BASE64}"))?;
+    let bytes = zeroize::Zeroizing::new(
+        json::body_bytes(&ctx.parts.headers, body, false)
+            .await?
+            .to_vec(),
+    );
+    let RecoveryKeyRequest { salt, derived } = serde_json::from_slice(&bytes).map_err(|_| {
+        ApiError::bad_request("the request body must be {\"salt\": BASE64, \"derived\": BASE64}")
+    })?;
     let secrets = ctx.shared.deps.secrets.clone();
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let access = DerivedRecoveryKey { salt, derived };
-    let command = |state: &State| BackupKeys(secrets).set_recovery(state, &access).map_err(ApiError::conflict);
+    let command = |state: &State| {
+        BackupKeys(secrets)
+            .set_recovery(state, &access)
+            .map_err(ApiError::conflict)
+    };
     let committed = commit(&ctx, fingerprint, &query, command).await?;
     committed.respond_with_object(&ctx, &recovery_key_to_api(&ctx, &committed.state)?)
 }

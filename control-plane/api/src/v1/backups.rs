@@ -12,16 +12,21 @@ use bytes::Bytes;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
 use optimus_api_types::v1::{
-    BackupFiles, BackupProgress, BackupRepository, BackupRun, BackupRunResponse, BackupUsage, CheckBackupsRequest, CreateBackupRequest,
-    DownloadBackupRequest, DrillBackupRequest, Page, RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview,
-    RestoreRequest, WorkloadBackups,
+    BackupFiles, BackupProgress, BackupRepository, BackupRun, BackupRunResponse, BackupUsage,
+    CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest, DrillBackupRequest, Page,
+    RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview, RestoreRequest,
+    WorkloadBackups,
 };
-use optimus_common::backup::{BackupEvent, BackupOperation, BackupTaskOutput, FailureKind, Progress};
+use optimus_common::backup::{
+    BackupEvent, BackupOperation, BackupTaskOutput, FailureKind, Progress,
+};
 use optimus_common::spec::backup::destination::BackupDestination as BackupPlace;
 use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::{RunId, WorkloadKey};
 use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
-use optimus_core::state::{self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger};
+use optimus_core::state::{
+    self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger,
+};
 use optimus_core::view::{self, OperationRow};
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -43,11 +48,18 @@ use crate::request::{access, watch};
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn backup_row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<BackupRow>, ApiError> {
-    state.backups.get(key).ok_or_else(|| CommandError::NoBackups(key.clone()).into())
+    state
+        .backups
+        .get(key)
+        .ok_or_else(|| CommandError::NoBackups(key.clone()).into())
 }
 
 /// Finds a recovery point by a prefix of its id.
-fn find_point<'a>(row: &'a BackupRow, key: &WorkloadKey, id: &str) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+fn find_point<'a>(
+    row: &'a BackupRow,
+    key: &WorkloadKey,
+    id: &str,
+) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let truncated: String = id.chars().take(64).collect();
     row.point_by_prefix(id).ok_or_else(|| {
         ApiError::not_found(format!("backup {truncated} of {key} not found, or the ID prefix is ambiguous"))
@@ -64,12 +76,23 @@ pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
     let after = request.after.as_deref().map(parse_key).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let is_selected = |key: &WorkloadKey| query.matches_environment(&key.project, &key.environment) && ctx.can_see(key);
+    let is_selected = |key: &WorkloadKey| {
+        query.matches_environment(&key.project, &key.environment) && ctx.can_see(key)
+    };
     // Hide removed workloads whose only remaining data is waiting for deletion.
-    let is_pending_deletion =
-        |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.deleted.is_empty() && state.workload(key).is_none();
-    let rows = state.backups.range((from, Bound::Unbounded)).filter(|(key, row)| is_selected(key) && !is_pending_deletion(key, row));
-    let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::backups(&state, key, row)))?;
+    let is_pending_deletion = |key: &WorkloadKey, row: &BackupRow| {
+        row.points.is_empty() && !row.deleted.is_empty() && state.workload(key).is_none()
+    };
+    let rows = state
+        .backups
+        .range((from, Bound::Unbounded))
+        .filter(|(key, row)| is_selected(key) && !is_pending_deletion(key, row));
+    let page = request.list(
+        state.index,
+        rows,
+        |(key, _)| key.to_string(),
+        |(key, row)| Some(view::backups(&state, key, row)),
+    )?;
     ctx.page(&page)
 }
 
@@ -92,9 +115,21 @@ pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError>
     let after: Option<String> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let points = &backup_row(&state, &key)?.points;
-    let end = after.and_then(|id| points.iter().position(|point| point.snapshot == id)).unwrap_or(points.len());
-    let originals: BTreeSet<&String> = points.iter().filter(|point| point.copy_of.is_none()).map(|point| &point.snapshot).collect();
-    let is_listed = |point: &&Arc<state::RecoveryPoint>| copies || point.copy_of.as_ref().is_none_or(|of| !originals.contains(of));
+    let end = after
+        .and_then(|id| points.iter().position(|point| point.snapshot == id))
+        .unwrap_or(points.len());
+    let originals: BTreeSet<&String> = points
+        .iter()
+        .filter(|point| point.copy_of.is_none())
+        .map(|point| &point.snapshot)
+        .collect();
+    let is_listed = |point: &&Arc<state::RecoveryPoint>| {
+        copies
+            || point
+                .copy_of
+                .as_ref()
+                .is_none_or(|of| !originals.contains(of))
+    };
     let page = request.list(
         state.index,
         points[..end].iter().rev().filter(is_listed),
@@ -105,8 +140,14 @@ pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError>
 }
 
 fn find_run(state: &State, key: &WorkloadKey, number: u64) -> Result<BackupRun, ApiError> {
-    let run = backup_row(state, key)?.run(number).map(|run| view::backup_run(state, key, run));
-    run.ok_or_else(|| ApiError::not_found(format!("backup run {number} of {key} not found; finished runs are retained for a limited time")))
+    let run = backup_row(state, key)?
+        .run(number)
+        .map(|run| view::backup_run(state, key, run));
+    run.ok_or_else(|| {
+        ApiError::not_found(format!(
+            "backup run {number} of {key} not found; finished runs are retained for a limited time"
+        ))
+    })
 }
 
 /// Get a running or finished backup operation of a workload. To wait for a change, pass `wait` with `index` or
@@ -116,11 +157,21 @@ fn find_run(state: &State, key: &WorkloadKey, number: u64) -> Result<BackupRun, 
 pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
+    let number = ctx
+        .param("number")?
+        .parse()
+        .map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let render = |state: &State| to_json(&find_run(state, &key, number)?);
-        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+        state = watch::wait_for_change(
+            &ctx,
+            state,
+            wait,
+            |subject| watch::is_about(subject, &key),
+            render,
+        )
+        .await?;
     }
     ctx.object(&state, &find_run(&state, &key, number)?)
 }
@@ -131,21 +182,55 @@ pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
+    let number = ctx
+        .param("number")?
+        .parse()
+        .map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
     let state = ctx.read(query.fresh()).await?;
     let row = backup_row(&state, &key)?;
-    let run = row.run(number).ok_or_else(|| ApiError::not_found(format!("backup run {number} of {key} not found")))?;
-    let Some(node) = run.node.filter(|_| run.phase == state::BackupPhase::Working) else {
+    let run = row
+        .run(number)
+        .ok_or_else(|| ApiError::not_found(format!("backup run {number} of {key} not found")))?;
+    let Some(node) = run
+        .node
+        .filter(|_| run.phase == state::BackupPhase::Working)
+    else {
         return ctx.json(state.index, &BackupProgress::default());
     };
     // Send the same request as the leader did. An agent that is already working on it replies with its progress.
-    let request =
-        backups::request_for_run(&state, &BackupKeys(ctx.shared.deps.secrets.clone()), &key, run, node).map_err(ApiError::conflict)?;
-    let event = ctx.shared.deps.agents.backup(node, request).await?.recv().await;
+    let request = backups::request_for_run(
+        &state,
+        &BackupKeys(ctx.shared.deps.secrets.clone()),
+        &key,
+        run,
+        node,
+    )
+    .map_err(ApiError::conflict)?;
+    let event = ctx
+        .shared
+        .deps
+        .agents
+        .backup(node, request)
+        .await?
+        .recv()
+        .await;
     let progress = match event {
-        Some(BackupEvent::Progress(Progress { files, bytes, total_bytes })) => {
-            let previous_size = row.points.last().filter(|_| run.task == BackupTask::Backup).map(|point| point.bytes);
-            BackupProgress { files, bytes, total_bytes: total_bytes.or(previous_size.filter(|previous_size| *previous_size > bytes)) }
+        Some(BackupEvent::Progress(Progress {
+            files,
+            bytes,
+            total_bytes,
+        })) => {
+            let previous_size = row
+                .points
+                .last()
+                .filter(|_| run.task == BackupTask::Backup)
+                .map(|point| point.bytes);
+            BackupProgress {
+                files,
+                bytes,
+                total_bytes: total_bytes
+                    .or(previous_size.filter(|previous_size| *previous_size > bytes)),
+            }
         }
         _ => BackupProgress::default(),
     };
@@ -164,20 +249,39 @@ async fn request_run(
     let id = RunId(fingerprint.id().0); // a retry requests the same run
     let committed = commit(ctx, fingerprint, &query, |state| {
         let task = task(state)?;
-        Ok(Command::Backup { key: key.clone(), step: BackupStep::Request { id, task, trigger: Trigger::Request } })
+        Ok(Command::Backup {
+            key: key.clone(),
+            step: BackupStep::Request {
+                id,
+                task,
+                trigger: Trigger::Request,
+            },
+        })
     })
     .await?;
     let state = &committed.state;
     let row = backup_row(state, key)?;
     let run = row.runs.iter().find(|run| run.id == id);
-    let run = run.ok_or_else(|| ApiError::not_found(format!("the backup run of {key} that this request started is no longer retained")))?;
+    let run = run.ok_or_else(|| {
+        ApiError::not_found(format!(
+            "the backup run of {key} that this request started is no longer retained"
+        ))
+    })?;
     let backup = match &run.task {
-        BackupTask::Restore { snapshot, .. } => row.points.iter().find(|point| point.snapshot == *snapshot),
+        BackupTask::Restore { snapshot, .. } => {
+            row.points.iter().find(|point| point.snapshot == *snapshot)
+        }
         _ => None,
     };
     let backup = backup.map(|point| view::recovery_point(state, point));
-    let response =
-        committed.respond(ctx, &BackupRunResponse { index: committed.index(), run: view::backup_run(state, key, run), backup })?;
+    let response = committed.respond(
+        ctx,
+        &BackupRunResponse {
+            index: committed.index(),
+            run: view::backup_run(state, key, run),
+            backup,
+        },
+    )?;
     Ok(committed.with_operation_location(ctx, response, Some(OperationRow::Backup(key, run))))
 }
 
@@ -189,12 +293,20 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let CreateBackupRequest { directories, on } = if bytes.is_empty() { CreateBackupRequest::default() } else { json::parse(&bytes)? };
+    let CreateBackupRequest { directories, on } = if bytes.is_empty() {
+        CreateBackupRequest::default()
+    } else {
+        json::parse(&bytes)?
+    };
     if on.is_some() == directories.is_empty() {
-        return Err(ApiError::bad_request("`directories` and `on` (the node that has them) must be specified together"));
+        return Err(ApiError::bad_request(
+            "`directories` and `on` (the node that has them) must be specified together",
+        ));
     }
     if directories.len() > DIRECTORIES_MAX {
-        return Err(ApiError::bad_request(format!("`directories` can have at most {DIRECTORIES_MAX} entries")));
+        return Err(ApiError::bad_request(format!(
+            "`directories` can have at most {DIRECTORIES_MAX} entries"
+        )));
     }
     directories
         .iter()
@@ -222,32 +334,61 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
 /// substitutes for an unavailable original.
-fn select_point<'a>(state: &'a State, key: &WorkloadKey, request: &RestoreRequest) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+fn select_point<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    request: &RestoreRequest,
+) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = backup_row(state, key)?;
     let is_available = |point: &&Arc<state::RecoveryPoint>| {
-        let node = optimus_core::backups::node_for_repository(state, point).ok().and_then(|node| state.nodes.get(&node));
+        let node = optimus_core::backups::node_for_repository(state, point)
+            .ok()
+            .and_then(|node| state.nodes.get(&node));
         node.is_some_and(|node| node.up)
     };
     let or_copy = |point: &'a Arc<state::RecoveryPoint>| {
-        let copy = || row.points.iter().filter(|copy| copy.copy_of.as_ref() == Some(&point.snapshot)).find(is_available);
-        if is_available(&point) { point } else { copy().unwrap_or(point) }
+        let copy = || {
+            row.points
+                .iter()
+                .filter(|copy| copy.copy_of.as_ref() == Some(&point.snapshot))
+                .find(is_available)
+        };
+        if is_available(&point) {
+            point
+        } else {
+            copy().unwrap_or(point)
+        }
     };
     match (&request.backup, request.at) {
-        (Some(_), Some(_)) => Err(ApiError::bad_request("specify either `backup` or `at`, not both")),
+        (Some(_), Some(_)) => Err(ApiError::bad_request(
+            "specify either `backup` or `at`, not both",
+        )),
         (Some(id), None) => find_point(row, key, id),
         (None, Some(at)) => row.point_before(at).map(or_copy).ok_or_else(|| {
-            let oldest =
-                row.points.first().map_or_else(|| "it has no backups".to_owned(), |point| format!("the oldest is from {}", point.at));
+            let oldest = row.points.first().map_or_else(
+                || "it has no backups".to_owned(),
+                |point| format!("the oldest is from {}", point.at),
+            );
             ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
         }),
-        (None, None) => row.points.last().map(or_copy).ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
+        (None, None) => row
+            .points
+            .last()
+            .map(or_copy)
+            .ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
     }
 }
 
 async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), ApiError> {
     let body = ctx.take_body();
-    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?.to_vec();
-    let request = if bytes.is_empty() { RestoreRequest::default() } else { json::parse(&bytes)? };
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true)
+        .await?
+        .to_vec();
+    let request = if bytes.is_empty() {
+        RestoreRequest::default()
+    } else {
+        json::parse(&bytes)?
+    };
     Ok((bytes, request))
 }
 
@@ -259,19 +400,45 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let (bytes, request) = read_restore_request(&mut ctx).await?;
     if !request.beside && !request.paths.is_empty() {
-        return Err(ApiError::bad_request("individual paths cannot be restored in place; set `to_new_volume`"));
+        return Err(ApiError::bad_request(
+            "individual paths cannot be restored in place; set `to_new_volume`",
+        ));
     }
     if !request.beside && (request.into.is_some() || request.on.is_some()) {
-        return Err(ApiError::bad_request("an in-place restore cannot target another environment or node; set `to_new_volume`"));
+        return Err(ApiError::bad_request(
+            "an in-place restore cannot target another environment or node; set `to_new_volume`",
+        ));
     }
     if let Some(environment) = &request.into {
-        ctx.require(Permission::Backup, &Scope::Environment(key.project.clone(), environment.clone()))?;
+        ctx.require(
+            Permission::Backup,
+            &Scope::Environment(key.project.clone(), environment.clone()),
+        )?;
     }
     request_run(&ctx, &bytes, &key, |state| {
         let snapshot = select_point(state, &key, &request)?.snapshot.clone();
-        let on = request.on.as_ref().map(|node| find_node(state, node)).transpose()?.map(|node| node.id);
-        let RestoreRequest { backup: _, at: until, paths, beside, into, on: _ } = request.clone();
-        Ok(BackupTask::Restore { snapshot, paths, in_place: !beside, until, into, on })
+        let on = request
+            .on
+            .as_ref()
+            .map(|node| find_node(state, node))
+            .transpose()?
+            .map(|node| node.id);
+        let RestoreRequest {
+            backup: _,
+            at: until,
+            paths,
+            beside,
+            into,
+            on: _,
+        } = request.clone();
+        Ok(BackupTask::Restore {
+            snapshot,
+            paths,
+            in_place: !beside,
+            until,
+            into,
+            on,
+        })
     })
     .await
 }
@@ -284,10 +451,20 @@ pub(crate) async fn check_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let CheckBackupsRequest { read_data, copies_in } = if bytes.is_empty() { CheckBackupsRequest::default() } else { json::parse(&bytes)? };
+    let CheckBackupsRequest {
+        read_data,
+        copies_in,
+    } = if bytes.is_empty() {
+        CheckBackupsRequest::default()
+    } else {
+        json::parse(&bytes)?
+    };
     request_run(&ctx, &bytes, &key, |state| {
         let newest = newest_in(state, &key, copies_in.as_deref())?;
-        Ok(BackupTask::Check { part: read_data.then_some((0, 1)), secondary_destination: newest.copy_destination().map(str::to_owned) })
+        Ok(BackupTask::Check {
+            part: read_data.then_some((0, 1)),
+            secondary_destination: newest.copy_destination().map(str::to_owned),
+        })
     })
     .await
 }
@@ -300,9 +477,17 @@ pub(crate) async fn drill_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let DrillBackupRequest { copies_in } = if bytes.is_empty() { DrillBackupRequest::default() } else { json::parse(&bytes)? };
+    let DrillBackupRequest { copies_in } = if bytes.is_empty() {
+        DrillBackupRequest::default()
+    } else {
+        json::parse(&bytes)?
+    };
     request_run(&ctx, &bytes, &key, |state| {
-        Ok(BackupTask::Drill { snapshot: newest_in(state, &key, copies_in.as_deref())?.snapshot.clone() })
+        Ok(BackupTask::Drill {
+            snapshot: newest_in(state, &key, copies_in.as_deref())?
+                .snapshot
+                .clone(),
+        })
     })
     .await
 }
@@ -315,12 +500,21 @@ pub(crate) async fn drill_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     // Permission to create backups does not include deleting them.
-    ctx.require(Permission::Remove, &Scope::Environment(key.project.clone(), key.environment.clone()))?;
+    ctx.require(
+        Permission::Remove,
+        &Scope::Environment(key.project.clone(), key.environment.clone()),
+    )?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let RemoveBackupsRequest { backups, all, anyway } = json::parse(&bytes)?;
+    let RemoveBackupsRequest {
+        backups,
+        all,
+        anyway,
+    } = json::parse(&bytes)?;
     if all != backups.is_empty() || backups.len() > POINTS_MAX {
-        return Err(ApiError::bad_request(format!("specify either `backups` (at most {POINTS_MAX}) or `all`")));
+        return Err(ApiError::bad_request(format!(
+            "specify either `backups` (at most {POINTS_MAX}) or `all`"
+        )));
     }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
@@ -328,27 +522,54 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     let mut warnings = vec![];
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let row = backup_row(state, &key)?;
-        selected =
-            if all { row.points.iter().map(|point| point.original().to_owned()).collect() } else { original_ids(row, &key, &backups)? };
+        selected = if all {
+            row.points
+                .iter()
+                .map(|point| point.original().to_owned())
+                .collect()
+        } else {
+            original_ids(row, &key, &backups)?
+        };
         warnings = optimus_core::backups::deletion_warnings(state, &key, row, &selected);
         if !warnings.is_empty() && !anyway && !query.dry_run {
-            return Err(ApiError::conflict(warnings.join("; ")).hint("set `force` to delete the backups regardless"));
+            return Err(ApiError::conflict(warnings.join("; "))
+                .hint("set `force` to delete the backups regardless"));
         }
         let snapshots = selected.iter().cloned().collect();
-        Ok(Command::Backup { key: key.clone(), step: BackupStep::Delete { snapshots } })
+        Ok(Command::Backup {
+            key: key.clone(),
+            step: BackupStep::Delete { snapshots },
+        })
     })
     .await?;
     let index = committed.index();
     let changed = committed.has_changed() && !query.dry_run;
-    let (backups, warnings) = if query.dry_run { (selected.into_iter().collect(), warnings) } else { (vec![], vec![]) };
-    committed.respond(&ctx, &RemoveBackupsResponse { index, changed, backups, loses: warnings })
+    let (backups, warnings) = if query.dry_run {
+        (selected.into_iter().collect(), warnings)
+    } else {
+        (vec![], vec![])
+    };
+    committed.respond(
+        &ctx,
+        &RemoveBackupsResponse {
+            index,
+            changed,
+            backups,
+            loses: warnings,
+        },
+    )
 }
 
 /// Resolves ids of backups or of their copies to the originals' ids. An original may survive only in its copies.
-fn original_ids(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<BTreeSet<String>, ApiError> {
+fn original_ids(
+    row: &BackupRow,
+    key: &WorkloadKey,
+    named: &[String],
+) -> Result<BTreeSet<String>, ApiError> {
     let mut original_by_id: BTreeMap<&str, &str> = BTreeMap::new();
     for point in &row.points {
-        original_by_id.extend([point.snapshot.as_str(), point.original()].map(|id| (id, point.original())));
+        original_by_id
+            .extend([point.snapshot.as_str(), point.original()].map(|id| (id, point.original())));
     }
     let original = |id: &String| match original_by_id.get(id.as_str()) {
         Some(original) => Ok((*original).to_owned()),
@@ -358,19 +579,31 @@ fn original_ids(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<
 }
 
 /// Returns the newest backup, or the newest copy at the destination `copies_in`.
-fn newest_in<'a>(state: &'a State, key: &WorkloadKey, copies_in: Option<&str>) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+fn newest_in<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    copies_in: Option<&str>,
+) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let row = backup_row(state, key)?;
     let Some(destination) = copies_in else {
         let newest = row.newest_in(None).or_else(|| row.points.last());
         return newest.ok_or_else(|| CommandError::NoBackups(key.clone()).into());
     };
-    let matches_short_form = |to: &str| BackupPlace::parse(to).is_ok_and(|to| to.to_string() == destination);
-    let is_at_destination =
-        |point: &&Arc<state::RecoveryPoint>| point.copy_destination().is_some_and(|to| to == destination || matches_short_form(to));
-    row.points.iter().rev().find(is_at_destination).ok_or_else(|| {
-        ApiError::not_found(format!("that destination has no copy of a backup of {key}"))
-            .hint("`optimus backup` shows the destinations that have copies")
-    })
+    let matches_short_form =
+        |to: &str| BackupPlace::parse(to).is_ok_and(|to| to.to_string() == destination);
+    let is_at_destination = |point: &&Arc<state::RecoveryPoint>| {
+        point
+            .copy_destination()
+            .is_some_and(|to| to == destination || matches_short_form(to))
+    };
+    row.points
+        .iter()
+        .rev()
+        .find(is_at_destination)
+        .ok_or_else(|| {
+            ApiError::not_found(format!("that destination has no copy of a backup of {key}"))
+                .hint("`optimus backup` shows the destinations that have copies")
+        })
 }
 
 /// Sends a backup operation to the agent that has the recovery point's repository, and waits for the result.
@@ -383,14 +616,24 @@ async fn call_agent(
 ) -> Result<BackupTaskOutput, ApiError> {
     let keys = BackupKeys(ctx.shared.deps.secrets.clone());
     let id = RunId(ctx.store().env.new_id());
-    let node = optimus_core::backups::node_for_repository(state, point).map_err(ApiError::conflict)?;
-    let location = RepositoryLocation { node, to: point.to.as_ref() };
-    let request = keys.build_request(state, key, id, 0, location, operation).map_err(ApiError::conflict)?;
+    let node =
+        optimus_core::backups::node_for_repository(state, point).map_err(ApiError::conflict)?;
+    let location = RepositoryLocation {
+        node,
+        to: point.to.as_ref(),
+    };
+    let request = keys
+        .build_request(state, key, id, 0, location, operation)
+        .map_err(ApiError::conflict)?;
     match backups::wait_for_result(&*ctx.shared.deps.agents, node, request).await? {
         BackupEvent::Done(output) => Ok(output),
-        BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => Err(ApiError::bad_request(failure.message)),
+        BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => {
+            Err(ApiError::bad_request(failure.message))
+        }
         BackupEvent::Failed(failure) => Err(ApiError::conflict(failure.message)),
-        BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(ApiError::internal("the agent's last message was not a result")),
+        BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(ApiError::internal(
+            "the agent's last message was not a result",
+        )),
     }
 }
 
@@ -402,7 +645,9 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     let (_, request) = read_restore_request(&mut ctx).await?;
     let state = ctx.read(Freshness::default()).await?;
     let point = select_point(&state, &key, &request)?.clone();
-    let until = request.at.filter(|_| point.continuous && request.paths.is_empty());
+    let until = request
+        .at
+        .filter(|_| point.continuous && request.paths.is_empty());
     let operation = BackupOperation::Restore {
         snapshot: point.snapshot.clone(),
         paths: request.paths,
@@ -417,7 +662,15 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
     match call_agent(&ctx, &state, &key, &point, operation).await? {
         BackupTaskOutput::Restored(preview) => {
             let backup = view::recovery_point(&state, &point);
-            ctx.json(state.index, &RestorePreview { backup, files: preview.files, bytes: preview.bytes, reached: preview.replay_end })
+            ctx.json(
+                state.index,
+                &RestorePreview {
+                    backup,
+                    files: preview.files,
+                    bytes: preview.bytes,
+                    reached: preview.replay_end,
+                },
+            )
         }
         _ => Err(ApiError::internal("unexpected response from the agent")),
     }
@@ -440,9 +693,14 @@ pub(crate) async fn list_backup_files(ctx: Ctx) -> Result<Response, ApiError> {
     let id = ctx.param("backup")?.to_owned();
     let state = ctx.read(Freshness::default()).await?;
     let point = find_point(backup_row(&state, &key)?, &key, &id)?.clone();
-    let operation = BackupOperation::List { snapshot: point.snapshot.clone(), path: path.unwrap_or_else(|| "/".into()) };
+    let operation = BackupOperation::List {
+        snapshot: point.snapshot.clone(),
+        path: path.unwrap_or_else(|| "/".into()),
+    };
     match call_agent(&ctx, &state, &key, &point, operation).await? {
-        BackupTaskOutput::Entries { entries, more } => ctx.json(state.index, &BackupFiles { entries, more }),
+        BackupTaskOutput::Entries { entries, more } => {
+            ctx.json(state.index, &BackupFiles { entries, more })
+        }
         _ => Err(ApiError::internal("unexpected response from the agent")),
     }
 }
@@ -458,12 +716,20 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
     let DownloadBackupRequest { backup, path } = json::parse(&bytes)?;
     let state = ctx.read(Freshness::default()).await?;
     let point = find_point(backup_row(&state, &key)?, &key, &backup)?;
-    let node = optimus_core::backups::node_for_repository(&state, point).map_err(ApiError::conflict)?;
+    let node =
+        optimus_core::backups::node_for_repository(&state, point).map_err(ApiError::conflict)?;
     let id = RunId(ctx.store().env.new_id());
-    let location = RepositoryLocation { node, to: point.to.as_ref() };
-    let operation = BackupOperation::Fetch { snapshot: point.snapshot.clone(), path };
-    let request =
-        BackupKeys(ctx.shared.deps.secrets.clone()).build_request(&state, &key, id, 0, location, operation).map_err(ApiError::conflict)?;
+    let location = RepositoryLocation {
+        node,
+        to: point.to.as_ref(),
+    };
+    let operation = BackupOperation::Fetch {
+        snapshot: point.snapshot.clone(),
+        path,
+    };
+    let request = BackupKeys(ctx.shared.deps.secrets.clone())
+        .build_request(&state, &key, id, 0, location, operation)
+        .map_err(ApiError::conflict)?;
     // A download may take long, so it counts as a stream instead of an in-flight request.
     let permit = ctx.begin_wait()?;
     let mut events = ctx.shared.deps.agents.backup(node, request).await?;
@@ -484,7 +750,9 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
     let body = futures_util::stream::unfold(Some((first, events, permit)), next_chunk);
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
     ctx.add_state_headers(&mut response, state.index);
     Ok(response)
 }
@@ -496,14 +764,25 @@ async fn next_chunk(state: DownloadState) -> Option<(io::Result<Bytes>, Download
     loop {
         let event = match first.take() {
             Some(event) => Some(event),
-            None => tokio::time::timeout(backups::IDLE_TIMEOUT, events.recv()).await.unwrap_or_default(),
+            None => tokio::time::timeout(backups::IDLE_TIMEOUT, events.recv())
+                .await
+                .unwrap_or_default(),
         };
         match event {
-            Some(BackupEvent::Chunk(bytes)) => return Some((Ok(bytes.into()), Some((None, events, permit)))),
+            Some(BackupEvent::Chunk(bytes)) => {
+                return Some((Ok(bytes.into()), Some((None, events, permit))));
+            }
             Some(BackupEvent::Progress(_)) => {}
             Some(BackupEvent::Done(_)) => return None,
-            Some(BackupEvent::Failed(failure)) => return Some((Err(io::Error::other(failure.message)), None)),
-            None => return Some((Err(io::Error::other("the agent closed the stream unexpectedly")), None)),
+            Some(BackupEvent::Failed(failure)) => {
+                return Some((Err(io::Error::other(failure.message)), None));
+            }
+            None => {
+                return Some((
+                    Err(io::Error::other("the agent closed the stream unexpectedly")),
+                    None,
+                ));
+            }
         }
     }
 }
@@ -515,11 +794,28 @@ pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
-    let point = backup_row(&state, &key)?.points.last().cloned().ok_or_else(|| ApiError::from(CommandError::NoBackups(key.clone())))?;
+    let point = backup_row(&state, &key)?
+        .points
+        .last()
+        .cloned()
+        .ok_or_else(|| ApiError::from(CommandError::NoBackups(key.clone())))?;
     match call_agent(&ctx, &state, &key, &point, BackupOperation::Usage).await? {
         BackupTaskOutput::Usage(usage) => {
-            let optimus_common::backup::RepositoryUsage { stored_bytes, snapshots, restored_bytes, unique_bytes } = usage;
-            ctx.json(state.index, &BackupUsage { stored_bytes, backups: snapshots, restored_bytes, unique_bytes })
+            let optimus_common::backup::RepositoryUsage {
+                stored_bytes,
+                snapshots,
+                restored_bytes,
+                unique_bytes,
+            } = usage;
+            ctx.json(
+                state.index,
+                &BackupUsage {
+                    stored_bytes,
+                    backups: snapshots,
+                    restored_bytes,
+                    unique_bytes,
+                },
+            )
         }
         _ => Err(ApiError::internal("unexpected response from the agent")),
     }
@@ -537,8 +833,14 @@ pub(crate) async fn list_backup_repositories(ctx: Ctx) -> Result<Response, ApiEr
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let rows = by_id.range((from, Bound::Unbounded));
     let rows = rows.filter(|(_, row)| {
-        query.matches_environment(&row.project, &row.environment) && ctx.principal().can_see(&row.project, &row.environment)
+        query.matches_environment(&row.project, &row.environment)
+            && ctx.principal().can_see(&row.project, &row.environment)
     });
-    let page = request.list(state.index, rows, |(id, _)| (*id).clone(), |(_, row)| Some(row.clone()))?;
+    let page = request.list(
+        state.index,
+        rows,
+        |(id, _)| (*id).clone(),
+        |(_, row)| Some(row.clone()),
+    )?;
     ctx.page(&page)
 }

@@ -12,7 +12,9 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, IF_MATCH, ORIGIN, 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt, Limited};
-use optimus_api_types::batch::{BATCH_MAX, BatchChange, BatchMethod, BatchRequest, BatchResponse, BatchResult};
+use optimus_api_types::batch::{
+    BATCH_MAX, BatchChange, BatchMethod, BatchRequest, BatchResponse, BatchResult,
+};
 use serde_json::Value;
 use tower::ServiceExt;
 
@@ -34,20 +36,51 @@ const NUMBERED_KEY_MAX: usize = 250;
 #[utoipa::path(post, path = "/v1/batch", tag = "workloads", operation_id = "batch", request_body = BatchRequest,
     responses((status = 200, body = BatchResponse)))]
 pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (_, BatchRequest { changes, stop_at_error }) = read_body(&mut ctx).await?;
+    let (
+        _,
+        BatchRequest {
+            changes,
+            stop_at_error,
+        },
+    ) = read_body(&mut ctx).await?;
     if !(1..=BATCH_MAX).contains(&changes.len()) {
-        return Err(ApiError::bad_request(format!("a batch must have 1 to {BATCH_MAX} changes, found {}", changes.len())));
+        return Err(ApiError::bad_request(format!(
+            "a batch must have 1 to {BATCH_MAX} changes, found {}",
+            changes.len()
+        )));
     }
     // Only top-level requests carry the router, which rules out nested batches.
-    let router = ctx.parts.extensions.get::<Router>().cloned().ok_or_else(|| ApiError::bad_request("batches cannot be nested"))?;
-    let key = ctx.parts.headers.get(IDEMPOTENCY_KEY).map(parse_key).transpose()?.map(str::to_owned);
+    let router = ctx
+        .parts
+        .extensions
+        .get::<Router>()
+        .cloned()
+        .ok_or_else(|| ApiError::bad_request("batches cannot be nested"))?;
+    let key = ctx
+        .parts
+        .headers
+        .get(IDEMPOTENCY_KEY)
+        .map(parse_key)
+        .transpose()?
+        .map(str::to_owned);
     if key.as_ref().is_some_and(|key| key.len() > NUMBERED_KEY_MAX) {
-        return Err(ApiError::bad_request(format!("the Idempotency-Key of a batch must be at most {NUMBERED_KEY_MAX} characters")));
+        return Err(ApiError::bad_request(format!(
+            "the Idempotency-Key of a batch must be at most {NUMBERED_KEY_MAX} characters"
+        )));
     }
     let mut results = Vec::with_capacity(changes.len());
     for (n, change) in changes.into_iter().enumerate() {
         let result = match build_subrequest(&ctx, n, change, key.as_deref()) {
-            Ok(request) => collect_result(router.clone().oneshot(request).await.unwrap_or_else(|never| match never {})).await,
+            Ok(request) => {
+                collect_result(
+                    router
+                        .clone()
+                        .oneshot(request)
+                        .await
+                        .unwrap_or_else(|never| match never {}),
+                )
+                .await
+            }
             Err(error) => error_result(error, &ctx.trace.request_id),
         };
         let failed = result.status >= 400;
@@ -60,10 +93,23 @@ pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 /// Builds the sub-request for one change, with the same client and credential.
-fn build_subrequest(ctx: &Ctx, n: usize, change: BatchChange, key: Option<&str>) -> Result<Request<Body>, ApiError> {
-    let BatchChange { method, path, body, if_match } = change;
-    let path = Some(&path).filter(|path| path.starts_with('/')).and_then(|path| path.parse::<PathAndQuery>().ok());
-    let path = path.ok_or_else(|| ApiError::bad_request("`path` must be an API path, such as /v1/deploy"))?;
+fn build_subrequest(
+    ctx: &Ctx,
+    n: usize,
+    change: BatchChange,
+    key: Option<&str>,
+) -> Result<Request<Body>, ApiError> {
+    let BatchChange {
+        method,
+        path,
+        body,
+        if_match,
+    } = change;
+    let path = Some(&path)
+        .filter(|path| path.starts_with('/'))
+        .and_then(|path| path.parse::<PathAndQuery>().ok());
+    let path = path
+        .ok_or_else(|| ApiError::bad_request("`path` must be an API path, such as /v1/deploy"))?;
     let mut request = Request::new(Body::empty());
     *request.method_mut() = match method {
         BatchMethod::Post => Method::POST,
@@ -79,7 +125,10 @@ fn build_subrequest(ctx: &Ctx, n: usize, change: BatchChange, key: Option<&str>)
             headers.append(name.clone(), value.clone());
         }
     }
-    let text = |text: String| HeaderValue::try_from(text).map_err(|_| ApiError::bad_request("`if_match` is not a valid ETag"));
+    let text = |text: String| {
+        HeaderValue::try_from(text)
+            .map_err(|_| ApiError::bad_request("`if_match` is not a valid ETag"))
+    };
     if let Some(tag) = if_match {
         headers.insert(IF_MATCH, text(tag)?);
     }
@@ -96,13 +145,20 @@ fn build_subrequest(ctx: &Ctx, n: usize, change: BatchChange, key: Option<&str>)
 }
 
 fn error_result(error: ApiError, request_id: &str) -> BatchResult {
-    BatchResult { status: error.status.as_u16(), body: serde_json::to_value(error.problem(request_id)).ok() }
+    BatchResult {
+        status: error.status.as_u16(),
+        body: serde_json::to_value(error.problem(request_id)).ok(),
+    }
 }
 
 async fn collect_result(response: Response) -> BatchResult {
     let status = response.status().as_u16();
-    let collected = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
+    let collected = Limited::new(response.into_body(), RESPONSE_MAX)
+        .collect()
+        .await;
     // For a response that is not JSON (an export), only the status is reported.
-    let body = collected.ok().and_then(|buffered| serde_json::from_slice::<Value>(&buffered.to_bytes()).ok());
+    let body = collected
+        .ok()
+        .and_then(|buffered| serde_json::from_slice::<Value>(&buffered.to_bytes()).ok());
     BatchResult { status, body }
 }

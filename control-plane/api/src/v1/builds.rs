@@ -49,19 +49,40 @@ pub(crate) async fn list_builds(ctx: Ctx) -> Result<Response, ApiError> {
     let after: Option<BuildId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let until = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let rows = state.builds.range((Bound::Unbounded, until)).rev().map(|(_, row)| row);
-    let rows = rows.filter(|row| query.matches_environment(&row.key.project, &row.key.environment) && ctx.can_see(&row.key));
-    let page = request.list(state.index, rows, |row: &&Arc<state::Build>| row.id.to_string(), |row| Some(view::build(&state, row)))?;
+    let rows = state
+        .builds
+        .range((Bound::Unbounded, until))
+        .rev()
+        .map(|(_, row)| row);
+    let rows = rows.filter(|row| {
+        query.matches_environment(&row.key.project, &row.key.environment) && ctx.can_see(&row.key)
+    });
+    let page = request.list(
+        state.index,
+        rows,
+        |row: &&Arc<state::Build>| row.id.to_string(),
+        |row| Some(view::build(&state, row)),
+    )?;
     ctx.page(&page)
 }
 
 fn build_id_param(ctx: &Ctx) -> Result<BuildId, ApiError> {
-    ctx.param("id")?.parse().map_err(|_| ApiError::bad_request("the build ID must be a UUID; GET /v1/builds lists the builds"))
+    ctx.param("id")?.parse().map_err(|_| {
+        ApiError::bad_request("the build ID must be a UUID; GET /v1/builds lists the builds")
+    })
 }
 
-fn find_build<'a>(ctx: &Ctx, state: &'a State, id: BuildId) -> Result<&'a Arc<state::Build>, ApiError> {
+fn find_build<'a>(
+    ctx: &Ctx,
+    state: &'a State,
+    id: BuildId,
+) -> Result<&'a Arc<state::Build>, ApiError> {
     let row = state.builds.get(&id).filter(|row| ctx.can_see(&row.key));
-    row.ok_or_else(|| ApiError::not_found(format!("build {id} not found; finished builds are retained for a limited time")))
+    row.ok_or_else(|| {
+        ApiError::not_found(format!(
+            "build {id} not found; finished builds are retained for a limited time"
+        ))
+    })
 }
 
 /// Get a build. To wait for a change, pass `wait` with `index` or `If-None-Match`.
@@ -74,7 +95,14 @@ pub(crate) async fn get_build(ctx: Ctx) -> Result<Response, ApiError> {
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let key = find_build(&ctx, &state, id)?.key.clone();
         let render = |state: &State| to_json(&view::build(state, find_build(&ctx, state, id)?));
-        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+        state = watch::wait_for_change(
+            &ctx,
+            state,
+            wait,
+            |subject| watch::is_about(subject, &key),
+            render,
+        )
+        .await?;
     }
     ctx.object(&state, &view::build(&state, find_build(&ctx, &state, id)?))
 }
@@ -87,11 +115,25 @@ pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
     let id = build_id_param(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let key = find_build(&ctx, &ctx.store().state(), id)?.key.clone();
-    ctx.require(Permission::Deploy, &Scope::Environment(key.project, key.environment))?;
+    ctx.require(
+        Permission::Deploy,
+        &Scope::Environment(key.project, key.environment),
+    )?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let command = Command::Build { id, step: BuildStep::Cancel { reason: Reason::Aborted { why: None } } };
-    let committed = commit(&ctx, fingerprint, &query, |state| find_build(&ctx, state, id).map(|_| command)).await?;
-    committed.respond(&ctx, &view::build(&committed.state, find_build(&ctx, &committed.state, id)?))
+    let command = Command::Build {
+        id,
+        step: BuildStep::Cancel {
+            reason: Reason::Aborted { why: None },
+        },
+    };
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        find_build(&ctx, state, id).map(|_| command)
+    })
+    .await?;
+    committed.respond(
+        &ctx,
+        &view::build(&committed.state, find_build(&ctx, &committed.state, id)?),
+    )
 }
 
 /// Stream a build's logs as NDJSON. The node that ran the build retains them for a limited time.
@@ -102,40 +144,68 @@ pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {
     let BuildLogQuery { follow, tail } = ctx.query()?;
     if tail.is_some_and(|tail| tail > TAIL_MAX) {
-        return Err(ApiError::bad_request(format!("query: tail must be at most {TAIL_MAX}")));
+        return Err(ApiError::bad_request(format!(
+            "query: tail must be at most {TAIL_MAX}"
+        )));
     }
     let id = build_id_param(&ctx)?;
     let state = ctx.read(Freshness::default()).await?;
     let build = find_build(&ctx, &state, id)?;
-    ctx.require(Permission::Logs, &Scope::Environment(build.key.project.clone(), build.key.environment.clone()))?;
+    ctx.require(
+        Permission::Logs,
+        &Scope::Environment(build.key.project.clone(), build.key.environment.clone()),
+    )?;
     let Some(node) = build.node else {
-        return Err(ApiError::conflict("the build has not started on a node yet").hint("GET the build with `wait`"));
+        return Err(
+            ApiError::conflict("the build has not started on a node yet")
+                .hint("GET the build with `wait`"),
+        );
     };
     let permit = ctx.begin_wait()?;
-    let opening = ctx.shared.deps.agents.build_log(node, BuildLogRequest { build: id, tail, follow });
-    let mut chunks = tokio::time::timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(AgentCallError::TimedOut))?;
-    Ok(ndjson::respond(&ctx, state.index, permit, move |lines| async move {
-        let mut last_sent = Instant::now();
-        loop {
-            tokio::select! {
-                () = lines.ended() => return,
-                chunk = chunks.recv() => {
-                    let Some(chunk) = chunk else { return };
-                    let records: Vec<LogRecord> = chunk.lines.into_iter().map(record).collect();
-                    if !lines.send(&records).await {
-                        return;
+    let opening = ctx.shared.deps.agents.build_log(
+        node,
+        BuildLogRequest {
+            build: id,
+            tail,
+            follow,
+        },
+    );
+    let mut chunks = tokio::time::timeout(OPEN_TIMEOUT, opening)
+        .await
+        .unwrap_or(Err(AgentCallError::TimedOut))?;
+    Ok(ndjson::respond(
+        &ctx,
+        state.index,
+        permit,
+        move |lines| async move {
+            let mut last_sent = Instant::now();
+            loop {
+                tokio::select! {
+                    () = lines.ended() => return,
+                    chunk = chunks.recv() => {
+                        let Some(chunk) = chunk else { return };
+                        let records: Vec<LogRecord> = chunk.lines.into_iter().map(record).collect();
+                        if !lines.send(&records).await {
+                            return;
+                        }
                     }
+                    () = tokio::time::sleep_until(last_sent + HEARTBEAT_INTERVAL) => if !lines.heartbeat().await {
+                        return;
+                    },
                 }
-                () = tokio::time::sleep_until(last_sent + HEARTBEAT_INTERVAL) => if !lines.heartbeat().await {
-                    return;
-                },
+                last_sent = Instant::now();
             }
-            last_sent = Instant::now();
-        }
-    }))
+        },
+    ))
 }
 
 fn record(line: LogLine) -> LogRecord {
     let LogLine { at, stderr, text } = line;
-    LogRecord { at, copy: "build".into(), stream: if stderr { "stderr" } else { "stdout" }.into(), text, allocation: None }
+    LogRecord {
+        at,
+        copy: "build".into(),
+        stream: if stderr { "stderr" } else { "stdout" }.into(),
+        text,
+        allocation: None,
+    }
 }

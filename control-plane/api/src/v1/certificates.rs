@@ -29,10 +29,13 @@ pub(crate) async fn list_certificates(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Parses the body. Error messages never quote its contents.
 fn parse_request(bytes: &[u8]) -> Result<ServerCertificate, ApiError> {
-    let SetCertificateRequest { certificate, key } = serde_json::from_slice(bytes)
-        .map_err(|_| ApiError::bad_request("the request body must be {\"certificate\": PEM, \"key\": PEM}"))?;
+    let SetCertificateRequest { certificate, key } =
+        serde_json::from_slice(bytes).map_err(|_| {
+            ApiError::bad_request("the request body must be {\"certificate\": PEM, \"key\": PEM}")
+        })?;
     let key = Zeroizing::new(key);
-    ServerCertificate::from_pem(certificate.as_bytes(), key.as_bytes()).map_err(ApiError::bad_request)
+    ServerCertificate::from_pem(certificate.as_bytes(), key.as_bytes())
+        .map_err(ApiError::bad_request)
 }
 
 /// Add or replace a certificate. The ingress serves it for the hosts that it names, and does not renew it.
@@ -42,22 +45,57 @@ pub(crate) async fn set_certificate(mut ctx: Ctx) -> Result<Response, ApiError> 
     let name = ctx.name("name")?;
     let body = ctx.take_body();
     let bytes = Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?);
-    let ServerCertificate { chain, key, hosts, issuer, not_before, not_after } = parse_request(&bytes)?;
+    let ServerCertificate {
+        chain,
+        key,
+        hosts,
+        issuer,
+        not_before,
+        not_after,
+    } = parse_request(&bytes)?;
     if not_after <= ctx.received_at {
-        return Err(ApiError::bad_request(format!("certificate {name} expired at {not_after}")).hint("supply a certificate that is valid"));
+        return Err(
+            ApiError::bad_request(format!("certificate {name} expired at {not_after}"))
+                .hint("supply a certificate that is valid"),
+        );
     }
     let query: ChangeQuery = ctx.query()?;
     // The stored request fingerprint must reveal nothing about the key.
-    let fingerprint = RequestFingerprint::from_request(&ctx, &ctx.shared.deps.secrets.keyed_digest(&bytes))?;
+    let fingerprint =
+        RequestFingerprint::from_request(&ctx, &ctx.shared.deps.secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        let (key_sealed, data_key) = ctx.shared.deps.ingress_keys.seal_key(state, name.as_str(), &key).map_err(ApiError::conflict)?;
-        let certificate = StoredCertificate { chain, key_sealed, hosts, issuer, not_before, not_after, directory: None };
-        Ok(Command::Ingress(IngressChange::SetCertificate { name: name.clone(), certificate, data_key }))
+        let (key_sealed, data_key) = ctx
+            .shared
+            .deps
+            .ingress_keys
+            .seal_key(state, name.as_str(), &key)
+            .map_err(ApiError::conflict)?;
+        let certificate = StoredCertificate {
+            chain,
+            key_sealed,
+            hosts,
+            issuer,
+            not_before,
+            not_after,
+            directory: None,
+        };
+        Ok(Command::Ingress(IngressChange::SetCertificate {
+            name: name.clone(),
+            certificate,
+            data_key,
+        }))
     })
     .await?;
     let stored = committed.state.ingress.certificates.get(&name);
-    let stored = stored.ok_or_else(|| ApiError::conflict(format!("certificate {name} was removed by a concurrent request")))?;
-    committed.respond(&ctx, &view::certificate(name.as_str(), stored, ctx.received_at))
+    let stored = stored.ok_or_else(|| {
+        ApiError::conflict(format!(
+            "certificate {name} was removed by a concurrent request"
+        ))
+    })?;
+    committed.respond(
+        &ctx,
+        &view::certificate(name.as_str(), stored, ctx.received_at),
+    )
 }
 
 /// Remove a supplied certificate and its key.
@@ -65,5 +103,9 @@ pub(crate) async fn set_certificate(mut ctx: Ctx) -> Result<Response, ApiError> 
     responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_certificate(ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("name")?;
-    settings::commit_removal(ctx, Command::Ingress(IngressChange::RemoveCertificate { name })).await
+    settings::commit_removal(
+        ctx,
+        Command::Ingress(IngressChange::RemoveCertificate { name }),
+    )
+    .await
 }

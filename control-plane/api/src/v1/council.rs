@@ -1,7 +1,9 @@
 //! Handlers for the Council itself: rounds on request, self-healing policies, right-sizing and forecasts.
 
 use axum::response::Response;
-use optimus_api_types::council::{CouncilRound, CouncilStatus, HealingPolicy, HealingPolicyRequest, Outlook};
+use optimus_api_types::council::{
+    CouncilRound, CouncilStatus, HealingPolicy, HealingPolicyRequest, Outlook,
+};
 use optimus_common::{NodeId, Span};
 use optimus_control_plane::council::{all_subjects, read_sources, run_round};
 use optimus_core::council::outlook;
@@ -31,7 +33,10 @@ reads! {
 }
 
 fn status(state: &State) -> CouncilStatus {
-    CouncilStatus { paused_since: state.council.paused_since, weights: state.council.all_weights() }
+    CouncilStatus {
+        paused_since: state.council.paused_since,
+        weights: state.council.all_weights(),
+    }
 }
 
 /// Get the minds' weights, and whether automatic actions are paused.
@@ -58,7 +63,13 @@ pub(crate) async fn resume_council(ctx: Ctx) -> Result<Response, ApiError> {
 
 async fn set_paused(mut ctx: Ctx, paused: bool) -> Result<Response, ApiError> {
     let bytes = read_empty_body(&mut ctx).await?;
-    commit_update(ctx, &bytes, Command::Council(CouncilChange::SetPaused(paused)), |state| Some(status(state))).await
+    commit_update(
+        ctx,
+        &bytes,
+        Command::Council(CouncilChange::SetPaused(paused)),
+        |state| Some(status(state)),
+    )
+    .await
 }
 
 /// Deliberate now on everything that the caller can see. This updates recommendations, but applies none.
@@ -68,16 +79,26 @@ pub(crate) async fn run_council(mut ctx: Ctx) -> Result<Response, ApiError> {
     let _turn = LARGE_READ.lock().await;
     let state = ctx.read(Freshness::default()).await?;
     if !state.supports(Feature::Council) {
-        return Err(CommandError::ClusterVersionTooLow { cluster: state.cluster_version(), needed: Feature::Council.level() }.into());
+        return Err(CommandError::ClusterVersionTooLow {
+            cluster: state.cluster_version(),
+            needed: Feature::Council.level(),
+        }
+        .into());
     }
-    let subjects = all_subjects(&state).into_iter().filter(|subject| is_visible(&ctx, subject)).collect();
+    let subjects = all_subjects(&state)
+        .into_iter()
+        .filter(|subject| is_visible(&ctx, subject))
+        .collect();
     let deps = &ctx.shared.deps;
     let (round, _) = run_round(&deps.store, &*deps.agents, &deps.telemetry, subjects).await?;
     ctx.json(deps.store.state().index, &round)
 }
 
 fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
-    Ok(EnvironmentKey { project: ctx.name("project")?, environment: ctx.name("env")? })
+    Ok(EnvironmentKey {
+        project: ctx.name("project")?,
+        environment: ctx.name("env")?,
+    })
 }
 
 /// Get an environment's self-healing policy.
@@ -99,11 +120,23 @@ pub(crate) async fn get_healing_policy(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn set_healing_policy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = environment_key(&ctx)?;
     let (bytes, change) = read_body::<HealingPolicyRequest>(&mut ctx).await?;
-    if change.watch.is_some_and(|watch| watch < WATCH_RANGE.0 || watch > WATCH_RANGE.1) {
-        return Err(ApiError::bad_request(format!("`watch` must be between {} and {}", WATCH_RANGE.0, WATCH_RANGE.1)));
+    if change
+        .watch
+        .is_some_and(|watch| watch < WATCH_RANGE.0 || watch > WATCH_RANGE.1)
+    {
+        return Err(ApiError::bad_request(format!(
+            "`watch` must be between {} and {}",
+            WATCH_RANGE.0, WATCH_RANGE.1
+        )));
     }
-    let command = Command::Council(CouncilChange::SetPolicy { environment: key.clone(), change });
-    commit_update(ctx, &bytes, command, |state| Some(state.council.policy(&key))).await
+    let command = Command::Council(CouncilChange::SetPolicy {
+        environment: key.clone(),
+        change,
+    });
+    commit_update(ctx, &bytes, command, |state| {
+        Some(state.council.policy(&key))
+    })
+    .await
 }
 
 /// Get a workload's right size and its forecasts, from the history of its metrics.
@@ -117,7 +150,13 @@ pub(crate) async fn get_workload_outlook(ctx: Ctx) -> Result<Response, ApiError>
     if state.workload(&key).is_none() {
         return Err(CommandError::NoSuchWorkload(key).into());
     }
-    let found = read_sources(state.clone(), &ctx.shared.deps.telemetry, now, move |sources| outlook::of_workload(sources, &key)).await;
+    let found = read_sources(
+        state.clone(),
+        &ctx.shared.deps.telemetry,
+        now,
+        move |sources| outlook::of_workload(sources, &key),
+    )
+    .await;
     ctx.json(state.index, &found)
 }
 
@@ -128,14 +167,40 @@ pub(crate) async fn get_cluster_outlook(ctx: Ctx) -> Result<Response, ApiError> 
     let query: ForecastQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let now = ctx.store().env.clock.now();
-    let node: Option<NodeId> = query.node.as_ref().map(|node| find_node(&state, node).map(|row| row.id)).transpose()?;
-    let _turn = if node.is_none() { Some(LARGE_READ.lock().await) } else { None };
-    let forecasts = read_sources(state.clone(), &ctx.shared.deps.telemetry, now, move |sources| match node {
-        Some(node) => Vec::from_iter(outlook::disk(sources, node)),
-        None => {
-            outlook::node_loss(sources).into_iter().chain(sources.state.nodes.keys().filter_map(|id| outlook::disk(sources, *id))).collect()
-        }
-    })
+    let node: Option<NodeId> = query
+        .node
+        .as_ref()
+        .map(|node| find_node(&state, node).map(|row| row.id))
+        .transpose()?;
+    let _turn = if node.is_none() {
+        Some(LARGE_READ.lock().await)
+    } else {
+        None
+    };
+    let forecasts = read_sources(
+        state.clone(),
+        &ctx.shared.deps.telemetry,
+        now,
+        move |sources| match node {
+            Some(node) => Vec::from_iter(outlook::disk(sources, node)),
+            None => outlook::node_loss(sources)
+                .into_iter()
+                .chain(
+                    sources
+                        .state
+                        .nodes
+                        .keys()
+                        .filter_map(|id| outlook::disk(sources, *id)),
+                )
+                .collect(),
+        },
+    )
     .await;
-    ctx.json(state.index, &Outlook { forecasts, ..Outlook::default() })
+    ctx.json(
+        state.index,
+        &Outlook {
+            forecasts,
+            ..Outlook::default()
+        },
+    )
 }

@@ -10,7 +10,10 @@ use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::command::DeployItem;
-use optimus_core::state::{ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, State, VolumeKey};
+use optimus_core::state::{
+    ApplyResult, Command, Deployment, EnvironmentKey, Feature, SecretKey, SecretScope, State,
+    VolumeKey,
+};
 use optimus_core::view::{self, OperationRow};
 use serde::{Deserialize, Serialize};
 
@@ -43,9 +46,22 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let request: DeployRequest = json::parse(&bytes)?;
     validate_request(&request)?;
-    ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
+    ctx.require(
+        Permission::Deploy,
+        &Scope::Environment(
+            request.spec.project.clone(),
+            request.spec.environment.clone(),
+        ),
+    )?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let DeployRequest { spec, source, if_revision, if_plan, unsaid: inherited, file } = request;
+    let DeployRequest {
+        spec,
+        source,
+        if_revision,
+        if_plan,
+        unsaid: inherited,
+        file,
+    } = request;
     let declared = DeclaredWorkloads::new(&spec, file.as_deref());
     let source: Option<Arc<str>> = source.map(Into::into);
     let env = ctx.store().env.clone();
@@ -60,10 +76,21 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
             revision = Some(revision.map_or(state.index, |requested| requested.min(state.index)));
         }
         // Older servers cannot record the file, and a deploy must not wait for their upgrade.
-        let file = declared.file.clone().filter(|_| state.supports(Feature::ProjectFiles));
-        let ProjectSpec { project, environment, workloads } = spec;
+        let file = declared
+            .file
+            .clone()
+            .filter(|_| state.supports(Feature::ProjectFiles));
+        let ProjectSpec {
+            project,
+            environment,
+            workloads,
+        } = spec;
         let items = workloads.into_iter().map(|(workload, spec)| DeployItem {
-            key: WorkloadKey { project: project.clone(), environment: environment.clone(), workload },
+            key: WorkloadKey {
+                project: project.clone(),
+                environment: environment.clone(),
+                workload,
+            },
             spec: Arc::new(spec),
             source: source.clone(),
             file: file.clone(),
@@ -76,19 +103,45 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         })
     })
     .await?;
-    let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
+    let ApplyResult::Deployed {
+        index,
+        deployments,
+        unchanged,
+    } = committed.applied.clone()
+    else {
         return Err(ApiError::internal("unexpected result for a deploy command"));
     };
     // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let state = &committed.state;
-    let rows: Vec<&Arc<Deployment>> = deployments.iter().filter_map(|id| state.deployments.get(id)).collect();
+    let rows: Vec<&Arc<Deployment>> = deployments
+        .iter()
+        .filter_map(|id| state.deployments.get(id))
+        .collect();
     let changes = rows.iter().filter_map(|row| {
-        let spec = |release| state.release(&row.key, release).map(|release| &*release.spec);
-        Some((row.key.workload.clone(), differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?)))
+        let spec = |release| {
+            state
+                .release(&row.key, release)
+                .map(|release| &*release.spec)
+        };
+        Some((
+            row.key.workload.clone(),
+            differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?),
+        ))
     });
-    let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
-    let response = committed
-        .respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), dropped: declared.dropped(state), index })?;
+    let deployments = rows
+        .iter()
+        .map(|row| view::deployment(state, row))
+        .collect();
+    let response = committed.respond(
+        &ctx,
+        &DeployResponse {
+            deployments,
+            unchanged,
+            changes: changes.collect(),
+            dropped: declared.dropped(state),
+            index,
+        },
+    )?;
     // With several deployments there is no single operation to link to.
     let operation = match rows.as_slice() {
         [row] => Some(OperationRow::Deployment(row)),
@@ -106,15 +159,26 @@ pub(super) struct DeclaredWorkloads {
 
 impl DeclaredWorkloads {
     pub fn new(spec: &ProjectSpec, file: Option<&str>) -> Self {
-        let environment = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
-        DeclaredWorkloads { file: file.map(Into::into), environment, names: spec.workloads.keys().cloned().collect() }
+        let environment = EnvironmentKey {
+            project: spec.project.clone(),
+            environment: spec.environment.clone(),
+        };
+        DeclaredWorkloads {
+            file: file.map(Into::into),
+            environment,
+            names: spec.workloads.keys().cloned().collect(),
+        }
     }
 
     /// Returns the workloads that came from the same file but are no longer in it.
     pub fn dropped(&self, state: &State) -> Vec<WorkloadKey> {
         let rows = state.workloads_in(&self.environment.project, &self.environment.environment);
-        let from_file = rows.filter(|row| self.file.is_some() && row.file == self.file && !row.removing);
-        from_file.filter(|row| !self.names.contains(&row.key.workload)).map(|row| row.key.clone()).collect()
+        let from_file =
+            rows.filter(|row| self.file.is_some() && row.file == self.file && !row.removing);
+        from_file
+            .filter(|row| !self.names.contains(&row.key.workload))
+            .map(|row| row.key.clone())
+            .collect()
     }
 }
 
@@ -138,35 +202,83 @@ pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let WorkloadSettings { spec } = json::parse(&bytes)?;
     let project = key.project.clone();
     let environment = key.environment.clone();
-    let changed = ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec.clone())].into() };
+    let changed = ProjectSpec {
+        project,
+        environment,
+        workloads: [(key.workload.clone(), spec.clone())].into(),
+    };
     check_spec(&changed)?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let deployment = DeploymentId(ctx.store().env.new_id());
-    let item = DeployItem { key: key.clone(), spec: Arc::new(spec), source: None, file: None, deployment };
+    let item = DeployItem {
+        key: key.clone(),
+        spec: Arc::new(spec),
+        source: None,
+        file: None,
+        deployment,
+    };
     let committed = commit(&ctx, fingerprint, &query, |state| {
         check_dependencies(state, &changed)?;
         Ok(Command::Deploy { items: vec![item] })
     })
     .await?;
     let state = &committed.state;
-    committed.respond_with_object(&ctx, &view::workload(state, find_workload(state, &key)?, ctx.store().env.clock.now()))
+    committed.respond_with_object(
+        &ctx,
+        &view::workload(
+            state,
+            find_workload(state, &key)?,
+            ctx.store().env.clock.now(),
+        ),
+    )
 }
 
 /// Validates a deploy request before anything is proposed.
 pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> {
-    if request.source.as_ref().is_some_and(|source| source.len() > SOURCE_MAX) {
-        let error = FieldError { pointer: "/source".into(), message: format!("longer than {SOURCE_MAX} bytes") };
-        return Err(ApiError::invalid(code::INVALID_SPEC, "the project file is too long", vec![error]));
+    if request
+        .source
+        .as_ref()
+        .is_some_and(|source| source.len() > SOURCE_MAX)
+    {
+        let error = FieldError {
+            pointer: "/source".into(),
+            message: format!("longer than {SOURCE_MAX} bytes"),
+        };
+        return Err(ApiError::invalid(
+            code::INVALID_SPEC,
+            "the project file is too long",
+            vec![error],
+        ));
     }
-    if request.file.as_ref().is_some_and(|file| file.len() > FILE_ID_MAX) {
-        let error = FieldError { pointer: "/file".into(), message: format!("longer than {FILE_ID_MAX} bytes") };
-        return Err(ApiError::invalid(code::INVALID_SPEC, "the identifier of the project file is too long", vec![error]));
+    if request
+        .file
+        .as_ref()
+        .is_some_and(|file| file.len() > FILE_ID_MAX)
+    {
+        let error = FieldError {
+            pointer: "/file".into(),
+            message: format!("longer than {FILE_ID_MAX} bytes"),
+        };
+        return Err(ApiError::invalid(
+            code::INVALID_SPEC,
+            "the identifier of the project file is too long",
+            vec![error],
+        ));
     }
     let workloads = request.spec.workloads.len();
     if workloads == 0 || workloads > WORKLOADS_PER_DEPLOY_MAX {
-        let message = format!("{workloads} workloads; at least 1 and at most {WORKLOADS_PER_DEPLOY_MAX} can be deployed at once");
-        let error = FieldError { pointer: "/workloads".into(), message };
-        return Err(ApiError::invalid(code::INVALID_SPEC, "the number of workloads is out of range", vec![error]));
+        let message = format!(
+            "{workloads} workloads; at least 1 and at most {WORKLOADS_PER_DEPLOY_MAX} can be deployed at once"
+        );
+        let error = FieldError {
+            pointer: "/workloads".into(),
+            message,
+        };
+        return Err(ApiError::invalid(
+            code::INVALID_SPEC,
+            "the number of workloads is out of range",
+            vec![error],
+        ));
     }
     check_spec(&request.spec)
 }
@@ -179,24 +291,60 @@ pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
 /// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and
 /// a missed deadline. A plan reports this next to its other results instead.
 pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
-    let ProjectSpec { project, environment, workloads } = spec;
-    let vault = SecretScope { project: project.clone(), environment: environment.clone() };
-    let is_secret = |name: &str| state.secrets.contains_key(&SecretKey { scope: vault.clone(), name: name.to_owned() });
-    let secrets = workloads.values().flat_map(WorkloadSpec::all_secrets).map(String::as_str).filter(|name| !is_secret(name));
+    let ProjectSpec {
+        project,
+        environment,
+        workloads,
+    } = spec;
+    let vault = SecretScope {
+        project: project.clone(),
+        environment: environment.clone(),
+    };
+    let is_secret = |name: &str| {
+        state.secrets.contains_key(&SecretKey {
+            scope: vault.clone(),
+            name: name.to_owned(),
+        })
+    };
+    let secrets = workloads
+        .values()
+        .flat_map(WorkloadSpec::all_secrets)
+        .map(String::as_str)
+        .filter(|name| !is_secret(name));
     reject_missing("secret", &secrets.collect(), &vault, |name| {
         format!("set it first: `optimus secret set {name} --project {project} --env {environment}`")
     })?;
-    let volume = |name: &Name| VolumeKey { project: project.clone(), environment: environment.clone(), name: name.clone() };
-    let volumes =
-        workloads.values().flat_map(|workload| &workload.placement.volumes).filter(|name| !state.volumes.contains_key(&volume(name)));
+    let volume = |name: &Name| VolumeKey {
+        project: project.clone(),
+        environment: environment.clone(),
+        name: name.clone(),
+    };
+    let volumes = workloads
+        .values()
+        .flat_map(|workload| &workload.placement.volumes)
+        .filter(|name| !state.volumes.contains_key(&volume(name)));
     let volumes = volumes.filter(|_| !state.creates_volumes_on_use());
-    reject_missing("volume", &volumes.map(Name::as_str).collect(), &vault, |name| {
-        format!("create the volume first: `optimus volume create {project}/{environment}/{name} --node NODE`")
-    })
+    reject_missing(
+        "volume",
+        &volumes.map(Name::as_str).collect(),
+        &vault,
+        |name| {
+            format!(
+                "create the volume first: `optimus volume create {project}/{environment}/{name} --node NODE`"
+            )
+        },
+    )
 }
 
-fn reject_missing(kind: &str, missing: &BTreeSet<&str>, scope: &SecretScope, hint: impl Fn(&str) -> String) -> Result<(), ApiError> {
-    let Some(first) = missing.first() else { return Ok(()) };
+fn reject_missing(
+    kind: &str,
+    missing: &BTreeSet<&str>,
+    scope: &SecretScope,
+    hint: impl Fn(&str) -> String,
+) -> Result<(), ApiError> {
+    let Some(first) = missing.first() else {
+        return Ok(());
+    };
     let names: Vec<&str> = missing.iter().copied().collect();
     let detail = match names.as_slice() {
         [one] => format!("{kind} {one} not found in {scope}"),
@@ -211,9 +359,17 @@ pub(crate) fn apply_environment_defaults(
     mut spec: ProjectSpec,
     inherited: &BTreeMap<Name, InheritedFields>,
 ) -> Result<ProjectSpec, ApiError> {
-    let key = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
+    let key = EnvironmentKey {
+        project: spec.project.clone(),
+        environment: spec.environment.clone(),
+    };
     for (name, workload) in &mut spec.workloads {
-        apply_defaults_to_workload(state, &key, workload, inherited.get(name).copied().unwrap_or_default());
+        apply_defaults_to_workload(
+            state,
+            &key,
+            workload,
+            inherited.get(name).copied().unwrap_or_default(),
+        );
     }
     // Inherited secrets may exceed the limit per workload.
     if inherited.values().any(|fields| fields.secrets) {
@@ -222,12 +378,20 @@ pub(crate) fn apply_environment_defaults(
     Ok(spec)
 }
 
-pub(crate) fn apply_defaults_to_workload(state: &State, key: &EnvironmentKey, spec: &mut WorkloadSpec, inherited: InheritedFields) {
+pub(crate) fn apply_defaults_to_workload(
+    state: &State,
+    key: &EnvironmentKey,
+    spec: &mut WorkloadSpec,
+    inherited: InheritedFields,
+) {
     if let Some(row) = state.environments.get(key) {
         row.rules.apply_defaults(spec, inherited);
     }
     if inherited.secrets {
-        let vault = SecretScope { project: key.project.clone(), environment: key.environment.clone() };
+        let vault = SecretScope {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+        };
         spec.secrets = state.all_secrets_for(&vault, spec);
     }
 }

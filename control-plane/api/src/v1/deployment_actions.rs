@@ -73,19 +73,44 @@ async fn commit_deployment_action(
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let DeploymentActionRequest { reason, mut to } =
-        if bytes.is_empty() { DeploymentActionRequest::default() } else { json::parse(&bytes)? };
+    let DeploymentActionRequest { reason, mut to } = if bytes.is_empty() {
+        DeploymentActionRequest::default()
+    } else {
+        json::parse(&bytes)?
+    };
     let field_error = |pointer: &str, message: String| {
-        let error = FieldError { pointer: pointer.into(), message: message.clone() };
+        let error = FieldError {
+            pointer: pointer.into(),
+            message: message.clone(),
+        };
         ApiError::invalid(code::INVALID_SPEC, message, vec![error])
     };
-    if reason.as_ref().is_some_and(|reason| reason.len() > REASON_MAX || reason.contains(char::is_control)) {
-        return Err(field_error("/reason", format!("the reason must be a single line of at most {REASON_MAX} bytes")));
+    if reason
+        .as_ref()
+        .is_some_and(|reason| reason.len() > REASON_MAX || reason.contains(char::is_control))
+    {
+        return Err(field_error(
+            "/reason",
+            format!("the reason must be a single line of at most {REASON_MAX} bytes"),
+        ));
     }
     let action = make_action(&mut to);
     if to.is_some() {
-        return Err(field_error("/to", "a target release is only valid for a rollback".into()));
+        return Err(field_error(
+            "/to",
+            "a target release is only valid for a rollback".into(),
+        ));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
-    commit_action(ctx, &bytes, Command::ControlDeployment { key, action, reason, deployment }).await
+    commit_action(
+        ctx,
+        &bytes,
+        Command::ControlDeployment {
+            key,
+            action,
+            reason,
+            deployment,
+        },
+    )
+    .await
 }

@@ -32,24 +32,44 @@ reads! {
     responses((status = 200, body = Page<Deployment>)))]
 pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
     let query: DeploymentsQuery = ctx.query()?;
-    let DeploymentsQuery { project, environment, workload, .. } = &query;
+    let DeploymentsQuery {
+        project,
+        environment,
+        workload,
+        ..
+    } = &query;
     let scope = format!("deployments {project:?} {environment:?} {workload:?}");
     let request = query.page_of(&ctx, scope)?;
     let after: Option<DeploymentId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let until = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let rows = state.deployments.range((Bound::Unbounded, until)).rev().map(|(_, row)| row).filter(|row| {
-        project.as_ref().is_none_or(|name| *name == row.key.project)
-            && environment.as_ref().is_none_or(|name| *name == row.key.environment)
-            && workload.as_ref().is_none_or(|name| *name == row.key.workload)
-            && ctx.can_see(&row.key)
-    });
+    let rows = state
+        .deployments
+        .range((Bound::Unbounded, until))
+        .rev()
+        .map(|(_, row)| row)
+        .filter(|row| {
+            project.as_ref().is_none_or(|name| *name == row.key.project)
+                && environment
+                    .as_ref()
+                    .is_none_or(|name| *name == row.key.environment)
+                && workload
+                    .as_ref()
+                    .is_none_or(|name| *name == row.key.workload)
+                && ctx.can_see(&row.key)
+        });
     let key = |row: &&Arc<state::Deployment>| row.id.to_string();
     let page = match request.is_filtered_or_sorted_by(&DeploymentOutline::FIELDS) {
-        true => {
-            request.list_by_summary(state.index, rows, key, |&row| DeploymentOutline::from_row(row), |row| view::deployment(&state, row))
-        }
-        false => request.list(state.index, rows, key, |row| Some(view::deployment(&state, row))),
+        true => request.list_by_summary(
+            state.index,
+            rows,
+            key,
+            |&row| DeploymentOutline::from_row(row),
+            |row| view::deployment(&state, row),
+        ),
+        false => request.list(state.index, rows, key, |row| {
+            Some(view::deployment(&state, row))
+        }),
     };
     ctx.page(&page?)
 }
@@ -72,11 +92,25 @@ pub(super) struct DeploymentOutline<'a> {
 }
 
 impl<'a> DeploymentOutline<'a> {
-    const FIELDS: [&'static str; 10] =
-        ["project", "environment", "workload", "release", "phase", "created_at", "ended_at", "paused", "promoted", "asked_by"];
+    const FIELDS: [&'static str; 10] = [
+        "project",
+        "environment",
+        "workload",
+        "release",
+        "phase",
+        "created_at",
+        "ended_at",
+        "paused",
+        "promoted",
+        "asked_by",
+    ];
 
     pub fn from_row(row: &'a state::Deployment) -> Self {
-        let WorkloadKey { project, environment, workload } = &row.key;
+        let WorkloadKey {
+            project,
+            environment,
+            workload,
+        } = &row.key;
         let release = row.release;
         let phase = row.phase;
         let created_at = row.created_at;
@@ -104,28 +138,57 @@ impl<'a> DeploymentOutline<'a> {
 pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
     let raw_id = ctx.param("id")?;
-    let id: DeploymentId =
-        raw_id.parse().map_err(|_| ApiError::bad_request("the deployment ID must be a UUID; GET /v1/deployments lists the deployments"))?;
+    let id: DeploymentId = raw_id.parse().map_err(|_| {
+        ApiError::bad_request(
+            "the deployment ID must be a UUID; GET /v1/deployments lists the deployments",
+        )
+    })?;
     let row = |state: &State| {
-        let row = state.deployments.get(&id).filter(|row| ctx.can_see(&row.key)).cloned();
-        row.ok_or_else(|| ApiError::not_found(format!("deployment {id} not found; finished deployments are retained for a limited time")))
+        let row = state
+            .deployments
+            .get(&id)
+            .filter(|row| ctx.can_see(&row.key))
+            .cloned();
+        row.ok_or_else(|| {
+            ApiError::not_found(format!(
+                "deployment {id} not found; finished deployments are retained for a limited time"
+            ))
+        })
     };
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let key = row(&state)?.key.clone();
         // Replica status is not part of the deployment, but it is the reason users watch one.
         let render = |state: &State| {
-            let replicas: Vec<_> =
-                super::allocations::for_workload(state, &key).iter().map(|alloc| view::allocation(state, alloc)).collect();
+            let replicas: Vec<_> = super::allocations::for_workload(state, &key)
+                .iter()
+                .map(|alloc| view::allocation(state, alloc))
+                .collect();
             to_json(&(view::deployment(state, &*row(state)?), replicas))
         };
         state = match ctx.if_none_match() {
             // The client's ETag covers only the deployment.
             Some(_) => {
                 let render = |state: &State| to_json(&view::deployment(state, &*row(state)?));
-                watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?
+                watch::wait_for_change(
+                    &ctx,
+                    state,
+                    wait,
+                    |subject| watch::is_about(subject, &key),
+                    render,
+                )
+                .await?
             }
-            None => watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?,
+            None => {
+                watch::wait_for_change(
+                    &ctx,
+                    state,
+                    wait,
+                    |subject| watch::is_about(subject, &key),
+                    render,
+                )
+                .await?
+            }
         };
     }
     ctx.object(&state, &view::deployment(&state, &*row(&state)?))

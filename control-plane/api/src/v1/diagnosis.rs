@@ -35,8 +35,12 @@ async fn diagnose(ctx: &Ctx, state: &State, key: &WorkloadKey) -> Option<Diagnos
     let deps = &ctx.shared.deps;
     let now = ctx.store().env.clock.now();
     let may_name = |other: &WorkloadKey| ctx.can_see(other);
-    let mut diagnosis = diagnose_with_logs(state, &*deps.agents, &deps.telemetry, key, &may_name, now).await?;
-    if !ctx.principal().may(Permission::Logs, &Scope::for_workload(key)) {
+    let mut diagnosis =
+        diagnose_with_logs(state, &*deps.agents, &deps.telemetry, key, &may_name, now).await?;
+    if !ctx
+        .principal()
+        .may(Permission::Logs, &Scope::for_workload(key))
+    {
         diagnosis.log_lines.clear();
     }
     Some(diagnosis)
@@ -51,7 +55,9 @@ pub(crate) async fn diagnose_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
     workloads::find_workload(&state, &key)?;
-    let diagnosis = diagnose(&ctx, &state, &key).await.ok_or_else(|| ApiError::not_found(format!("workload {key} not found")))?;
+    let diagnosis = diagnose(&ctx, &state, &key)
+        .await
+        .ok_or_else(|| ApiError::not_found(format!("workload {key} not found")))?;
     ctx.json(state.index, &diagnosis)
 }
 
@@ -64,12 +70,23 @@ pub(crate) async fn diagnose_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
     let observation = ctx.shared.deps.telemetry.latest(now);
     let is_selected = |key: &&WorkloadKey| {
-        query.project.as_ref().is_none_or(|name| *name == key.project)
-            && query.environment.as_ref().is_none_or(|name| *name == key.environment)
+        query
+            .project
+            .as_ref()
+            .is_none_or(|name| *name == key.project)
+            && query
+                .environment
+                .as_ref()
+                .is_none_or(|name| *name == key.environment)
             && ctx.can_see(key)
     };
     let mut ranked: Vec<_> = run_blocking(|| {
-        state.workloads.keys().filter(is_selected).map(|key| (suspicion(&state, observation.as_deref(), key, now), key)).collect()
+        state
+            .workloads
+            .keys()
+            .filter(is_selected)
+            .map(|key| (suspicion(&state, observation.as_deref(), key, now), key))
+            .collect()
     });
     ranked.sort_by_key(|(urgency, _)| Reverse(*urgency));
     let (examined, rest) = ranked.split_at(ranked.len().min(DIAGNOSED_MAX));
@@ -81,7 +98,19 @@ pub(crate) async fn diagnose_workloads(ctx: Ctx) -> Result<Response, ApiError> {
             pending.push(diagnose(&ctx, &state, key));
         }
         let diagnoses = join_all(pending).await;
-        items.extend(diagnoses.into_iter().flatten().filter(|diagnosis| !diagnosis.findings.is_empty()));
+        items.extend(
+            diagnoses
+                .into_iter()
+                .flatten()
+                .filter(|diagnosis| !diagnosis.findings.is_empty()),
+        );
     }
-    ctx.json(state.index, &DiagnosisList { items, checked: ranked.len() as u32, skipped })
+    ctx.json(
+        state.index,
+        &DiagnosisList {
+            items,
+            checked: ranked.len() as u32,
+            skipped,
+        },
+    )
 }

@@ -16,7 +16,10 @@ use crate::request::idempotency::RequestFingerprint;
 /// routes, and is visible to those who may view the cluster.
 fn visible_part(ctx: &Ctx, mut domain: Domain) -> Option<Domain> {
     if domain.project.is_none() {
-        return ctx.principal().may(Permission::Cluster, &Scope::Everything).then_some(domain);
+        return ctx
+            .principal()
+            .may(Permission::Cluster, &Scope::Everything)
+            .then_some(domain);
     }
     domain.routes.retain(|route| ctx.can_see(&route.key));
     (!domain.routes.is_empty()).then_some(domain)
@@ -25,7 +28,8 @@ fn visible_part(ctx: &Ctx, mut domain: Domain) -> Option<Domain> {
 /// Finds the domain that the path names. A hidden domain looks the same as a missing one.
 fn find(ctx: &Ctx, state: &State) -> Result<Domain, ApiError> {
     let host = ctx.param("host")?.to_ascii_lowercase();
-    let found = view::domain(state, &host, ctx.received_at).and_then(|domain| visible_part(ctx, domain));
+    let found =
+        view::domain(state, &host, ctx.received_at).and_then(|domain| visible_part(ctx, domain));
     found.ok_or_else(|| CommandError::Ingress(Box::new(IngressError::NoSuchDomain(host))).into())
 }
 
@@ -38,11 +42,19 @@ pub(crate) async fn list_domains(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let is_selected = |domain: &Domain| {
         (query.project.is_none() && query.environment.is_none())
-            || domain.routes.iter().any(|route| query.matches_environment(&route.key.project, &route.key.environment))
+            || domain
+                .routes
+                .iter()
+                .any(|route| query.matches_environment(&route.key.project, &route.key.environment))
     };
     let rows = view::domains(&state, ctx.received_at)
         .into_iter()
-        .filter(|domain| request.after.as_ref().is_none_or(|after| domain.host > *after))
+        .filter(|domain| {
+            request
+                .after
+                .as_ref()
+                .is_none_or(|after| domain.host > *after)
+        })
         .filter_map(|domain| visible_part(&ctx, domain))
         .filter(is_selected);
     let page = request.list(state.index, rows, |domain| domain.host.clone(), Some)?;
@@ -67,13 +79,23 @@ pub(crate) async fn renew_domain(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let state = ctx.read(Freshness::default()).await?;
     let Domain { host, routes, .. } = find(&ctx, &state)?;
-    let scopes: Vec<Scope> = routes.into_iter().map(|route| Scope::Environment(route.key.project, route.key.environment)).collect();
-    match scopes.iter().find(|scope| ctx.principal().may(Permission::Deploy, scope)).or(scopes.first()) {
+    let scopes: Vec<Scope> = routes
+        .into_iter()
+        .map(|route| Scope::Environment(route.key.project, route.key.environment))
+        .collect();
+    match scopes
+        .iter()
+        .find(|scope| ctx.principal().may(Permission::Deploy, scope))
+        .or(scopes.first())
+    {
         Some(scope) => ctx.require(Permission::Deploy, scope)?,
         None => ctx.require(Permission::ClusterAdmin, &Scope::Everything)?,
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::Ingress(IngressChange::Renew { host }))).await?;
+    let committed = commit(&ctx, fingerprint, &query, |_| {
+        Ok(Command::Ingress(IngressChange::Renew { host }))
+    })
+    .await?;
     committed.respond(&ctx, &find(&ctx, &committed.state)?)
 }
 
@@ -94,7 +116,8 @@ pub(crate) async fn update_ingress(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        let settings = ingress::updated_settings(&state.ingress.settings, &update).map_err(ApiError::bad_request)?;
+        let settings = ingress::updated_settings(&state.ingress.settings, &update)
+            .map_err(ApiError::bad_request)?;
         Ok(Command::Ingress(IngressChange::SetSettings(settings)))
     })
     .await?;

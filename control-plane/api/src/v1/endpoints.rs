@@ -42,7 +42,12 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(mut wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let newer = |state: &State| {
-            query.index.is_some_and(|index| state.routes.iter().any(|(key, generation)| query.matches(key) && *generation > index))
+            query.index.is_some_and(|index| {
+                state
+                    .routes
+                    .iter()
+                    .any(|(key, generation)| query.matches(key) && *generation > index)
+            })
         };
         // Endpoint sets record their own generation. Events cannot be used, because traffic weight changes produce
         // none.
@@ -62,32 +67,74 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn ack_endpoints(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let EndpointAck { router, generation, traffic } = json::parse(&bytes)?;
+    let EndpointAck {
+        router,
+        generation,
+        traffic,
+    } = json::parse(&bytes)?;
     if router.is_empty() || router.len() > ROUTER_NAME_MAX || router.contains(char::is_control) {
-        let message = format!("the router name must have 1 to {ROUTER_NAME_MAX} bytes and no control characters");
-        let error = FieldError { pointer: "/router".into(), message: message.clone() };
+        let message = format!(
+            "the router name must have 1 to {ROUTER_NAME_MAX} bytes and no control characters"
+        );
+        let error = FieldError {
+            pointer: "/router".into(),
+            message: message.clone(),
+        };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
     if router.starts_with(endpoints::PROXY_ROUTER_PREFIX) {
-        let message = format!("router names that start with `{}` are reserved for the built-in proxies", endpoints::PROXY_ROUTER_PREFIX);
-        let error = FieldError { pointer: "/router".into(), message: message.clone() };
+        let message = format!(
+            "router names that start with `{}` are reserved for the built-in proxies",
+            endpoints::PROXY_ROUTER_PREFIX
+        );
+        let error = FieldError {
+            pointer: "/router".into(),
+            message: message.clone(),
+        };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
-    if traffic.len() > TRAFFIC_REPLICAS_MAX || traffic.iter().any(|replica| replica.latency.len() > LATENCY_BUCKETS) {
+    if traffic.len() > TRAFFIC_REPLICAS_MAX
+        || traffic
+            .iter()
+            .any(|replica| replica.latency.len() > LATENCY_BUCKETS)
+    {
         let message = format!(
             "traffic can be reported for at most {TRAFFIC_REPLICAS_MAX} replicas at once, with up to \
          {LATENCY_BUCKETS} latency buckets each"
         );
-        let error = FieldError { pointer: "/traffic".into(), message: message.clone() };
+        let error = FieldError {
+            pointer: "/traffic".into(),
+            message: message.clone(),
+        };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
     let counts: Vec<_> = traffic
         .into_iter()
-        .map(|ReplicaTraffic { alloc, requests, errors, latency }| (alloc, Sample { requests, errors: errors.min(requests), latency }))
+        .map(
+            |ReplicaTraffic {
+                 alloc,
+                 requests,
+                 errors,
+                 latency,
+             }| {
+                (
+                    alloc,
+                    Sample {
+                        requests,
+                        errors: errors.min(requests),
+                        latency,
+                    },
+                )
+            },
+        )
         .collect();
     let command = match counts.is_empty() {
         true => Command::AckEndpoints { router, generation },
-        false => Command::CountTraffic { router, generation, counts },
+        false => Command::CountTraffic {
+            router,
+            generation,
+            counts,
+        },
     };
     commit_action(ctx, &bytes, command).await
 }

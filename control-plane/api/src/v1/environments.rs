@@ -6,14 +6,16 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_api_types::environments::{
-    Environment, EnvironmentDiff, EnvironmentRequest, PromoteRequest, PromoteResponse, ReleaseSide, SecretDiff, WorkloadDiff,
+    Environment, EnvironmentDiff, EnvironmentRequest, PromoteRequest, PromoteResponse, ReleaseSide,
+    SecretDiff, WorkloadDiff,
 };
 use optimus_api_types::v1::{Page, QuotaLimits, ReleaseOrigin, RemoveResponse, SpecChange};
 use optimus_common::reason::code;
 use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::{
-    ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release, ReleaseOriginRecord, State, Workload,
+    ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release,
+    ReleaseOriginRecord, State, Workload,
 };
 use optimus_core::view;
 
@@ -27,7 +29,10 @@ use crate::request::context::{Ctx, Freshness};
 use crate::request::idempotency::RequestFingerprint;
 
 fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
-    Ok(EnvironmentKey { project: ctx.name("project")?, environment: ctx.name("env")? })
+    Ok(EnvironmentKey {
+        project: ctx.name("project")?,
+        environment: ctx.name("env")?,
+    })
 }
 
 fn environment_scope(key: &EnvironmentKey) -> Scope {
@@ -40,8 +45,16 @@ fn not_found_error(key: &EnvironmentKey) -> ApiError {
 }
 
 fn to_api(ctx: &Ctx, state: &State, key: &EnvironmentKey) -> Result<Environment, ApiError> {
-    let row = state.environments.get(key).ok_or_else(|| not_found_error(key))?;
-    Ok(view::environment(state, key, row, ctx.store().env.clock.now()))
+    let row = state
+        .environments
+        .get(key)
+        .ok_or_else(|| not_found_error(key))?;
+    Ok(view::environment(
+        state,
+        key,
+        row,
+        ctx.store().env.clock.now(),
+    ))
 }
 
 /// List environments and their workloads, by project and name.
@@ -52,18 +65,32 @@ pub(crate) async fn list_environments(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, "environments")?;
     let parse = |text: &str| {
         let name = |text: &str| Name::new(text).ok();
-        let key = text.split_once('/').and_then(|(p, e)| Some(EnvironmentKey { project: name(p)?, environment: name(e)? }));
+        let key = text.split_once('/').and_then(|(p, e)| {
+            Some(EnvironmentKey {
+                project: name(p)?,
+                environment: name(e)?,
+            })
+        });
         key.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))
     };
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let is_selected = |key: &EnvironmentKey| {
-        query.matches_environment(&key.project, &key.environment) && ctx.principal().can_see(&key.project, &key.environment)
+        query.matches_environment(&key.project, &key.environment)
+            && ctx.principal().can_see(&key.project, &key.environment)
     };
-    let rows = state.environments.range((from, Bound::Unbounded)).filter(|(key, _)| is_selected(key));
+    let rows = state
+        .environments
+        .range((from, Bound::Unbounded))
+        .filter(|(key, _)| is_selected(key));
     let now = ctx.store().env.clock.now();
-    let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::environment(&state, key, row, now)))?;
+    let page = request.list(
+        state.index,
+        rows,
+        |(key, _)| key.to_string(),
+        |(key, row)| Some(view::environment(&state, key, row, now)),
+    )?;
     ctx.page(&page)
 }
 
@@ -85,15 +112,25 @@ pub(crate) async fn set_environment(mut ctx: Ctx) -> Result<Response, ApiError> 
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let EnvironmentRequest { rules, if_revision } = json::parse(&bytes)?;
-    let errors: Vec<FieldError> =
-        rules.validation_errors().into_iter().map(|(field, message)| FieldError { pointer: format!("/{field}"), message }).collect();
+    let errors: Vec<FieldError> = rules
+        .validation_errors()
+        .into_iter()
+        .map(|(field, message)| FieldError {
+            pointer: format!("/{field}"),
+            message,
+        })
+        .collect();
     if let Some(first) = errors.first() {
         let detail = format!("`{}`: {}", first.pointer, first.message);
         return Err(ApiError::invalid(code::INVALID_SPEC, detail, errors));
     }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let command = Command::SetEnvironment { key: key.clone(), rules, if_revision };
+    let command = Command::SetEnvironment {
+        key: key.clone(),
+        rules,
+        if_revision,
+    };
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
     committed.respond_with_object(&ctx, &to_api(&ctx, &committed.state, &key)?)
 }
@@ -106,7 +143,11 @@ pub(crate) async fn remove_environment(mut ctx: Ctx) -> Result<Response, ApiErro
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    commit(&ctx, fingerprint, &query, |_| Ok(Command::RemoveEnvironment { key })).await?.respond_removed(&ctx)
+    commit(&ctx, fingerprint, &query, |_| {
+        Ok(Command::RemoveEnvironment { key })
+    })
+    .await?
+    .respond_removed(&ctx)
 }
 
 // ---- diff ----
@@ -124,27 +165,47 @@ reads! {
 pub(crate) async fn diff_environments(ctx: Ctx) -> Result<Response, ApiError> {
     let query: DiffQuery = ctx.query()?;
     let from = environment_key(&ctx)?;
-    let to = EnvironmentKey { project: from.project.clone(), environment: query.to.clone() };
+    let to = EnvironmentKey {
+        project: from.project.clone(),
+        environment: query.to.clone(),
+    };
     // The route's permission check covers only the environment in the path.
     ctx.require(Permission::View, &environment_scope(&to))?;
     let state = ctx.read(query.fresh()).await?;
     for key in [&from, &to] {
-        state.environments.get(key).ok_or_else(|| not_found_error(key))?;
+        state
+            .environments
+            .get(key)
+            .ok_or_else(|| not_found_error(key))?;
     }
     let names = |key: &EnvironmentKey| -> Vec<Name> {
-        state.workloads_in(&key.project, &key.environment).map(|row| row.key.workload.clone()).collect()
+        state
+            .workloads_in(&key.project, &key.environment)
+            .map(|row| row.key.workload.clone())
+            .collect()
     };
     let all: BTreeSet<Name> = names(&from).into_iter().chain(names(&to)).collect();
-    let versions =
-        |key: &EnvironmentKey| -> BTreeMap<String, u64> { state.secrets_in(key).map(|(name, row)| (name.clone(), row.newest)).collect() };
+    let versions = |key: &EnvironmentKey| -> BTreeMap<String, u64> {
+        state
+            .secrets_in(key)
+            .map(|(name, row)| (name.clone(), row.newest))
+            .collect()
+    };
     let old = versions(&from);
     let new = versions(&to);
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let secrets = names.into_iter().map(|name| SecretDiff { name: name.clone(), from: old.get(name).copied(), to: new.get(name).copied() });
+    let secrets = names.into_iter().map(|name| SecretDiff {
+        name: name.clone(),
+        from: old.get(name).copied(),
+        to: new.get(name).copied(),
+    });
     let diff = EnvironmentDiff {
         from: from.environment.clone(),
         to: to.environment.clone(),
-        workloads: all.iter().map(|name| workload_diff(&state, &from, &to, name)).collect(),
+        workloads: all
+            .iter()
+            .map(|name| workload_diff(&state, &from, &to, name))
+            .collect(),
         secrets: secrets.filter(|diff| diff.from != diff.to).collect(),
         rules: rules_diff(&state, &from, &to),
         index: state.index,
@@ -152,14 +213,26 @@ pub(crate) async fn diff_environments(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.json(state.index, &diff)
 }
 
-fn current_release<'s>(state: &'s State, environment_key: &EnvironmentKey, name: &Name) -> Option<(&'s Arc<Workload>, &'s Arc<Release>)> {
-    let key =
-        WorkloadKey { project: environment_key.project.clone(), environment: environment_key.environment.clone(), workload: name.clone() };
+fn current_release<'s>(
+    state: &'s State,
+    environment_key: &EnvironmentKey,
+    name: &Name,
+) -> Option<(&'s Arc<Workload>, &'s Arc<Release>)> {
+    let key = WorkloadKey {
+        project: environment_key.project.clone(),
+        environment: environment_key.environment.clone(),
+        workload: name.clone(),
+    };
     let row = state.workload(&key)?;
     Some((row, state.release(&key, row.release)?))
 }
 
-fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name: &Name) -> WorkloadDiff {
+fn workload_diff(
+    state: &State,
+    from: &EnvironmentKey,
+    to: &EnvironmentKey,
+    name: &Name,
+) -> WorkloadDiff {
     let to_side = |(_, release): (&Arc<Workload>, &Arc<Release>)| ReleaseSide {
         release: release.number,
         created_at: release.created_at,
@@ -174,21 +247,53 @@ fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name
     let from = current_release(state, from, name);
     let to = current_release(state, to, name);
     let (changes, same_source) = match (from, to) {
-        (Some(a), Some(b)) => (differences(&spec(a), &spec(b)), a.1.source.is_some() && a.1.source == b.1.source),
+        (Some(a), Some(b)) => (
+            differences(&spec(a), &spec(b)),
+            a.1.source.is_some() && a.1.source == b.1.source,
+        ),
         _ => (vec![], false),
     };
-    WorkloadDiff { name: name.clone(), from: from.map(to_side), to: to.map(to_side), same_source, changes }
+    WorkloadDiff {
+        name: name.clone(),
+        from: from.map(to_side),
+        to: to.map(to_side),
+        same_source,
+        changes,
+    }
 }
 
 fn rules_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey) -> Vec<SpecChange> {
     let rules = |key: &EnvironmentKey| state.environments.get(key).map(|row| row.rules.clone());
     let quota = |key: &EnvironmentKey| {
-        let key = QuotaKey { project: key.project.clone(), environment: Some(key.environment.clone()) };
-        let Quota { cpu, memory, disk, replicas: copies, devices } = state.quotas.get(&key).map(|row| **row).unwrap_or_default();
-        QuotaLimits { cpu, memory, disk, copies, devices }
+        let key = QuotaKey {
+            project: key.project.clone(),
+            environment: Some(key.environment.clone()),
+        };
+        let Quota {
+            cpu,
+            memory,
+            disk,
+            replicas: copies,
+            devices,
+        } = state.quotas.get(&key).map(|row| **row).unwrap_or_default();
+        QuotaLimits {
+            cpu,
+            memory,
+            disk,
+            copies,
+            devices,
+        }
     };
-    let quotas = differences(&quota(from), &quota(to)).into_iter().map(|c| SpecChange { field: format!("quota.{}", c.field), ..c });
-    differences(&rules(from), &rules(to)).into_iter().chain(quotas).collect()
+    let quotas = differences(&quota(from), &quota(to))
+        .into_iter()
+        .map(|c| SpecChange {
+            field: format!("quota.{}", c.field),
+            ..c
+        });
+    differences(&rules(from), &rules(to))
+        .into_iter()
+        .chain(quotas)
+        .collect()
 }
 
 // ---- promotion ----
@@ -211,7 +316,13 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let request: PromoteRequest = json::parse(&bytes)?;
     // Promotion reveals what runs in the source environment.
-    ctx.require(Permission::View, &environment_scope(&EnvironmentKey { environment: request.from.clone(), ..to.clone() }))?;
+    ctx.require(
+        Permission::View,
+        &environment_scope(&EnvironmentKey {
+            environment: request.from.clone(),
+            ..to.clone()
+        }),
+    )?;
     let query: ChangeQuery = ctx.query()?;
     let env = ctx.store().env.clone();
     let now = env.clock.now();
@@ -222,7 +333,12 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         let response = PromoteResponse {
             releases: origins_to_api(&promotion.origins),
             deployments: vec![],
-            unchanged: plan.workloads.iter().filter(|planned| planned.action == "unchanged").map(|planned| planned.key.clone()).collect(),
+            unchanged: plan
+                .workloads
+                .iter()
+                .filter(|planned| planned.action == "unchanged")
+                .map(|planned| planned.key.clone())
+                .collect(),
             warnings: promotion.warnings,
             index: state.index,
             plan: Some(plan),
@@ -236,90 +352,217 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
         let promotion = prepare_promotion(state, &to, &request)?;
         deploy::check_dependencies(state, &promotion.spec)?;
         if let Some(digest) = &request.if_plan {
-            plan::check_planned(&plan::build_plan(state, &promotion.spec, None, now)?, digest)?;
+            plan::check_planned(
+                &plan::build_plan(state, &promotion.spec, None, now)?,
+                digest,
+            )?;
         }
-        let Promotion { spec, mut sources, origins, warnings: promotion_warnings } = promotion;
+        let Promotion {
+            spec,
+            mut sources,
+            origins,
+            warnings: promotion_warnings,
+        } = promotion;
         promoted = origins_to_api(&origins);
         warnings = promotion_warnings;
-        let items = spec.workloads.into_iter().map(|(workload, spec)| DeployItem {
-            file: None,
-            source: sources.remove(&workload).flatten(),
-            key: WorkloadKey { project: to.project.clone(), environment: to.environment.clone(), workload },
-            spec: Arc::new(spec),
-            deployment: DeploymentId(env.new_id()),
-        });
+        let items = spec
+            .workloads
+            .into_iter()
+            .map(|(workload, spec)| DeployItem {
+                file: None,
+                source: sources.remove(&workload).flatten(),
+                key: WorkloadKey {
+                    project: to.project.clone(),
+                    environment: to.environment.clone(),
+                    workload,
+                },
+                spec: Arc::new(spec),
+                deployment: DeploymentId(env.new_id()),
+            });
         // The state read here must be unchanged when the command is applied.
-        Ok(Command::Promote { items: items.collect(), origins, revision: state.index })
+        Ok(Command::Promote {
+            items: items.collect(),
+            origins,
+            revision: state.index,
+        })
     })
     .await?;
-    let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
-        return Err(ApiError::internal("unexpected result for a promote command"));
+    let ApplyResult::Deployed {
+        index,
+        deployments,
+        unchanged,
+    } = committed.applied.clone()
+    else {
+        return Err(ApiError::internal(
+            "unexpected result for a promote command",
+        ));
     };
     let state = &committed.state;
-    let deployments = deployments.iter().filter_map(|id| state.deployments.get(id)).map(|row| view::deployment(state, row)).collect();
-    committed.respond(&ctx, &PromoteResponse { releases: promoted, deployments, unchanged, warnings, plan: None, index })
+    let deployments = deployments
+        .iter()
+        .filter_map(|id| state.deployments.get(id))
+        .map(|row| view::deployment(state, row))
+        .collect();
+    committed.respond(
+        &ctx,
+        &PromoteResponse {
+            releases: promoted,
+            deployments,
+            unchanged,
+            warnings,
+            plan: None,
+            index,
+        },
+    )
 }
 
 fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Name, ReleaseOrigin> {
-    origins.iter().map(|(name, row)| (name.clone(), view::origin(row))).collect()
+    origins
+        .iter()
+        .map(|(name, row)| (name.clone(), view::origin(row)))
+        .collect()
 }
 
 /// Collects the requested releases from the source environment and adapts them to the target.
-fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<Promotion, ApiError> {
-    let PromoteRequest { from, workloads, release: requested_release, releases, if_plan: _ } = request;
+fn prepare_promotion(
+    state: &State,
+    to: &EnvironmentKey,
+    request: &PromoteRequest,
+) -> Result<Promotion, ApiError> {
+    let PromoteRequest {
+        from,
+        workloads,
+        release: requested_release,
+        releases,
+        if_plan: _,
+    } = request;
     if !releases.is_empty() && (!workloads.is_empty() || requested_release.is_some()) {
-        return Err(ApiError::bad_request("`releases` cannot be combined with `workloads` or `release`"));
+        return Err(ApiError::bad_request(
+            "`releases` cannot be combined with `workloads` or `release`",
+        ));
     }
     // A preview's releases lack settings such as backups, and their builds used caches that unreviewed commits filled.
-    if state.previews(&to.project).any(|preview| preview.environment == *from) {
-        return Err(ApiError::conflict(format!("environment {from} is a preview, so its releases cannot be promoted"))
-            .hint("merge the pull request, and deploy its branch"));
+    if state
+        .previews(&to.project)
+        .any(|preview| preview.environment == *from)
+    {
+        return Err(ApiError::conflict(format!(
+            "environment {from} is a preview, so its releases cannot be promoted"
+        ))
+        .hint("merge the pull request, and deploy its branch"));
     }
     if *from == to.environment {
-        return Err(ApiError::bad_request(format!("cannot promote from {from} to the same environment")));
+        return Err(ApiError::bad_request(format!(
+            "cannot promote from {from} to the same environment"
+        )));
     }
     let names: BTreeSet<Name> = match workloads.as_slice() {
         [] if !releases.is_empty() => releases.keys().cloned().collect(),
-        [] => {
-            state.workloads_in(&to.project, from).filter(|row| !row.stopped && !row.removing).map(|row| row.key.workload.clone()).collect()
-        }
+        [] => state
+            .workloads_in(&to.project, from)
+            .filter(|row| !row.stopped && !row.removing)
+            .map(|row| row.key.workload.clone())
+            .collect(),
         named => named.iter().cloned().collect(),
     };
     if names.is_empty() {
-        return Err(ApiError::not_found(format!("no workloads are running in {}/{from}", to.project)));
+        return Err(ApiError::not_found(format!(
+            "no workloads are running in {}/{from}",
+            to.project
+        )));
     }
     if names.len() > deploy::WORKLOADS_PER_DEPLOY_MAX {
-        let detail = format!("{} workloads; at most {} can be promoted at once", names.len(), deploy::WORKLOADS_PER_DEPLOY_MAX);
+        let detail = format!(
+            "{} workloads; at most {} can be promoted at once",
+            names.len(),
+            deploy::WORKLOADS_PER_DEPLOY_MAX
+        );
         return Err(ApiError::bad_request(detail));
     }
     if requested_release.is_some() && names.len() != 1 {
-        return Err(ApiError::bad_request("`release` requires exactly one workload; specify the workload"));
+        return Err(ApiError::bad_request(
+            "`release` requires exactly one workload; specify the workload",
+        ));
     }
-    let spec = ProjectSpec { project: to.project.clone(), environment: to.environment.clone(), workloads: BTreeMap::new() };
-    let mut promotion = Promotion { spec, sources: BTreeMap::new(), origins: BTreeMap::new(), warnings: vec![] };
+    let spec = ProjectSpec {
+        project: to.project.clone(),
+        environment: to.environment.clone(),
+        workloads: BTreeMap::new(),
+    };
+    let mut promotion = Promotion {
+        spec,
+        sources: BTreeMap::new(),
+        origins: BTreeMap::new(),
+        warnings: vec![],
+    };
     for name in names {
-        let key = WorkloadKey { project: to.project.clone(), environment: from.clone(), workload: name.clone() };
-        let row = state.workload(&key).ok_or_else(|| ApiError::from(CommandError::NoSuchWorkload(key.clone())))?;
-        // Default to the stable release, so that an unproven one is never promoted by accident.
-        let Some(number) = releases.get(&name).copied().or(*requested_release).or(row.stable) else {
-            let detail = format!("{key} has no successfully deployed release yet");
-            return Err(ApiError::conflict(detail).hint("wait for its deployment to finish, or specify a release with `--release N`"));
+        let key = WorkloadKey {
+            project: to.project.clone(),
+            environment: from.clone(),
+            workload: name.clone(),
         };
-        let release =
-            state.release(&key, number).ok_or_else(|| ApiError::from(CommandError::NoSuchRelease { key: key.clone(), release: number }))?;
-        let mut promoted = spec::promote_spec(&release.spec, &key, release.source.as_deref(), &to.environment).map_err(|errors| {
-            ApiError::conflict(format!("failed to evaluate the project file of {key} for environment {}: {errors}", to.environment))
-                .hint("deploy the workload from its project directory")
+        let row = state
+            .workload(&key)
+            .ok_or_else(|| ApiError::from(CommandError::NoSuchWorkload(key.clone())))?;
+        // Default to the stable release, so that an unproven one is never promoted by accident.
+        let Some(number) = releases
+            .get(&name)
+            .copied()
+            .or(*requested_release)
+            .or(row.stable)
+        else {
+            let detail = format!("{key} has no successfully deployed release yet");
+            return Err(ApiError::conflict(detail).hint(
+                "wait for its deployment to finish, or specify a release with `--release N`",
+            ));
+        };
+        let release = state.release(&key, number).ok_or_else(|| {
+            ApiError::from(CommandError::NoSuchRelease {
+                key: key.clone(),
+                release: number,
+            })
         })?;
-        let target = WorkloadKey { environment: to.environment.clone(), ..key.clone() };
-        if let Some(current) = state.workload(&target).and_then(|row| state.release(&target, row.release)) {
+        let mut promoted = spec::promote_spec(
+            &release.spec,
+            &key,
+            release.source.as_deref(),
+            &to.environment,
+        )
+        .map_err(|errors| {
+            ApiError::conflict(format!(
+                "failed to evaluate the project file of {key} for environment {}: {errors}",
+                to.environment
+            ))
+            .hint("deploy the workload from its project directory")
+        })?;
+        let target = WorkloadKey {
+            environment: to.environment.clone(),
+            ..key.clone()
+        };
+        if let Some(current) = state
+            .workload(&target)
+            .and_then(|row| state.release(&target, row.release))
+        {
             promoted.keep_network_of(&current.spec);
         }
         let mut spec = promoted.spec;
         deploy::apply_defaults_to_workload(state, to, &mut spec, promoted.inherited);
-        promotion.warnings.extend(promoted.warnings.into_iter().map(|warning| format!("{name}: {warning}")));
-        promotion.sources.insert(name.clone(), release.source.clone());
-        promotion.origins.insert(name.clone(), ReleaseOriginRecord { environment: from.clone(), release: number });
+        promotion.warnings.extend(
+            promoted
+                .warnings
+                .into_iter()
+                .map(|warning| format!("{name}: {warning}")),
+        );
+        promotion
+            .sources
+            .insert(name.clone(), release.source.clone());
+        promotion.origins.insert(
+            name.clone(),
+            ReleaseOriginRecord {
+                environment: from.clone(),
+                release: number,
+            },
+        );
         promotion.spec.workloads.insert(name, spec);
     }
     deploy::check_spec(&promotion.spec)?;

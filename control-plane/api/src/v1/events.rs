@@ -59,7 +59,13 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
         return Err(events_gone_error(&state, since));
     }
     let reader = ctx.principal().clone();
-    let streamed = query.follow || ctx.parts.headers.get(ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|v| v.contains(NDJSON));
+    let streamed = query.follow
+        || ctx
+            .parts
+            .headers
+            .get(ACCEPT)
+            .and_then(|value| value.to_str().ok())
+            .is_some_and(|v| v.contains(NDJSON));
     let start = match (after, query.since) {
         (Some(place), _) => place,
         (None, Some(since)) => (since, u32::MAX),
@@ -68,47 +74,92 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
     };
     if !streamed {
         let rows = visible_events_after(&state, &reader, start);
-        let page = request.list(state.index, rows, |event| format!("{}/{}", event.index, event.n), |event| Some(view::event(event)))?;
+        let page = request.list(
+            state.index,
+            rows,
+            |event| format!("{}/{}", event.index, event.n),
+            |event| Some(view::event(event)),
+        )?;
         return ctx.page(&page);
     }
-    let filter =
-        request.only_filter().ok_or_else(|| ApiError::bad_request("query: order_by and fields are not supported when streaming"))?;
+    let filter = request.only_filter().ok_or_else(|| {
+        ApiError::bad_request("query: order_by and fields are not supported when streaming")
+    })?;
     let filter = filter.cloned();
     let place = ctx.begin_wait()?;
     let store = ctx.store().clone();
     let follow = query.follow;
     let index = state.index;
     let request_id = ctx.trace.request_id.clone();
-    Ok(ndjson::respond(&ctx, index, place, move |lines| stream_events(lines, store, state, (reader, filter), start, follow, request_id)))
+    Ok(ndjson::respond(&ctx, index, place, move |lines| {
+        stream_events(
+            lines,
+            store,
+            state,
+            (reader, filter),
+            start,
+            follow,
+            request_id,
+        )
+    }))
 }
 
 /// Returns whether events after this position may have been evicted.
 fn is_evicted_after(state: &State, position: EventPosition) -> bool {
-    state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > position)
+    state.events.len() >= EVENTS_KEPT
+        && state
+            .events
+            .get_min()
+            .is_some_and(|(first, _)| *first > position)
 }
 
 fn events_gone_error(state: &State, since: u64) -> ApiError {
-    let first = state.events.get_min().map_or(state.index, |((index, _), _)| *index);
-    ApiError::gone(format!("some events after index {since} are no longer retained; the oldest retained event is at index {first}"))
+    let first = state
+        .events
+        .get_min()
+        .map_or(state.index, |((index, _), _)| *index);
+    ApiError::gone(format!(
+        "some events after index {since} are no longer retained; the oldest retained event is at index {first}"
+    ))
 }
 
 fn parse_position(text: &str) -> Result<EventPosition, ApiError> {
-    let parsed = text.split_once('/').and_then(|(index, n)| Some((index.parse().ok()?, n.parse().ok()?)));
+    let parsed = text
+        .split_once('/')
+        .and_then(|(index, n)| Some((index.parse().ok()?, n.parse().ok()?)));
     parsed.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))
 }
 
 fn is_visible(event: &state::Event, reader: &Principal) -> bool {
-    reader.may(Permission::Events, &Scope::Everything) || reader.may(Permission::Events, &event_scope(event))
+    reader.may(Permission::Events, &Scope::Everything)
+        || reader.may(Permission::Events, &event_scope(event))
 }
 
 /// Returns the position just before the newest `count` events that `reader` may see.
 fn before_newest(state: &State, reader: &Principal, count: usize) -> EventPosition {
-    let visible = state.events.iter().rev().filter(|(_, event)| is_visible(event, reader));
-    visible.map(|(position, _)| *position).nth(count).unwrap_or((0, 0))
+    let visible = state
+        .events
+        .iter()
+        .rev()
+        .filter(|(_, event)| is_visible(event, reader));
+    visible
+        .map(|(position, _)| *position)
+        .nth(count)
+        .unwrap_or((0, 0))
 }
 
-fn visible_events_after<'a>(state: &'a State, reader: &'a Principal, position: EventPosition) -> impl Iterator<Item = &'a state::Event> {
-    let rows = state.events.range((std::ops::Bound::Excluded(position), std::ops::Bound::Unbounded)).map(|(_, event)| &**event);
+fn visible_events_after<'a>(
+    state: &'a State,
+    reader: &'a Principal,
+    position: EventPosition,
+) -> impl Iterator<Item = &'a state::Event> {
+    let rows = state
+        .events
+        .range((
+            std::ops::Bound::Excluded(position),
+            std::ops::Bound::Unbounded,
+        ))
+        .map(|(_, event)| &**event);
     rows.filter(|event| is_visible(event, reader))
 }
 
@@ -122,7 +173,8 @@ async fn stream_events(
     request_id: String,
 ) {
     let matches_filter = |event: &Event| {
-        let fits = |filter: &Filter| serde_json::to_value(event).is_ok_and(|event| filter.matches(&event));
+        let fits =
+            |filter: &Filter| serde_json::to_value(event).is_ok_and(|event| filter.matches(&event));
         filter.as_ref().is_none_or(fits)
     };
     let mut applied = store.applied();
@@ -130,10 +182,16 @@ async fn stream_events(
     let mut last_sent = tokio::time::Instant::now();
     loop {
         loop {
-            let mut batch: Vec<Event> = visible_events_after(&state, &reader, position).take(BATCH_SIZE).map(view::event).collect();
+            let mut batch: Vec<Event> = visible_events_after(&state, &reader, position)
+                .take(BATCH_SIZE)
+                .map(view::event)
+                .collect();
             let Some(last) = batch.last() else {
                 // The remaining events are not visible to this reader.
-                position = state.events.get_max().map_or(position, |(newest, _)| position.max(*newest));
+                position = state
+                    .events
+                    .get_max()
+                    .map_or(position, |(newest, _)| position.max(*newest));
                 break;
             };
             position = (last.index, last.n);

@@ -30,24 +30,45 @@ const CHUNK_QUEUE: usize = 16;
 pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
-    let SnapshotRequest { recipients, passphrase } = json::parse(&bytes)?;
-    let key = EncryptionKey::new(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
+    let SnapshotRequest {
+        recipients,
+        passphrase,
+    } = json::parse(&bytes)?;
+    let key = EncryptionKey::new(&recipients, passphrase)
+        .map_err(|e| ApiError::bad_request(e.to_string()))?;
     let permit = ctx.shared.exports.clone().try_acquire_owned();
     let permit = permit.map_err(|_| ApiError::overloaded("another export is in progress"))?;
     ctx.read(Freshness::default()).await?;
-    let (header, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("the cluster has not been created yet"))?;
-    tracing::info!(index = header.index, recipients = recipients.len(), "exporting the state");
+    let (header, state) = ExportHeader::capture(ctx.store())
+        .ok_or_else(|| ApiError::conflict("the cluster has not been created yet"))?;
+    tracing::info!(
+        index = header.index,
+        recipients = recipients.len(),
+        "exporting the state"
+    );
 
     let index = header.index;
     let (queue, chunk_rx) = mpsc::channel(CHUNK_QUEUE);
     let work = tokio::task::spawn_blocking(move || {
         let out = ChunkWriter(queue);
-        export::write(out, &key, &header, &state).map(drop).map_err(io::Error::other)
+        export::write(out, &key, &header, &state)
+            .map(drop)
+            .map_err(io::Error::other)
     });
-    let body = stream::unfold(Some(RunningExport { chunks: chunk_rx, worker: work, _permit: permit }), next_chunk);
+    let body = stream::unfold(
+        Some(RunningExport {
+            chunks: chunk_rx,
+            worker: work,
+            _permit: permit,
+        }),
+        next_chunk,
+    );
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("application/octet-stream"),
+    );
     ctx.add_state_headers(&mut response, index);
     Ok(response)
 }
@@ -59,7 +80,9 @@ struct RunningExport {
     _permit: OwnedSemaphorePermit,
 }
 
-async fn next_chunk(running: Option<RunningExport>) -> Option<(io::Result<Bytes>, Option<RunningExport>)> {
+async fn next_chunk(
+    running: Option<RunningExport>,
+) -> Option<(io::Result<Bytes>, Option<RunningExport>)> {
     let mut running = running?;
     if let Some(chunk) = running.chunks.recv().await {
         return Some((Ok(chunk), Some(running)));
@@ -83,7 +106,8 @@ struct ChunkWriter(mpsc::Sender<Bytes>);
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
-        sent.map(|()| bytes.len()).map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected"))
+        sent.map(|()| bytes.len())
+            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected"))
     }
 
     fn flush(&mut self) -> io::Result<()> {

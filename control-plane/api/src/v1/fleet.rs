@@ -18,7 +18,10 @@ pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let now = ctx.store().env.clock.now();
     let summaries = ctx.shared.streams.hub.workload_summaries(&state);
-    ctx.object(&state, &run_blocking(|| view::fleet(&state, now, &summaries, |key| ctx.can_see(key))))
+    ctx.object(
+        &state,
+        &run_blocking(|| view::fleet(&state, now, &summaries, |key| ctx.can_see(key))),
+    )
 }
 
 /// Get the combined `cpu` and `memory_working` usage of all nodes for the last hour, sampled every 10 s since this
@@ -27,7 +30,10 @@ pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = MetricHistory)))]
 pub(crate) async fn fleet_metrics(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
-    ctx.json(ctx.store().state().index, &ctx.shared.deps.agents.cluster_usage().history(now))
+    ctx.json(
+        ctx.store().state().index,
+        &ctx.shared.deps.agents.cluster_usage().history(now),
+    )
 }
 
 reads! {
@@ -45,6 +51,14 @@ pub(crate) async fn summarize_workloads(ctx: Ctx) -> Result<Response, ApiError> 
     let query: SummaryQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let summaries = ctx.shared.streams.hub.workload_summaries(&state);
-    let groups = run_blocking(|| view::summarize(&state, query.group_by, &summaries, |key| ctx.can_see(key)));
-    ctx.object(&state, &WorkloadGroupSummary { groups, index: state.index })
+    let groups = run_blocking(|| {
+        view::summarize(&state, query.group_by, &summaries, |key| ctx.can_see(key))
+    });
+    ctx.object(
+        &state,
+        &WorkloadGroupSummary {
+            groups,
+            index: state.index,
+        },
+    )
 }

@@ -11,7 +11,10 @@ use optimus_common::Name;
 use optimus_control_plane::git::Remote;
 use optimus_control_plane::git::hosts::{DeliveryError, HostEvent, PullRequest, read_delivery};
 use optimus_control_plane::store::AuditContext;
-use optimus_core::state::{Actor, ApplyResult, Command, NewPipelineRun, PipelineChange, Proposal, Repository, RepositorySecret, State};
+use optimus_core::state::{
+    Actor, ApplyResult, Command, NewPipelineRun, PipelineChange, Proposal, Repository,
+    RepositorySecret, State,
+};
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -63,22 +66,53 @@ pub(crate) async fn receive_git_hook(mut ctx: Ctx) -> Result<Response, ApiError>
     let state = ctx.read(Freshness::default()).await?;
     let (repository, event) = authenticate(&ctx, &state, &project, &body)?;
     // Only authentic deliveries count, so that forged ones cannot use up the project's quota.
-    ctx.trace.check_rate(&ctx.shared, RateLimitKey::GitHook(project.clone()))?;
+    ctx.trace
+        .check_rate(&ctx.shared, RateLimitKey::GitHook(project.clone()))?;
     let change = match event {
-        HostEvent::Push { git_ref, commit: Some(sha) } => push_change(&git_ref, sha),
-        HostEvent::PullRequest(request) => Some(pull_request_change(&ctx, &state, repository, request).await),
+        HostEvent::Push {
+            git_ref,
+            commit: Some(sha),
+        } => push_change(&git_ref, sha),
+        HostEvent::PullRequest(request) => {
+            Some(pull_request_change(&ctx, &state, repository, request).await)
+        }
         HostEvent::Push { commit: None, .. } | HostEvent::Ignored => None,
     };
-    let Some(change) = change else { return ctx.json(state.index, &GitHookResponse { outcome: GitHookOutcome::Ignored, run: None }) };
-    let started_ref = if let PipelineChange::Start(run) = &change { Some(run.git_ref.clone()) } else { None };
+    let Some(change) = change else {
+        return ctx.json(
+            state.index,
+            &GitHookResponse {
+                outcome: GitHookOutcome::Ignored,
+                run: None,
+            },
+        );
+    };
+    let started_ref = if let PipelineChange::Start(run) = &change {
+        Some(run.git_ref.clone())
+    } else {
+        None
+    };
     let index = match propose(&ctx, &state, &project, change).await? {
         ApplyResult::Done { index } | ApplyResult::Deployed { index, .. } => index,
-        ApplyResult::Unchanged { .. } => return ctx.json(state.index, &GitHookResponse { outcome: GitHookOutcome::Unchanged, run: None }),
+        ApplyResult::Unchanged { .. } => {
+            return ctx.json(
+                state.index,
+                &GitHookResponse {
+                    outcome: GitHookOutcome::Unchanged,
+                    run: None,
+                },
+            );
+        }
         ApplyResult::Refused(refusal) => return Err(refusal.into()),
     };
-    let outcome = if started_ref.is_some() { GitHookOutcome::Started } else { GitHookOutcome::Closed };
+    let outcome = if started_ref.is_some() {
+        GitHookOutcome::Started
+    } else {
+        GitHookOutcome::Closed
+    };
     let state = ctx.store().state();
-    let run = started_ref.and_then(|git_ref| Some(state.started_run(&project, &git_ref, index)?.number));
+    let run =
+        started_ref.and_then(|git_ref| Some(state.started_run(&project, &git_ref, index)?.number));
     ctx.json(index, &GitHookResponse { outcome, run })
 }
 
@@ -86,22 +120,44 @@ async fn read_payload(ctx: &mut Ctx) -> Result<Bytes, ApiError> {
     match Limited::new(ctx.take_body(), DELIVERY_MAX).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(ApiError::too_large(DELIVERY_MAX).hint("start the run with `optimus pipelines run`"))
+            Err(ApiError::too_large(DELIVERY_MAX)
+                .hint("start the run with `optimus pipelines run`"))
         }
-        Err(error) => Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
+        Err(error) => Err(ApiError::bad_request(format!(
+            "failed to read the request body: {error}"
+        ))),
     }
 }
 
 /// Verifies the signature and then parses the payload. The error does not reveal whether the project exists.
-fn authenticate<'a>(ctx: &Ctx, state: &'a State, project: &Name, body: &[u8]) -> Result<(&'a Repository, HostEvent), ApiError> {
+fn authenticate<'a>(
+    ctx: &Ctx,
+    state: &'a State,
+    project: &Name,
+    body: &[u8],
+) -> Result<(&'a Repository, HostEvent), ApiError> {
     let rejected = || {
         let detail = DeliveryError::BadSignature.to_string();
-        ctx.shared.audit_buffer.record_denial(ctx.store(), actor(&ctx.trace, None, ctx.route, &ctx.trace.path), detail.clone());
-        ApiError::unauthenticated(detail, "check the webhook's URL and secret at the git host, or run `optimus repo connect` again")
+        ctx.shared.audit_buffer.record_denial(
+            ctx.store(),
+            actor(&ctx.trace, None, ctx.route, &ctx.trace.path),
+            detail.clone(),
+        );
+        ApiError::unauthenticated(
+            detail,
+            "check the webhook's URL and secret at the git host, or run `optimus repo connect` again",
+        )
     };
     let repository: &Repository = state.repository(project).ok_or_else(rejected)?;
-    let (key, sealed) = repository.sealed(RepositorySecret::WebhookSecret).ok_or_else(rejected)?;
-    let secret = ctx.shared.deps.secrets.open(state, &key, sealed).map_err(ApiError::internal)?;
+    let (key, sealed) = repository
+        .sealed(RepositorySecret::WebhookSecret)
+        .ok_or_else(rejected)?;
+    let secret = ctx
+        .shared
+        .deps
+        .secrets
+        .open(state, &key, sealed)
+        .map_err(ApiError::internal)?;
     match read_delivery(repository.settings.host, &secret, &ctx.parts.headers, body) {
         Ok(delivery) => Ok((repository, delivery.event)),
         Err(DeliveryError::BadSignature) => Err(rejected()),
@@ -112,37 +168,78 @@ fn authenticate<'a>(ctx: &Ctx, state: &'a State, project: &Name, body: &[u8]) ->
 /// Returns the run for a push, unless the ref is neither a branch nor a tag.
 fn push_change(full_name: &str, sha: String) -> Option<PipelineChange> {
     let git_ref = match full_name.strip_prefix("refs/heads/") {
-        Some(name) => GitRef::Branch { name: name.to_owned() },
-        None => GitRef::Tag { name: full_name.strip_prefix("refs/tags/")?.to_owned() },
+        Some(name) => GitRef::Branch {
+            name: name.to_owned(),
+        },
+        None => GitRef::Tag {
+            name: full_name.strip_prefix("refs/tags/")?.to_owned(),
+        },
     };
     let trigger = PipelineTrigger::Webhook;
-    Some(PipelineChange::Start(NewPipelineRun { git_ref, sha: Some(sha), pull_request: None, reopened: false, trigger, by: None }))
+    Some(PipelineChange::Start(NewPipelineRun {
+        git_ref,
+        sha: Some(sha),
+        pull_request: None,
+        reopened: false,
+        trigger,
+        by: None,
+    }))
 }
 
 /// Returns the change for a pull request's delivery.
 ///
 /// A late delivery must neither revive a closed request nor ask for approval of a fork's old commit. In those two cases,
 /// the host's current state is used instead. If the host does not respond, a closed request stays closed.
-async fn pull_request_change(ctx: &Ctx, state: &State, repository: &Repository, delivered: PullRequest) -> PipelineChange {
-    let needs_confirmation =
-        repository.settings.previews.enabled && delivered.is_open && (delivered.is_fork || repository.closed.contains(&delivered.number));
-    let current = if needs_confirmation { query_pull_request(ctx, state, repository, delivered.number).await } else { None };
+async fn pull_request_change(
+    ctx: &Ctx,
+    state: &State,
+    repository: &Repository,
+    delivered: PullRequest,
+) -> PipelineChange {
+    let needs_confirmation = repository.settings.previews.enabled
+        && delivered.is_open
+        && (delivered.is_fork || repository.closed.contains(&delivered.number));
+    let current = if needs_confirmation {
+        query_pull_request(ctx, state, repository, delivered.number).await
+    } else {
+        None
+    };
     let is_confirmed = current.is_some();
-    let PullRequest { number, is_open, commit, branch, is_fork, title, author, .. } = current.unwrap_or(delivered);
+    let PullRequest {
+        number,
+        is_open,
+        commit,
+        branch,
+        is_fork,
+        title,
+        author,
+        ..
+    } = current.unwrap_or(delivered);
     if !is_open {
         return PipelineChange::ClosePullRequest { number };
     }
     PipelineChange::Start(NewPipelineRun {
         git_ref: GitRef::PullRequest { number },
         sha: Some(commit),
-        pull_request: Some(PullRequestInfo { number, title, author, branch, fork: is_fork }),
+        pull_request: Some(PullRequestInfo {
+            number,
+            title,
+            author,
+            branch,
+            fork: is_fork,
+        }),
         reopened: is_confirmed,
         trigger: PipelineTrigger::Webhook,
         by: None,
     })
 }
 
-async fn query_pull_request(ctx: &Ctx, state: &State, repository: &Repository, number: u64) -> Option<PullRequest> {
+async fn query_pull_request(
+    ctx: &Ctx,
+    state: &State,
+    repository: &Repository,
+    number: u64,
+) -> Option<PullRequest> {
     let remote = Remote::open(&*ctx.shared.deps.secrets, state, repository).ok()?;
     let api = git_client(ctx).host_api(&remote)?;
     let result = before_deadline(Instant::now() + CONFIRM_TIMEOUT, api.pull_request(number)).await;
@@ -150,12 +247,35 @@ async fn query_pull_request(ctx: &Ctx, state: &State, repository: &Repository, n
 }
 
 /// Proposes a change in the name of the project's webhook. A change without effect stays out of the Raft log.
-async fn propose(ctx: &Ctx, state: &State, project: &Name, change: PipelineChange) -> Result<ApplyResult, ApiError> {
-    let command = Command::Pipeline { project: project.clone(), change };
-    let trial = state.clone().apply(state.index + 1, Proposal { at: ctx.received_at, request: None, command: command.clone() });
-    if matches!(trial, ApplyResult::Unchanged { .. } | ApplyResult::Refused(_)) {
+async fn propose(
+    ctx: &Ctx,
+    state: &State,
+    project: &Name,
+    change: PipelineChange,
+) -> Result<ApplyResult, ApiError> {
+    let command = Command::Pipeline {
+        project: project.clone(),
+        change,
+    };
+    let trial = state.clone().apply(
+        state.index + 1,
+        Proposal {
+            at: ctx.received_at,
+            request: None,
+            command: command.clone(),
+        },
+    );
+    if matches!(
+        trial,
+        ApplyResult::Unchanged { .. } | ApplyResult::Refused(_)
+    ) {
         return Ok(trial);
     }
-    let sender = Actor { principal: format!("git-hook:{project}"), ..actor(&ctx.trace, None, ctx.route, &ctx.trace.path) };
-    Ok(Arc::new(AuditContext::new(sender)).scope(ctx.store().propose(command)).await?)
+    let sender = Actor {
+        principal: format!("git-hook:{project}"),
+        ..actor(&ctx.trace, None, ctx.route, &ctx.trace.path)
+    };
+    Ok(Arc::new(AuditContext::new(sender))
+        .scope(ctx.store().propose(command))
+        .await?)
 }

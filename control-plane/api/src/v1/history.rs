@@ -19,7 +19,10 @@ use crate::request::lookup::find_node;
 const RANGE_DEFAULT: Span = Span::secs(24 * 3600);
 const MINUTE: Span = Span::secs(60);
 /// The stored steps, each with the age up to which it is kept. Older data has hourly steps.
-const FINE_STEPS: [(Span, Span); 2] = [(MINUTE, Span::secs(6 * 3600)), (Span::secs(300), Span::secs(48 * 3600))];
+const FINE_STEPS: [(Span, Span); 2] = [
+    (MINUTE, Span::secs(6 * 3600)),
+    (Span::secs(300), Span::secs(48 * 3600)),
+];
 const COARSE_STEP: Span = Span::secs(3600);
 
 #[derive(Debug, Default, Deserialize, IntoParams)]
@@ -52,24 +55,48 @@ impl GaugeQuery {
         let (from, to) = parse_range(self.from, self.to, RANGE_DEFAULT, now)?;
         // The margin allows for a client that computes "30 days ago" on its own clock.
         if now.since(from).0 > RETENTION.0 + COARSE_STEP.0 {
-            return Err(invalid_param("from", format!("history is kept for {RETENTION}")));
+            return Err(invalid_param(
+                "from",
+                format!("history is kept for {RETENTION}"),
+            ));
         }
-        let stored = FINE_STEPS.iter().find(|(_, kept)| now.since(from) <= *kept).map_or(COARSE_STEP, |(step, _)| *step);
+        let stored = FINE_STEPS
+            .iter()
+            .find(|(_, kept)| now.since(from) <= *kept)
+            .map_or(COARSE_STEP, |(step, _)| *step);
         let step = self.step.unwrap_or(stored);
         if step < MINUTE || !step.0.is_multiple_of(MINUTE.0) {
-            return Err(invalid_param("step", format!("{step} is not a whole number of minutes")));
+            return Err(invalid_param(
+                "step",
+                format!("{step} is not a whole number of minutes"),
+            ));
         }
         let points = to.since(from).0.div_ceil(step.0);
         if points > POINTS_MAX {
-            return Err(invalid_param("step", format!("{points} points exceed the limit of {POINTS_MAX}")));
+            return Err(invalid_param(
+                "step",
+                format!("{points} points exceed the limit of {POINTS_MAX}"),
+            ));
         }
-        Ok(Selection { subject, gauges, from, to, step })
+        Ok(Selection {
+            subject,
+            gauges,
+            from,
+            to,
+            step,
+        })
     }
 }
 
 fn parse_gauges(names: Option<&str>, subject: &Measured) -> Result<Vec<Gauge>, ApiError> {
     let is_node = matches!(subject, Measured::Node(_));
-    let applies = |gauge: &Gauge| if is_node { gauge.applies_to_nodes() } else { gauge.applies_to_workloads() };
+    let applies = |gauge: &Gauge| {
+        if is_node {
+            gauge.applies_to_nodes()
+        } else {
+            gauge.applies_to_workloads()
+        }
+    };
     let valid: Vec<Gauge> = Gauge::ALL.iter().copied().filter(applies).collect();
     let Some(names) = names else { return Ok(valid) };
     let invalid = |reason: String| {
@@ -78,12 +105,21 @@ fn parse_gauges(names: Option<&str>, subject: &Measured) -> Result<Vec<Gauge>, A
     };
     let mut gauges = Vec::new();
     for name in names.split(',') {
-        let gauge = name.trim().parse::<Gauge>().map_err(|error| invalid(error.to_string()))?;
+        let gauge = name
+            .trim()
+            .parse::<Gauge>()
+            .map_err(|error| invalid(error.to_string()))?;
         if !valid.contains(&gauge) {
-            return Err(invalid(format!("`{gauge}` is not recorded for {}", if is_node { "nodes" } else { "workloads" })));
+            return Err(invalid(format!(
+                "`{gauge}` is not recorded for {}",
+                if is_node { "nodes" } else { "workloads" }
+            )));
         }
         if gauges.contains(&gauge) {
-            return Err(invalid_param("metrics", format!("`{gauge}` is specified more than once")));
+            return Err(invalid_param(
+                "metrics",
+                format!("`{gauge}` is specified more than once"),
+            ));
         }
         gauges.push(gauge);
     }
@@ -93,34 +129,64 @@ fn parse_gauges(names: Option<&str>, subject: &Measured) -> Result<Vec<Gauge>, A
 impl Selection {
     /// Blocks on the disk.
     fn read(self, telemetry: &Telemetry) -> GaugeHistory {
-        let Selection { subject, gauges, from, to, step } = self;
+        let Selection {
+            subject,
+            gauges,
+            from,
+            to,
+            step,
+        } = self;
         let first = from.0 / step.0;
         let last = to.0 / step.0;
         let points = (last - first + 1) as usize;
         let round = |value: f64| Some((value * 1e5).round() / 1e5);
-        let series = gauges.iter().zip(telemetry.history(&subject, &gauges, from, to, step)).map(|(gauge, samples)| {
-            let mut series = GaugeSeries { metric: *gauge, unit: gauge.unit(), mean: vec![None; points], max: vec![None; points] };
-            for sample in samples {
-                let index = (sample.at / step.0 - first) as usize;
-                series.mean[index] = round(sample.mean);
-                series.max[index] = round(sample.peak);
-            }
-            series
-        });
-        GaugeHistory { from: Timestamp(first * step.0), to: Timestamp(last * step.0) + step, step, series: series.collect() }
+        let series = gauges
+            .iter()
+            .zip(telemetry.history(&subject, &gauges, from, to, step))
+            .map(|(gauge, samples)| {
+                let mut series = GaugeSeries {
+                    metric: *gauge,
+                    unit: gauge.unit(),
+                    mean: vec![None; points],
+                    max: vec![None; points],
+                };
+                for sample in samples {
+                    let index = (sample.at / step.0 - first) as usize;
+                    series.mean[index] = round(sample.mean);
+                    series.max[index] = round(sample.peak);
+                }
+                series
+            });
+        GaugeHistory {
+            from: Timestamp(first * step.0),
+            to: Timestamp(last * step.0) + step,
+            step,
+            series: series.collect(),
+        }
     }
 }
 
 /// The history is this server's own, so it is also served while there is no leader.
 fn local() -> Freshness {
-    Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }
+    Freshness {
+        consistency: Some(Consistency::Stale),
+        ..Freshness::default()
+    }
 }
 
-async fn respond(ctx: Ctx, index: u64, subject: Measured, query: GaugeQuery) -> Result<Response, ApiError> {
+async fn respond(
+    ctx: Ctx,
+    index: u64,
+    subject: Measured,
+    query: GaugeQuery,
+) -> Result<Response, ApiError> {
     let selection = query.select(subject, ctx.store().env.clock.now())?;
     let telemetry = ctx.shared.deps.telemetry.clone();
     let history = tokio::task::spawn_blocking(move || selection.read(&telemetry)).await;
-    ctx.json(index, &history.map_err(|error| ApiError::internal(error.to_string()))?)
+    ctx.json(
+        index,
+        &history.map_err(|error| ApiError::internal(error.to_string()))?,
+    )
 }
 
 /// Get the mean and peak of a workload's metrics for up to 30 days. The history continues across deployments and moves.
@@ -154,5 +220,10 @@ pub(crate) async fn list_gauges(ctx: Ctx) -> Result<Response, ApiError> {
         workloads: gauge.applies_to_workloads(),
         nodes: gauge.applies_to_nodes(),
     });
-    ctx.json(ctx.store().state().index, &GaugeList { items: items.collect() })
+    ctx.json(
+        ctx.store().state().index,
+        &GaugeList {
+            items: items.collect(),
+        },
+    )
 }

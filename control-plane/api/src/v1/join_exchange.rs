@@ -10,7 +10,9 @@ use optimus_core::state::Actor;
 
 use super::access::{auth_attempt, read_body};
 use super::tokens;
-use crate::auth::join_secret::{JoinExchangeRequest, JoinExchangeResponse, JoinSecretError, SKEW_MAX};
+use crate::auth::join_secret::{
+    JoinExchangeRequest, JoinExchangeResponse, JoinSecretError, SKEW_MAX,
+};
 use crate::problem::{ApiError, RETRY_DEFAULT};
 use crate::request::access::actor;
 use crate::request::context::Ctx;
@@ -30,7 +32,9 @@ pub(crate) async fn exchange_join_secret(mut ctx: Ctx) -> Result<Response, ApiEr
     let role = request.role;
     let Some(secret) = auth.join_secrets.for_role(role) else {
         let error = ApiError::not_found(format!("this server has no {role} secret"));
-        return Err(error.hint(format!("start the servers with --{role}-secret-file, or join with a token")));
+        return Err(error.hint(format!(
+            "start the servers with --{role}-secret-file, or join with a token"
+        )));
     };
     let anonymous = actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path());
     let now = store.env.clock.now();
@@ -51,11 +55,22 @@ pub(crate) async fn exchange_join_secret(mut ctx: Ctx) -> Result<Response, ApiEr
 
     // The server that creates a cluster can register itself only while there are no members, so no other may join first.
     if store.read().await?.servers.is_empty() {
-        return Err(ProposeError::NoLeader { retry_after: RETRY_DEFAULT.into() }.into());
+        return Err(ProposeError::NoLeader {
+            retry_after: RETRY_DEFAULT.into(),
+        }
+        .into());
     }
-    let audit = Arc::new(AuditContext::new(Actor { principal: format!("{role} secret"), ..anonymous }));
-    let created = audit.scope(tokens::create(&ctx, role, TOKEN_TTL, 1)).await?;
-    let mut response = ctx.json(store.state().index, &secret.seal(&request, &created.token, &*store.env.entropy))?;
+    let audit = Arc::new(AuditContext::new(Actor {
+        principal: format!("{role} secret"),
+        ..anonymous
+    }));
+    let created = audit
+        .scope(tokens::create(&ctx, role, TOKEN_TTL, 1))
+        .await?;
+    let mut response = ctx.json(
+        store.state().index,
+        &secret.seal(&request, &created.token, &*store.env.entropy),
+    )?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }

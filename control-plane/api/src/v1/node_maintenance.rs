@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use optimus_api_types::v1::{
-    DrainPreview, DrainRequest, LabelRequest, Node, PoolRequest, RebalanceRequest, RebalanceResponse, RebalanceSettings,
+    DrainPreview, DrainRequest, LabelRequest, Node, PoolRequest, RebalanceRequest,
+    RebalanceResponse, RebalanceSettings,
 };
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
@@ -36,20 +37,36 @@ reads! {
     }
 }
 
-async fn read_optional_body<T: DeserializeOwned + Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {
+async fn read_optional_body<T: DeserializeOwned + Serialize>(
+    ctx: &mut Ctx,
+) -> Result<(Vec<u8>, T), ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
-    let value = if bytes.is_empty() { json::parse(b"{}")? } else { json::parse(&bytes)? };
+    let value = if bytes.is_empty() {
+        json::parse(b"{}")?
+    } else {
+        json::parse(&bytes)?
+    };
     Ok((bytes, value))
 }
 
-async fn commit_node_change(ctx: Ctx, bytes: &[u8], change: NodeChange) -> Result<Response, ApiError> {
+async fn commit_node_change(
+    ctx: Ctx,
+    bytes: &[u8],
+    change: NodeChange,
+) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let node = node_id_param(&ctx, &*ctx.read(Freshness::default()).await?)?;
     let fingerprint = RequestFingerprint::from_request(&ctx, bytes)?;
-    let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::ChangeNode { node, change })).await?;
+    let committed = commit(&ctx, fingerprint, &query, |_| {
+        Ok(Command::ChangeNode { node, change })
+    })
+    .await?;
     let state = &committed.state;
-    let row = state.nodes.get(&node).ok_or_else(|| ApiError::not_found(format!("node {node} not found")))?;
+    let row = state
+        .nodes
+        .get(&node)
+        .ok_or_else(|| ApiError::not_found(format!("node {node} not found")))?;
     committed.respond_with_object(&ctx, &view::node(state, row, ctx.store().env.clock.now()))
 }
 
@@ -73,16 +90,40 @@ pub(super) struct NodeSettings {
     responses((status = 200, body = Node)))]
 pub(crate) async fn patch_node(mut ctx: Ctx) -> Result<Response, ApiError> {
     patch::expand_merge_patch(&mut ctx).await?;
-    let (bytes, NodeSettings { labels, pool, cordoned }) = read_optional_body(&mut ctx).await?;
+    let (
+        bytes,
+        NodeSettings {
+            labels,
+            pool,
+            cordoned,
+        },
+    ) = read_optional_body(&mut ctx).await?;
     check_labels(labels.iter().map(|(key, value)| (key, Some(value))))?;
-    commit_node_change(ctx, &bytes, NodeChange::Set { labels, pool, cordoned }).await
+    commit_node_change(
+        ctx,
+        &bytes,
+        NodeChange::Set {
+            labels,
+            pool,
+            cordoned,
+        },
+    )
+    .await
 }
 
-fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'a String>)>) -> Result<(), ApiError> {
-    let is_valid_key = |k: &str| (1..=63).contains(&k.len()) && k.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
+fn check_labels<'a>(
+    labels: impl ExactSizeIterator<Item = (&'a String, Option<&'a String>)>,
+) -> Result<(), ApiError> {
+    let is_valid_key = |k: &str| {
+        (1..=63).contains(&k.len())
+            && k.chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c))
+    };
     let is_valid_value = |v: &str| v.len() <= LABEL_MAX && !v.contains(char::is_control);
     if labels.len() > NODE_LABELS_MAX {
-        return Err(ApiError::bad_request(format!("at most {NODE_LABELS_MAX} labels are allowed")));
+        return Err(ApiError::bad_request(format!(
+            "at most {NODE_LABELS_MAX} labels are allowed"
+        )));
     }
     for (key, value) in labels {
         if !is_valid_key(key) || !value.is_none_or(|value| is_valid_value(value)) {
@@ -91,7 +132,10 @@ fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'
                 "{key:?}: a label key must be 1 to 63 characters from a-z A-Z 0-9 _ . - /, and its value at most {LABEL_MAX} bytes \
                  without control characters"
             );
-            let error = FieldError { pointer: "/labels".into(), message: message.clone() };
+            let error = FieldError {
+                pointer: "/labels".into(),
+                message: message.clone(),
+            };
             return Err(ApiError::invalid(code::BAD_REQUEST, message, vec![error]));
         }
     }
@@ -135,12 +179,30 @@ pub(crate) async fn uncordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(post, path = "/v1/nodes/{node}:drain", tag = "nodes", operation_id = "drain_node", params(ChangeQuery),
     request_body = Option<DrainRequest>, responses((status = 200, body = Node)))]
 pub(crate) async fn drain_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, DrainRequest { deadline, force, keep_daemons, move_volumes }) = read_optional_body(&mut ctx).await?;
+    let (
+        bytes,
+        DrainRequest {
+            deadline,
+            force,
+            keep_daemons,
+            move_volumes,
+        },
+    ) = read_optional_body(&mut ctx).await?;
     let now = ctx.store().env.clock.now();
-    let deadline = if force { Some(now) } else { deadline.map(|after| now + after) };
+    let deadline = if force {
+        Some(now)
+    } else {
+        deadline.map(|after| now + after)
+    };
     let change = match move_volumes {
-        true => NodeChange::DrainWithVolumes { deadline, keep_daemons },
-        false => NodeChange::Drain { deadline, keep_daemons },
+        true => NodeChange::DrainWithVolumes {
+            deadline,
+            keep_daemons,
+        },
+        false => NodeChange::Drain {
+            deadline,
+            keep_daemons,
+        },
     };
     commit_node_change(ctx, &bytes, change).await
 }
@@ -161,7 +223,10 @@ pub(crate) async fn preview_drain(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let node = node_id_param(&ctx, &state)?;
     let now = ctx.store().env.clock.now();
-    ctx.json(state.index, &run_blocking(|| view::drain_preview(&state, node, query.keep_daemons, now)))
+    ctx.json(
+        state.index,
+        &run_blocking(|| view::drain_preview(&state, node, query.keep_daemons, now)),
+    )
 }
 
 /// Get the rebalancing settings and the moves that rebalancing would make now.
@@ -175,16 +240,33 @@ pub(crate) async fn get_rebalance(ctx: Ctx) -> Result<Response, ApiError> {
 
 fn rebalance_preview(ctx: &Ctx, state: &State) -> RebalanceResponse {
     let settings = view::rebalance_settings(state);
-    let moves = run_blocking(|| drain::rebalance(state, ctx.store().env.clock.now(), settings.moves as usize));
-    RebalanceResponse { index: state.index, moves: view::rebalance_moves(state, &moves), changed: false, settings }
+    let moves = run_blocking(|| {
+        drain::rebalance(state, ctx.store().env.clock.now(), settings.moves as usize)
+    });
+    RebalanceResponse {
+        index: state.index,
+        moves: view::rebalance_moves(state, &moves),
+        changed: false,
+        settings,
+    }
 }
 
 /// Set how many replicas rebalancing may move per interval, and whether it runs automatically.
 #[utoipa::path(put, path = "/v1/rebalance", tag = "nodes", operation_id = "set_rebalance", params(ChangeQuery),
     request_body = RebalanceSettings, responses((status = 200, body = RebalanceResponse)))]
 pub(crate) async fn set_rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, RebalanceSettings { automatic, moves, every }) = read_optional_body(&mut ctx).await?;
-    if !(1..=MOVES_MAX).contains(&moves) || every < REBALANCE_INTERVAL_RANGE.0 || every > REBALANCE_INTERVAL_RANGE.1 {
+    let (
+        bytes,
+        RebalanceSettings {
+            automatic,
+            moves,
+            every,
+        },
+    ) = read_optional_body(&mut ctx).await?;
+    if !(1..=MOVES_MAX).contains(&moves)
+        || every < REBALANCE_INTERVAL_RANGE.0
+        || every > REBALANCE_INTERVAL_RANGE.1
+    {
         let message = format!(
             "`moves` must be between 1 and {MOVES_MAX}, and `every` between {} and {}",
             REBALANCE_INTERVAL_RANGE.0, REBALANCE_INTERVAL_RANGE.1
@@ -193,10 +275,19 @@ pub(crate) async fn set_rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    let command = Command::SetRebalance { automatic, moves, every };
+    let command = Command::SetRebalance {
+        automatic,
+        moves,
+        every,
+    };
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
-    committed
-        .respond_with_object(&ctx, &RebalanceResponse { changed: committed.has_changed(), ..rebalance_preview(&ctx, &committed.state) })
+    committed.respond_with_object(
+        &ctx,
+        &RebalanceResponse {
+            changed: committed.has_changed(),
+            ..rebalance_preview(&ctx, &committed.state)
+        },
+    )
 }
 
 /// Move replicas to balance the nodes, within the move budget. With `dry_run`, only list the moves.
@@ -213,8 +304,12 @@ pub(crate) async fn rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
     let mut planned = Vec::new();
     let committed = commit(&ctx, fingerprint, &query, |state| {
-        planned = run_blocking(|| drain::rebalance(state, now, view::rebalance_settings(state).moves as usize));
-        Ok(Command::Rebalance { moves: planned.iter().map(|m| m.alloc).collect() })
+        planned = run_blocking(|| {
+            drain::rebalance(state, now, view::rebalance_settings(state).moves as usize)
+        });
+        Ok(Command::Rebalance {
+            moves: planned.iter().map(|m| m.alloc).collect(),
+        })
     })
     .await?;
     let state = &committed.state;

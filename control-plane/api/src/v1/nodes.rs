@@ -24,7 +24,10 @@ pub(crate) async fn list_nodes(ctx: Ctx) -> Result<Response, ApiError> {
     let after: Option<NodeId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let rows = state.nodes.range((from, Bound::Unbounded)).map(|(_, row)| row);
+    let rows = state
+        .nodes
+        .range((from, Bound::Unbounded))
+        .map(|(_, row)| row);
     let page = request.list(
         state.index,
         rows,
@@ -41,7 +44,10 @@ pub(crate) async fn get_node(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let node = find_node(&state, ctx.param("node")?)?;
-    ctx.object(&state, &view::node(&state, &node, ctx.store().env.clock.now()))
+    ctx.object(
+        &state,
+        &view::node(&state, &node, ctx.store().env.clock.now()),
+    )
 }
 
 /// Remove a node permanently. Its certificate is revoked, its sessions end, and its replicas start on other nodes.
@@ -54,15 +60,17 @@ pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
         let node = find_node(state, &id_or_name)?;
         // Removal marks the node's replicas as gone immediately, but an exclusive replica may keep running until its
         // lease ends.
-        if let Some(alloc) =
-            state.allocs_on(node.id).find(|alloc| is_exclusive(state, alloc) && (alloc.run || node.up && !alloc.has_ended()))
-        {
+        if let Some(alloc) = state.allocs_on(node.id).find(|alloc| {
+            is_exclusive(state, alloc) && (alloc.run || node.up && !alloc.has_ended())
+        }) {
             let detail = format!(
                 "{} is exclusive and still runs on {}; it must stop before the node can be removed",
                 alloc.subject(),
                 node.facts.name
             );
-            return Err(ApiError::conflict(detail).hint("drain the node first, or stop the workload"));
+            return Err(
+                ApiError::conflict(detail).hint("drain the node first, or stop the workload")
+            );
         }
         Ok(Command::RemoveNode { node: node.id })
     };
@@ -70,5 +78,7 @@ pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn is_exclusive(state: &State, alloc: &state::Alloc) -> bool {
-    state.release(&alloc.key, alloc.release).is_some_and(|release| release.spec.placement.exclusive)
+    state
+        .release(&alloc.key, alloc.release)
+        .is_some_and(|release| release.spec.placement.exclusive)
 }

@@ -19,21 +19,47 @@ use crate::request::context::{Ctx, Freshness};
 use crate::request::idempotency::RequestFingerprint;
 
 fn to_api(name: &Name, row: &Row) -> Receiver {
-    let Row { sealed: _, host, settings, revision: _, changed_at, progress: _, last_delivered_at, failing, dropped } = row.clone();
+    let Row {
+        sealed: _,
+        host,
+        settings,
+        revision: _,
+        changed_at,
+        progress: _,
+        last_delivered_at,
+        failing,
+        dropped,
+    } = row.clone();
     let (failing_since, failure_reason) = failing.unzip();
-    Receiver { name: name.clone(), host, settings, changed_at, last_delivered_at, failing_since, failure_reason, dropped }
+    Receiver {
+        name: name.clone(),
+        host,
+        settings,
+        changed_at,
+        last_delivered_at,
+        failing_since,
+        failure_reason,
+        dropped,
+    }
 }
 
 fn find(state: &State, name: &Name) -> Result<Arc<Row>, ApiError> {
-    let missing =
-        || ApiError::not_found(format!("notification receiver {name} not found")).hint("`optimus notifications` lists the receivers");
+    let missing = || {
+        ApiError::not_found(format!("notification receiver {name} not found"))
+            .hint("`optimus notifications` lists the receivers")
+    };
     state.receivers.get(name).cloned().ok_or_else(missing)
 }
 
-async fn commit_change(ctx: &Ctx, body: &[u8], change: ReceiverChange) -> Result<Committed, ApiError> {
+async fn commit_change(
+    ctx: &Ctx,
+    body: &[u8],
+    change: ReceiverChange,
+) -> Result<Committed, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     // Blind the body, so that the stored request fingerprint reveals nothing about the URL.
-    let fingerprint = RequestFingerprint::from_request(ctx, &ctx.shared.deps.secrets.keyed_digest(body))?;
+    let fingerprint =
+        RequestFingerprint::from_request(ctx, &ctx.shared.deps.secrets.keyed_digest(body))?;
     commit(ctx, fingerprint, &query, |_| Ok(Command::Receiver(change))).await
 }
 
@@ -44,8 +70,18 @@ pub(crate) async fn list_receivers(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ListQuery = ctx.query()?;
     let request = query.page(&ctx, "notification-receivers")?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.receivers.iter().filter(|(name, _)| request.after.as_deref().is_none_or(|after| name.as_str() > after));
-    ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, row)| Some(to_api(name, row)))?)
+    let rows = state.receivers.iter().filter(|(name, _)| {
+        request
+            .after
+            .as_deref()
+            .is_none_or(|after| name.as_str() > after)
+    });
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |(name, _)| name.to_string(),
+        |(name, row)| Some(to_api(name, row)),
+    )?)
 }
 
 /// Get a notification receiver and its delivery status.
@@ -64,14 +100,29 @@ pub(crate) async fn get_receiver(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn set_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("receiver")?;
     let (bytes, request) = read_body::<ReceiverRequest>(&mut ctx).await?;
-    let url = send::check_request(&request, ctx.shared.deps.webhooks.allows_loopback()).map_err(ApiError::bad_request)?;
+    let url = send::check_request(&request, ctx.shared.deps.webhooks.allows_loopback())
+        .map_err(ApiError::bad_request)?;
     let state = ctx.read(Freshness::default()).await?;
     let text = SecretValue::new(WebhookSender::encode_secrets(&url, request.secret.as_ref()))
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let (sealed, data_key) = ctx.shared.deps.secrets.seal(&state, &Row::secret_key(&name), &text).map_err(ApiError::internal)?;
-    let sealed = Arc::new(SecretVersion { number: 1, sealed, created_at: ctx.store().env.clock.now() });
-    let change =
-        ReceiverChange::Set { name: name.clone(), sealed, host: webhooks::host(&url), settings: Box::new(request.settings), data_key };
+    let (sealed, data_key) = ctx
+        .shared
+        .deps
+        .secrets
+        .seal(&state, &Row::secret_key(&name), &text)
+        .map_err(ApiError::internal)?;
+    let sealed = Arc::new(SecretVersion {
+        number: 1,
+        sealed,
+        created_at: ctx.store().env.clock.now(),
+    });
+    let change = ReceiverChange::Set {
+        name: name.clone(),
+        sealed,
+        host: webhooks::host(&url),
+        settings: Box::new(request.settings),
+        data_key,
+    };
     let committed = commit_change(&ctx, &bytes, change).await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }
@@ -82,7 +133,9 @@ pub(crate) async fn set_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn remove_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("receiver")?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    commit_change(&ctx, &bytes, ReceiverChange::Remove { name }).await?.respond_removed(&ctx)
+    commit_change(&ctx, &bytes, ReceiverChange::Remove { name })
+        .await?
+        .respond_removed(&ctx)
 }
 
 /// Send a test notification to a receiver and report whether it was accepted.
@@ -93,7 +146,23 @@ pub(crate) async fn test_receiver(mut ctx: Ctx) -> Result<Response, ApiError> {
     actions::read_empty_body(&mut ctx).await?;
     let state = ctx.read(Freshness::default()).await?;
     let row = find(&state, &name)?;
-    let delivery = send::Delivery::new(&ctx.shared.deps.webhooks, ctx.store(), state.clone(), name, row);
-    let reason = delivery.send_test().await.err().map(|error| error.to_string());
-    ctx.json(state.index, &ReceiverTestResult { delivered: reason.is_none(), reason })
+    let delivery = send::Delivery::new(
+        &ctx.shared.deps.webhooks,
+        ctx.store(),
+        state.clone(),
+        name,
+        row,
+    );
+    let reason = delivery
+        .send_test()
+        .await
+        .err()
+        .map(|error| error.to_string());
+    ctx.json(
+        state.index,
+        &ReceiverTestResult {
+            delivered: reason.is_none(),
+            reason,
+        },
+    )
 }

@@ -30,8 +30,13 @@ use crate::request::preconditions;
 
 /// Handles a `PATCH` by delegating to the `PUT` handler of the same path.
 pub(crate) async fn patch(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let put_route = ctx.shared.routes.iter().find(|route| route.method == Method::PUT && route.path == ctx.route.path);
-    let put_route = put_route.ok_or_else(|| ApiError::internal("the PATCH route has no matching PUT route"))?;
+    let put_route = ctx
+        .shared
+        .routes
+        .iter()
+        .find(|route| route.method == Method::PUT && route.path == ctx.route.path);
+    let put_route =
+        put_route.ok_or_else(|| ApiError::internal("the PATCH route has no matching PUT route"))?;
     expand_merge_patch(&mut ctx).await?;
     (put_route.handler)(ctx).await
 }
@@ -40,7 +45,10 @@ pub(crate) async fn patch(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
     let sent = ctx.take_body();
     let headers = &mut ctx.parts.headers;
-    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).and_then(|kind| kind.split(';').next());
+    let kind = headers
+        .get(CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok())
+        .and_then(|kind| kind.split(';').next());
     if kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(MERGE_PATCH)) {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
@@ -49,18 +57,25 @@ pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
     // Identify retries by the patch as sent, because the underlying settings may differ by then.
     let original = ctx.shared.deps.secrets.keyed_digest(&bytes);
     let state = ctx.read(Freshness::default()).await?;
-    let row = preconditions::target_row(ctx, &state)?.ok_or_else(|| ApiError::internal("the patched object has no revision"))?;
+    let row = preconditions::target_row(ctx, &state)?
+        .ok_or_else(|| ApiError::internal("the patched object has no revision"))?;
     if !RequestFingerprint::from_request(ctx, &original)?.has_stored_result(&state) {
         preconditions::check(ctx, &state)?;
     }
     let mut settings = current_settings(ctx, &state, &row)?;
-    merge(&mut settings, with_released_names(&row, Value::Object(patch))?);
+    merge(
+        &mut settings,
+        with_released_names(&row, Value::Object(patch))?,
+    );
     let headers = &mut ctx.parts.headers;
     headers.remove(IF_MATCH);
     headers.remove(IF_NONE_MATCH);
     match state.etag(&row) {
-        Some(stamp) => headers
-            .insert(IF_MATCH, HeaderValue::try_from(preconditions::etag_for_stamp(stamp)).expect("hex digits are a valid header value")),
+        Some(stamp) => headers.insert(
+            IF_MATCH,
+            HeaderValue::try_from(preconditions::etag_for_stamp(stamp))
+                .expect("hex digits are a valid header value"),
+        ),
         None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
     };
     ctx.replace_body(to_json(&settings)?, original);
@@ -70,7 +85,11 @@ pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
 /// Renames a patch's standard field names to the released ones, so that they replace or remove the current values.
 fn with_released_names(row: &ObjectRef, mut patch: Value) -> Result<Value, ApiError> {
     let objects: &[(&str, &str)] = match row {
-        ObjectRef::Workload(_) => &[("/spec", "WorkloadSpec"), ("/spec/build", "BuildPlan"), ("/spec/backup", "BackupPolicy")],
+        ObjectRef::Workload(_) => &[
+            ("/spec", "WorkloadSpec"),
+            ("/spec/build", "BuildPlan"),
+            ("/spec/backup", "BackupPolicy"),
+        ],
         ObjectRef::Quota(_) => &[("", "QuotaLimits")],
         ObjectRef::Environment(_) => &[("/maximum", "Maximum")],
         _ => &[],
@@ -92,7 +111,9 @@ fn merge(target: &mut Value, patch: Value) {
     if !target.is_object() {
         *target = json!({});
     }
-    let Value::Object(target) = target else { return };
+    let Value::Object(target) = target else {
+        return;
+    };
     for (name, value) in patch {
         match value {
             Value::Null => drop(target.remove(&name)),
@@ -111,33 +132,89 @@ fn current_settings(ctx: &Ctx, state: &State, row: &ObjectRef) -> Result<Value, 
             Some(to_json_value(&WorkloadSettings { spec }))
         }),
         ObjectRef::Quota(key) => state.quotas.get(key).map(|quota| {
-            let Quota { cpu, memory, disk, replicas: copies, devices } = **quota;
-            to_json_value(&QuotaLimits { cpu, memory, disk, copies, devices })
+            let Quota {
+                cpu,
+                memory,
+                disk,
+                replicas: copies,
+                devices,
+            } = **quota;
+            to_json_value(&QuotaLimits {
+                cpu,
+                memory,
+                disk,
+                copies,
+                devices,
+            })
         }),
-        ObjectRef::Pool(name) => view::pool(state, name.as_str()).map(|pool| to_json_value(&PoolSettings { layout: pool.layout })),
-        ObjectRef::Volume(key) => state.volumes.get(key).map(|volume| to_json_value(&VolumeRequest { node: volume.node.to_string() })),
-        ObjectRef::Environment(key) => state.environments.get(key).map(|row| to_json_value(&row.rules)),
-        ObjectRef::User(name) => {
-            state.access.users.get(name).map(|user| to_json_value(&UserRequest { password: None, disabled: Some(user.disabled) }))
-        }
-        ObjectRef::Role(name) => Some(to_json_value(&RoleRequest { permissions: access::find_role(state, name)?.permissions })),
-        ObjectRef::IdentityProvider(name) => state.access.providers.get(name).map(|row| to_json_value(&provider_request(row))),
+        ObjectRef::Pool(name) => view::pool(state, name.as_str()).map(|pool| {
+            to_json_value(&PoolSettings {
+                layout: pool.layout,
+            })
+        }),
+        ObjectRef::Volume(key) => state.volumes.get(key).map(|volume| {
+            to_json_value(&VolumeRequest {
+                node: volume.node.to_string(),
+            })
+        }),
+        ObjectRef::Environment(key) => state
+            .environments
+            .get(key)
+            .map(|row| to_json_value(&row.rules)),
+        ObjectRef::User(name) => state.access.users.get(name).map(|user| {
+            to_json_value(&UserRequest {
+                password: None,
+                disabled: Some(user.disabled),
+            })
+        }),
+        ObjectRef::Role(name) => Some(to_json_value(&RoleRequest {
+            permissions: access::find_role(state, name)?.permissions,
+        })),
+        ObjectRef::IdentityProvider(name) => state
+            .access
+            .providers
+            .get(name)
+            .map(|row| to_json_value(&provider_request(row))),
         ObjectRef::Receiver(name) => state.receivers.get(name).map(|row| {
-            let request = optimus_control_plane::leader::notifications::send::to_request(&ctx.shared.deps.webhooks, state, name, row);
+            let request = optimus_control_plane::leader::notifications::send::to_request(
+                &ctx.shared.deps.webhooks,
+                state,
+                name,
+                row,
+            );
             to_json_value(&request.map_err(ApiError::conflict)?)
         }),
         ObjectRef::Webhook(name) => match state.webhooks.get(name) {
-            Some(hook) => Some(to_json_value(&ctx.shared.deps.webhooks.to_request(state, name, hook).map_err(ApiError::conflict)?)),
+            Some(hook) => Some(to_json_value(
+                &ctx.shared
+                    .deps
+                    .webhooks
+                    .to_request(state, name, hook)
+                    .map_err(ApiError::conflict)?,
+            )),
             None => None,
         },
-        ObjectRef::Otlp => state.otlp.as_ref().map(|row| to_json_value(&super::otlp::to_request(row))),
+        ObjectRef::Otlp => state
+            .otlp
+            .as_ref()
+            .map(|row| to_json_value(&super::otlp::to_request(row))),
         ObjectRef::Rebalancing => Some(to_json_value(&view::rebalance_settings(state))),
-        ObjectRef::IdentityIssuer => Some(to_json_value(&IdentityIssuerRequest { issuer: state.access.issuer.clone() })),
+        ObjectRef::IdentityIssuer => Some(to_json_value(&IdentityIssuerRequest {
+            issuer: state.access.issuer.clone(),
+        })),
         // These consist of a single value that is never disclosed.
         ObjectRef::Secret(_) | ObjectRef::RecoveryKey => state.etag(row).map(|_| Ok(json!({}))),
         ObjectRef::Node(id) => state.nodes.get(id).map(|node| {
-            let labels = node.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-            to_json_value(&NodeSettings { labels, pool: node.pool.clone(), cordoned: node.cordoned })
+            let labels = node
+                .labels
+                .iter()
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect();
+            to_json_value(&NodeSettings {
+                labels,
+                pool: node.pool.clone(),
+                cordoned: node.cordoned,
+            })
         }),
     };
     found.ok_or_else(|| ApiError::not_found(format!("{row} not found")))?
@@ -184,20 +261,48 @@ mod tests {
     fn merge_follows_rfc_7396() {
         for (target, patch, expected) in [
             (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
-            (json!({"a": "b"}), json!({"b": "c"}), json!({"a": "b", "b": "c"})),
+            (
+                json!({"a": "b"}),
+                json!({"b": "c"}),
+                json!({"a": "b", "b": "c"}),
+            ),
             (json!({"a": "b"}), json!({"a": null}), json!({})),
-            (json!({"a": "b", "b": "c"}), json!({"a": null}), json!({"b": "c"})),
+            (
+                json!({"a": "b", "b": "c"}),
+                json!({"a": null}),
+                json!({"b": "c"}),
+            ),
             (json!({"a": ["b"]}), json!({"a": "c"}), json!({"a": "c"})),
             (json!({"a": "c"}), json!({"a": ["b"]}), json!({"a": ["b"]})),
-            (json!({"a": {"b": "c"}}), json!({"a": {"b": "d", "c": null}}), json!({"a": {"b": "d"}})),
-            (json!({"a": [{"b": "c"}]}), json!({"a": [1]}), json!({"a": [1]})),
+            (
+                json!({"a": {"b": "c"}}),
+                json!({"a": {"b": "d", "c": null}}),
+                json!({"a": {"b": "d"}}),
+            ),
+            (
+                json!({"a": [{"b": "c"}]}),
+                json!({"a": [1]}),
+                json!({"a": [1]}),
+            ),
             (json!(["a", "b"]), json!(["c", "d"]), json!(["c", "d"])),
             (json!({"a": "b"}), json!(["c"]), json!(["c"])),
             (json!({"a": "foo"}), json!(null), json!(null)),
             (json!({"a": "foo"}), json!("bar"), json!("bar")),
-            (json!({"e": null}), json!({"a": 1}), json!({"e": null, "a": 1})),
-            (json!([1, 2]), json!({"a": "b", "c": null}), json!({"a": "b"})),
-            (json!({}), json!({"a": {"bb": {"ccc": null}}}), json!({"a": {"bb": {}}})),
+            (
+                json!({"e": null}),
+                json!({"a": 1}),
+                json!({"e": null, "a": 1}),
+            ),
+            (
+                json!([1, 2]),
+                json!({"a": "b", "c": null}),
+                json!({"a": "b"}),
+            ),
+            (
+                json!({}),
+                json!({"a": {"bb": {"ccc": null}}}),
+                json!({"a": {"bb": {}}}),
+            ),
         ] {
             let mut merged = target.clone();
             merge(&mut merged, patch.clone());

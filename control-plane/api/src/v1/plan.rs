@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_api_types::v1::{DeployRequest, PlanResponse, PlannedMove, PlannedWorkload, ReasonView, SpecChange};
+use optimus_api_types::v1::{
+    DeployRequest, PlanResponse, PlannedMove, PlannedWorkload, ReasonView, SpecChange,
+};
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, Reason, Timestamp, WorkloadKey};
 use optimus_core::dry_run::{PlannedAction, PlannedChangeKind, WorkloadDryRun, plan_deploy};
@@ -35,50 +37,92 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let request: DeployRequest = json::parse(&bytes)?;
     validate_request(&request)?;
-    ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
+    ctx.require(
+        Permission::Deploy,
+        &Scope::Environment(
+            request.spec.project.clone(),
+            request.spec.environment.clone(),
+        ),
+    )?;
     let state = ctx.read(Freshness::default()).await?;
     let now = ctx.store().env.clock.now();
     let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
     let dropped = DeclaredWorkloads::new(&spec, request.file.as_deref()).dropped(&state);
-    let response = PlanResponse { dropped, ..build_plan(&state, &spec, request.source.as_deref(), now)? };
+    let response = PlanResponse {
+        dropped,
+        ..build_plan(&state, &spec, request.source.as_deref(), now)?
+    };
     ctx.json(state.index, &response)
 }
 
 /// Checks that a deploy still matches the plan with this digest, and that the plan was complete.
 pub(crate) fn check_planned(planned: &PlanResponse, digest: &str) -> Result<(), ApiError> {
     if planned.digest != digest {
-        return Err(ApiError::conflict("the plan is out of date: the deploy would now make different changes").hint("create a new plan"));
+        return Err(ApiError::conflict(
+            "the plan is out of date: the deploy would now make different changes",
+        )
+        .hint("create a new plan"));
     }
     if planned.cut_short {
-        return Err(
-            ApiError::conflict("the plan was too large to simulate completely, so it cannot be enforced").hint("deploy without a plan")
-        );
+        return Err(ApiError::conflict(
+            "the plan was too large to simulate completely, so it cannot be enforced",
+        )
+        .hint("deploy without a plan"));
     }
     Ok(())
 }
 
 /// Simulates a deploy on `state`.
-pub(crate) fn build_plan(state: &State, spec: &ProjectSpec, source: Option<&str>, now: Timestamp) -> Result<PlanResponse, ApiError> {
+pub(crate) fn build_plan(
+    state: &State,
+    spec: &ProjectSpec,
+    source: Option<&str>,
+    now: Timestamp,
+) -> Result<PlanResponse, ApiError> {
     let source: Option<Arc<str>> = source.map(Into::into);
-    let key =
-        |workload: &Name| WorkloadKey { project: spec.project.clone(), environment: spec.environment.clone(), workload: workload.clone() };
-    let items = spec.workloads.iter().enumerate().map(|(n, (workload, spec))| DeployItem {
-        key: key(workload),
-        spec: Arc::new(spec.clone()),
-        source: source.clone(),
-        file: None,
-        // Placeholder id, used only within the simulation.
-        deployment: DeploymentId(uuid::Uuid::from_u128(n as u128)),
-    });
+    let key = |workload: &Name| WorkloadKey {
+        project: spec.project.clone(),
+        environment: spec.environment.clone(),
+        workload: workload.clone(),
+    };
+    let items = spec
+        .workloads
+        .iter()
+        .enumerate()
+        .map(|(n, (workload, spec))| DeployItem {
+            key: key(workload),
+            spec: Arc::new(spec.clone()),
+            source: source.clone(),
+            file: None,
+            // Placeholder id, used only within the simulation.
+            deployment: DeploymentId(uuid::Uuid::from_u128(n as u128)),
+        });
     // The simulation may place thousands of replicas, one at a time.
     let plan = run_blocking(|| plan_deploy(state, items.collect(), now))?;
-    let mut workloads: Vec<PlannedWorkload> = plan.workloads.iter().map(|planned| to_api(state, planned, &spec.workloads)).collect();
-    let digest = blake3::hash(&to_json(&(without_deadlines(&workloads), plan.truncated, spec))?).to_hex().to_string();
+    let mut workloads: Vec<PlannedWorkload> = plan
+        .workloads
+        .iter()
+        .map(|planned| to_api(state, planned, &spec.workloads))
+        .collect();
+    let digest = blake3::hash(&to_json(&(
+        without_deadlines(&workloads),
+        plan.truncated,
+        spec,
+    ))?)
+    .to_hex()
+    .to_string();
     for planned in &mut workloads {
         planned.moves.truncate(LISTED_MOVES_MAX); // the digest covers all moves
         planned.moves.iter_mut().for_each(use_standard_terms);
     }
-    Ok(PlanResponse { index: plan.index, digest, cut_short: plan.truncated, workloads, dropped: vec![], spec: spec.clone() })
+    Ok(PlanResponse {
+        index: plan.index,
+        digest,
+        cut_short: plan.truncated,
+        workloads,
+        dropped: vec![],
+        spec: spec.clone(),
+    })
 }
 
 /// Adds `replica` to a move and rewords its reason. The digest covers the released form that [`to_api`] produces, so
@@ -98,25 +142,50 @@ fn use_standard_terms(step: &mut PlannedMove) {
 /// time of planning.
 fn without_deadlines(workloads: &[PlannedWorkload]) -> Vec<PlannedWorkload> {
     let mut workloads = workloads.to_vec();
-    for waits in workloads.iter_mut().filter_map(|planned| planned.waits.as_mut()) {
+    for waits in workloads
+        .iter_mut()
+        .filter_map(|planned| planned.waits.as_mut())
+    {
         if matches!(waits.detail, Reason::AwaitingApproval { .. }) {
-            *waits = ReasonView::from(&Reason::AwaitingApproval { until: Timestamp(0) });
+            *waits = ReasonView::from(&Reason::AwaitingApproval {
+                until: Timestamp(0),
+            });
         }
     }
     workloads
 }
 
-fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, WorkloadSpec>) -> PlannedWorkload {
-    let WorkloadDryRun { key, action, release, moves, waits, unplaced } = planned;
+fn to_api(
+    state: &State,
+    planned: &WorkloadDryRun,
+    specs: &BTreeMap<Name, WorkloadSpec>,
+) -> PlannedWorkload {
+    let WorkloadDryRun {
+        key,
+        action,
+        release,
+        moves,
+        waits,
+        unplaced,
+    } = planned;
     let existing = state.workload(key);
-    let strategy = specs.get(&key.workload).map(|spec| spec.update.strategy.as_str()).unwrap_or_default();
+    let strategy = specs
+        .get(&key.workload)
+        .map(|spec| spec.update.strategy.as_str())
+        .unwrap_or_default();
     let mut changes = Vec::new();
     if let (Some(workload), Some(wanted)) = (existing, specs.get(&key.workload))
         && let Some(release) = state.release(key, workload.release)
     {
         // The replica count may have been scaled since the release. A file without `replicas` keeps it.
-        let old = WorkloadSpec { replicas: Some(workload.replicas), ..(*release.spec).clone() };
-        let new = WorkloadSpec { replicas: wanted.replicas.or(old.replicas), ..wanted.clone() };
+        let old = WorkloadSpec {
+            replicas: Some(workload.replicas),
+            ..(*release.spec).clone()
+        };
+        let new = WorkloadSpec {
+            replicas: wanted.replicas.or(old.replicas),
+            ..wanted.clone()
+        };
         changes = differences(&old, &new);
     }
     let previous_replicas = existing.map_or(0, |w| w.replicas);
@@ -139,15 +208,19 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         reason: match &m.kind {
             PlannedChangeKind::Stop(reason) => Some(reason.to_string()),
             PlannedChangeKind::Place if existing.is_none() => Some("it is new".into()),
-            PlannedChangeKind::Place if m.slot >= previous_replicas => Some("more copies are wanted".into()),
-            PlannedChangeKind::Place => {
-                existing.filter(|w| w.release != m.release).map(|w| format!("in the place of release {}", w.release))
+            PlannedChangeKind::Place if m.slot >= previous_replicas => {
+                Some("more copies are wanted".into())
             }
+            PlannedChangeKind::Place => existing
+                .filter(|w| w.release != m.release)
+                .map(|w| format!("in the place of release {}", w.release)),
             PlannedChangeKind::Adopt => Some("its changes need no restart".into()),
             PlannedChangeKind::ReleaseCommand => Some("before the first copy starts".into()),
         },
     });
-    let count = |wanted: fn(&PlannedChangeKind) -> bool| moves.iter().filter(|m| wanted(&m.kind)).count() as u32;
+    let count = |wanted: fn(&PlannedChangeKind) -> bool| {
+        moves.iter().filter(|m| wanted(&m.kind)).count() as u32
+    };
     PlannedWorkload {
         key: key.clone(),
         action: match action {
@@ -170,7 +243,10 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
         in_place: count(|change| matches!(change, PlannedChangeKind::Adopt)),
         moves: listed.collect(),
         waits: waits.as_ref().map(ReasonView::from),
-        unplaced: unplaced.iter().map(|(slot, reason)| format!("{}-{slot}: {reason}", key.workload)).collect(),
+        unplaced: unplaced
+            .iter()
+            .map(|(slot, reason)| format!("{}-{slot}: {reason}", key.workload))
+            .collect(),
     }
 }
 
@@ -178,21 +254,42 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
 pub(crate) fn differences(from: &impl Serialize, to: &impl Serialize) -> Vec<SpecChange> {
     let mut changes = Vec::new();
     let json = |value: Result<Value, _>| value.unwrap_or(Value::Null);
-    collect_differences("", &json(serde_json::to_value(from)), &json(serde_json::to_value(to)), &mut changes);
+    collect_differences(
+        "",
+        &json(serde_json::to_value(from)),
+        &json(serde_json::to_value(to)),
+        &mut changes,
+    );
     changes.truncate(LISTED_CHANGES_MAX);
     changes
 }
 
 fn collect_differences(field: &str, from: &Value, to: &Value, changes: &mut Vec<SpecChange>) {
     if let (Value::Object(from), Value::Object(to)) = (from, to) {
-        let mut names: Vec<&String> = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name))).collect();
+        let mut names: Vec<&String> = from
+            .keys()
+            .chain(to.keys().filter(|name| !from.contains_key(*name)))
+            .collect();
         names.sort();
         for name in names {
-            let path = if field.is_empty() { name.clone() } else { format!("{field}.{name}") };
-            collect_differences(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), changes);
+            let path = if field.is_empty() {
+                name.clone()
+            } else {
+                format!("{field}.{name}")
+            };
+            collect_differences(
+                &path,
+                from.get(name).unwrap_or(&Value::Null),
+                to.get(name).unwrap_or(&Value::Null),
+                changes,
+            );
         }
     } else if from != to {
         let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
-        changes.push(SpecChange { field: field.to_owned(), from: text(from), to: text(to) });
+        changes.push(SpecChange {
+            field: field.to_owned(),
+            from: text(from),
+            to: text(to),
+        });
     }
 }

@@ -19,8 +19,12 @@ pub(crate) async fn list_pools(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, "pools")?;
     let after = request.after.clone();
     let state = ctx.read(query.fresh()).await?;
-    let names = view::pool_names(&state).into_iter().filter(|name| after.as_ref().is_none_or(|after| name > after));
-    let page = request.list(state.index, names, String::clone, |name| view::pool(&state, &name))?;
+    let names = view::pool_names(&state)
+        .into_iter()
+        .filter(|name| after.as_ref().is_none_or(|after| name > after));
+    let page = request.list(state.index, names, String::clone, |name| {
+        view::pool(&state, &name)
+    })?;
     ctx.page(&page)
 }
 
@@ -31,7 +35,8 @@ pub(crate) async fn get_pool(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let name = ctx.name("pool")?;
     let state = ctx.read(query.fresh()).await?;
-    let pool = view::pool(&state, name.as_str()).ok_or_else(|| ApiError::from(state::CommandError::NoSuchPool(name)))?;
+    let pool = view::pool(&state, name.as_str())
+        .ok_or_else(|| ApiError::from(state::CommandError::NoSuchPool(name)))?;
     ctx.object(&state, &pool)
 }
 
@@ -41,8 +46,13 @@ pub(crate) async fn get_pool(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn set_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("pool")?;
     let (bytes, settings) = read_body(&mut ctx).await?;
-    let command = Command::SetPool { pool: view::pool_row(name.clone(), settings) };
-    commit_update(ctx, &bytes, command, |state| view::pool(state, name.as_str())).await
+    let command = Command::SetPool {
+        pool: view::pool_row(name.clone(), settings),
+    };
+    commit_update(ctx, &bytes, command, |state| {
+        view::pool(state, name.as_str())
+    })
+    .await
 }
 
 /// Remove a pool's settings. Its nodes stay in the pool.

@@ -20,15 +20,30 @@ pub(crate) async fn list_previews(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, "previews")?;
     let after = request.after.as_deref().map(parse_cursor).transpose()?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.pipelines.previews.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, row)| row);
-    let rows = rows
-        .filter(|row| query.matches_environment(&row.project, &row.environment) && ctx.principal().can_see(&row.project, &row.environment));
-    let page =
-        request.list(state.index, rows, |row| format!("{}/{}", row.project, row.pull_request.number), |row| Some(view::preview(row)))?;
+    let rows = state
+        .pipelines
+        .previews
+        .range((
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ))
+        .map(|(_, row)| row);
+    let rows = rows.filter(|row| {
+        query.matches_environment(&row.project, &row.environment)
+            && ctx.principal().can_see(&row.project, &row.environment)
+    });
+    let page = request.list(
+        state.index,
+        rows,
+        |row| format!("{}/{}", row.project, row.pull_request.number),
+        |row| Some(view::preview(row)),
+    )?;
     ctx.page(&page)
 }
 
 fn parse_cursor(cursor: &str) -> Result<(Name, u64), ApiError> {
-    let parsed = cursor.split_once('/').and_then(|(project, number)| Some((Name::new(project).ok()?, number.parse().ok()?)));
+    let parsed = cursor
+        .split_once('/')
+        .and_then(|(project, number)| Some((Name::new(project).ok()?, number.parse().ok()?)));
     parsed.ok_or_else(|| ApiError::bad_request("query: page_token does not belong to this list"))
 }

@@ -33,44 +33,86 @@ pub(crate) async fn read_project_file(mut ctx: Ctx) -> Result<Response, ApiError
     };
     // The file may name a different project than the request does.
     let spec = &response.request.spec;
-    ctx.require(Permission::Deploy, &Scope::Environment(spec.project.clone(), spec.environment.clone()))?;
+    ctx.require(
+        Permission::Deploy,
+        &Scope::Environment(spec.project.clone(), spec.environment.clone()),
+    )?;
     check_spec(spec)?;
     ctx.json(ctx.store().state().index, &response)
 }
 
-async fn parse_text_only(ctx: &Ctx, file_request: ReadFileRequest) -> Result<ReadFileResponse, ApiError> {
-    let ReadFileRequest { source, project, environment, files: _ } = file_request;
+async fn parse_text_only(
+    ctx: &Ctx,
+    file_request: ReadFileRequest,
+) -> Result<ReadFileResponse, ApiError> {
+    let ReadFileRequest {
+        source,
+        project,
+        environment,
+        files: _,
+    } = file_request;
     let state = ctx.read(Freshness::default()).await?;
     let running = |key: &WorkloadKey| {
         let release = state.release(key, state.workload(key)?.release)?;
         Some((&*release.spec, release.source.as_deref()))
     };
-    let parsed = spec::parse_edited(&source, &project, &environment, running).map_err(|errors| {
-        let detail = errors.to_string();
-        ApiError::invalid(code::INVALID_SPEC, detail.trim_end(), errors.field_errors())
-    })?;
-    let request =
-        DeployRequest { spec: parsed.spec, source: Some(source), if_revision: None, if_plan: None, file: None, unsaid: parsed.inherited };
-    Ok(ReadFileResponse { request, warnings: parsed.warnings, source: None, found: None })
+    let parsed =
+        spec::parse_edited(&source, &project, &environment, running).map_err(|errors| {
+            let detail = errors.to_string();
+            ApiError::invalid(code::INVALID_SPEC, detail.trim_end(), errors.field_errors())
+        })?;
+    let request = DeployRequest {
+        spec: parsed.spec,
+        source: Some(source),
+        if_revision: None,
+        if_plan: None,
+        file: None,
+        unsaid: parsed.inherited,
+    };
+    Ok(ReadFileResponse {
+        request,
+        warnings: parsed.warnings,
+        source: None,
+        found: None,
+    })
 }
 
-async fn parse_with_files(ctx: &Ctx, request: ReadFileRequest, files: Digest) -> Result<ReadFileResponse, ApiError> {
+async fn parse_with_files(
+    ctx: &Ctx,
+    request: ReadFileRequest,
+    files: Digest,
+) -> Result<ReadFileResponse, ApiError> {
     // Check the permission before reading any files.
-    ctx.require(Permission::Deploy, &Scope::Environment(request.project.clone(), request.environment.clone()))?;
+    ctx.require(
+        Permission::Deploy,
+        &Scope::Environment(request.project.clone(), request.environment.clone()),
+    )?;
     let deps = &ctx.shared.deps;
-    let sources = deps
-        .sources
-        .as_ref()
-        .ok_or_else(|| ApiError::conflict("this server does not support folder uploads").hint("use `optimus deploy` instead"))?;
-    let (bundle, row) = deps.artifacts.obtain(files).await.map_err(|error| ApiError::bad_request(ErrorChain(&error).to_string()))?;
+    let sources = deps.sources.as_ref().ok_or_else(|| {
+        ApiError::conflict("this server does not support folder uploads")
+            .hint("use `optimus deploy` instead")
+    })?;
+    let (bundle, row) = deps
+        .artifacts
+        .obtain(files)
+        .await
+        .map_err(|error| ApiError::bad_request(ErrorChain(&error).to_string()))?;
     if row.size > UPLOADED_MAX {
-        return Err(ApiError::too_large(UPLOADED_MAX.0 as usize).hint("for larger folders, run `optimus deploy` in the folder"));
+        return Err(ApiError::too_large(UPLOADED_MAX.0 as usize)
+            .hint("for larger folders, run `optimus deploy` in the folder"));
     }
     let containers = builds::cluster_supports_containers(&ctx.store().state());
-    let analysis = sources.read(bundle, request, containers).await.map_err(|failure| {
-        let error = ApiError::invalid(code::INVALID_SPEC, failure.detail, failure.errors);
-        if let Some(hint) = failure.hint { error.hint(hint) } else { error }
-    })?;
+    let analysis = sources
+        .read(bundle, request, containers)
+        .await
+        .map_err(|failure| {
+            let error = ApiError::invalid(code::INVALID_SPEC, failure.detail, failure.errors);
+            if let Some(hint) = failure.hint {
+                error.hint(hint)
+            } else {
+                error
+            }
+        })?;
     for (digest, bytes) in &analysis.bundles {
         store_artifact(&deps.artifacts, *digest, bytes).await?;
     }

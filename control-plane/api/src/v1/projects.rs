@@ -18,7 +18,12 @@ pub(crate) async fn list_projects(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, "projects")?;
     let state = ctx.read(query.fresh()).await?;
     let all = view::projects(&state, |key| is_visible(&ctx, key)).into_iter();
-    let rows = all.filter(|(name, _)| request.after.as_deref().is_none_or(|after| name.as_str() > after));
+    let rows = all.filter(|(name, _)| {
+        request
+            .after
+            .as_deref()
+            .is_none_or(|after| name.as_str() > after)
+    });
     ctx.page(&request.list(
         state.index,
         rows,
@@ -34,9 +39,16 @@ pub(crate) async fn get_project(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let name = ctx.name("project")?;
     let state = ctx.read(query.fresh()).await?;
-    let environments = view::projects(&state, |key| key.project == name && is_visible(&ctx, key)).remove(&name);
-    let missing = || ApiError::not_found(format!("project {name} not found")).hint("`optimus projects` lists the projects you can access");
-    ctx.object(&state, &view::project(&state, &name, &environments.ok_or_else(missing)?))
+    let environments =
+        view::projects(&state, |key| key.project == name && is_visible(&ctx, key)).remove(&name);
+    let missing = || {
+        ApiError::not_found(format!("project {name} not found"))
+            .hint("`optimus projects` lists the projects you can access")
+    };
+    ctx.object(
+        &state,
+        &view::project(&state, &name, &environments.ok_or_else(missing)?),
+    )
 }
 
 fn is_visible(ctx: &Ctx, key: &EnvironmentKey) -> bool {

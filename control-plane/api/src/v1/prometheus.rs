@@ -19,7 +19,10 @@ const SELECTORS_MAX: usize = 100;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "documents the parameter; repeated ones are read from the query itself")]
+#[allow(
+    dead_code,
+    reason = "documents the parameter; repeated ones are read from the query itself"
+)]
 pub(crate) struct FederateQuery {
     /// A Prometheus series selector. If repeated, series that match any selector are returned.
     #[serde(rename = "match[]")]
@@ -40,13 +43,33 @@ pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
     let agents = &*ctx.shared.deps.agents;
     let clock = &*ctx.store().env.clock;
     let can_see_nodes = ctx.principal().may(Permission::Metrics, &Scope::Everything);
-    let query = Query { selectors: &selectors, can_see_nodes, can_see: &|key| can_see_nodes || can_see_metrics(&ctx, key) };
+    let query = Query {
+        selectors: &selectors,
+        can_see_nodes,
+        can_see: &|key| can_see_nodes || can_see_metrics(&ctx, key),
+    };
     let applications = ApplicationMetrics::collect(&state, agents, clock, &query);
-    let (usages, requests, applications) = tokio::join!(agents.usages(false), agents.request_counters(), applications);
+    let (usages, requests, applications) = tokio::join!(
+        agents.usages(false),
+        agents.request_counters(),
+        applications
+    );
     let applications = applications.map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let body = federation::render(&state, &usages, &requests, applications, clock.monotonic(), &query);
-    let mut response = Response::new(Body::from(body.map_err(|error| ApiError::bad_request(error.to_string()))?));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(prometheus::TEXT_FORMAT));
+    let body = federation::render(
+        &state,
+        &usages,
+        &requests,
+        applications,
+        clock.monotonic(),
+        &query,
+    );
+    let mut response = Response::new(Body::from(
+        body.map_err(|error| ApiError::bad_request(error.to_string()))?,
+    ));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static(prometheus::TEXT_FORMAT),
+    );
     Ok(response)
 }
 
@@ -55,31 +78,49 @@ pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = Vec<TargetGroup>)))]
 pub(crate) async fn prometheus_targets(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(local_state()).await?;
-    ctx.json(state.index, &federation::target_groups(&state, |key| can_see_metrics(&ctx, key)))
+    ctx.json(
+        state.index,
+        &federation::target_groups(&state, |key| can_see_metrics(&ctx, key)),
+    )
 }
 
 /// Monitoring must not depend on a leader.
 fn local_state() -> Freshness {
-    Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }
+    Freshness {
+        consistency: Some(Consistency::Stale),
+        ..Freshness::default()
+    }
 }
 
 fn can_see_metrics(ctx: &Ctx, key: &WorkloadKey) -> bool {
-    ctx.principal().may(Permission::Metrics, &Scope::Environment(key.project.clone(), key.environment.clone()))
+    ctx.principal().may(
+        Permission::Metrics,
+        &Scope::Environment(key.project.clone(), key.environment.clone()),
+    )
 }
 
 fn parse_selectors(query: &str) -> Result<Vec<Selector>, ApiError> {
     let mut selectors = Vec::new();
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         if name != "match[]" {
-            return Err(ApiError::bad_request(format!("query: unknown parameter `{}`", name.chars().take(40).collect::<String>())));
+            return Err(ApiError::bad_request(format!(
+                "query: unknown parameter `{}`",
+                name.chars().take(40).collect::<String>()
+            )));
         }
         if selectors.len() >= SELECTORS_MAX {
-            return Err(ApiError::bad_request(format!("query: at most {SELECTORS_MAX} selectors are allowed")));
+            return Err(ApiError::bad_request(format!(
+                "query: at most {SELECTORS_MAX} selectors are allowed"
+            )));
         }
-        selectors.push(Selector::parse(&value).map_err(|error| ApiError::bad_request(format!("query: match[]: {error}")))?);
+        selectors.push(
+            Selector::parse(&value)
+                .map_err(|error| ApiError::bad_request(format!("query: match[]: {error}")))?,
+        );
     }
     if selectors.is_empty() {
-        return Err(ApiError::bad_request("query: match[] is required").hint(r#"to select all metrics: match[]={__name__=~".+"}"#));
+        return Err(ApiError::bad_request("query: match[] is required")
+            .hint(r#"to select all metrics: match[]={__name__=~".+"}"#));
     }
     Ok(selectors)
 }

@@ -10,8 +10,8 @@ use axum::response::Response;
 use http::HeaderValue;
 use http::header::{HOST, SET_COOKIE};
 use optimus_api_types::providers::{
-    DeviceLogin, DeviceLoginApproval, IdentityIssuer, IdentityIssuerRequest, IdentityProvider, IdentityProviderRequest, LoginOption,
-    LoginOptions, LoginRedirect,
+    DeviceLogin, DeviceLoginApproval, IdentityIssuer, IdentityIssuerRequest, IdentityProvider,
+    IdentityProviderRequest, LoginOption, LoginOptions, LoginRedirect,
 };
 use optimus_api_types::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
@@ -22,7 +22,9 @@ use optimus_core::state::{AccessChange, SecretVersion, State};
 
 use super::access::{auth_attempt, commit_change, read_body};
 use super::{ListQuery, ReadQuery, actions};
-use crate::auth::oidc::{self, CallbackParams, OidcClient, PENDING_LOGIN_TTL, ProviderError, VerifiedIdentity};
+use crate::auth::oidc::{
+    self, CallbackParams, OidcClient, PENDING_LOGIN_TTL, ProviderError, VerifiedIdentity,
+};
 use crate::auth::{AuthMethod, PrincipalKind, parse_device_code};
 use crate::problem::ApiError;
 use crate::request::commit::ChangeQuery;
@@ -39,32 +41,68 @@ const CA_MAX: usize = 64 << 10;
 pub(crate) async fn login_options(ctx: Ctx) -> Result<Response, ApiError> {
     // Read local state, so that the login page also works without a leader.
     let state = ctx.store().state();
-    let rows = state.access.providers.iter().filter(|(_, row)| row.acts_as.is_none());
-    let providers = rows.map(|(name, row)| LoginOption { name: name.clone(), label: row.label.clone() });
-    ctx.json(state.index, &LoginOptions { providers: providers.collect() })
+    let rows = state
+        .access
+        .providers
+        .iter()
+        .filter(|(_, row)| row.acts_as.is_none());
+    let providers = rows.map(|(name, row)| LoginOption {
+        name: name.clone(),
+        label: row.label.clone(),
+    });
+    ctx.json(
+        state.index,
+        &LoginOptions {
+            providers: providers.collect(),
+        },
+    )
 }
 
 /// Returns the OAuth redirect URI, built from the scheme and host name that the client used.
 fn redirect_uri(ctx: &Ctx) -> Result<String, ApiError> {
-    let from_header = || ctx.parts.headers.get(HOST).and_then(|host| host.to_str().ok());
-    let host = ctx.parts.uri.authority().map(|authority| authority.as_str()).or_else(from_header);
+    let from_header = || {
+        ctx.parts
+            .headers
+            .get(HOST)
+            .and_then(|host| host.to_str().ok())
+    };
+    let host = ctx
+        .parts
+        .uri
+        .authority()
+        .map(|authority| authority.as_str())
+        .or_else(from_header);
     // The middleware has already validated the host.
     let host = host.ok_or_else(|| ApiError::bad_request("the request has no Host header"))?;
     Ok(format!("{}{host}/login", ctx.trace.scheme.prefix()))
 }
 
 fn find(state: &State, name: &Name) -> Result<Arc<IdentityProviderRow>, ApiError> {
-    state.access.providers.get(name).cloned().ok_or_else(|| ProviderError::Unknown(name.clone()).into())
+    state
+        .access
+        .providers
+        .get(name)
+        .cloned()
+        .ok_or_else(|| ProviderError::Unknown(name.clone()).into())
 }
 
 /// Finds a provider that is for interactive user logins.
 fn find_login_provider(state: &State, name: &Name) -> Result<Arc<IdentityProviderRow>, ApiError> {
-    find(state, name)
-        .and_then(|provider| if provider.acts_as.is_none() { Ok(provider) } else { Err(ProviderError::Unknown(name.clone()).into()) })
+    find(state, name).and_then(|provider| {
+        if provider.acts_as.is_none() {
+            Ok(provider)
+        } else {
+            Err(ProviderError::Unknown(name.clone()).into())
+        }
+    })
 }
 
 /// Verifies a program's identity token and returns the user that the provider maps it to.
-pub(super) async fn authenticate_program(ctx: &Ctx, name: &Name, token: &SecretValue) -> Result<UserName, ApiError> {
+pub(super) async fn authenticate_program(
+    ctx: &Ctx,
+    name: &Name,
+    token: &SecretValue,
+) -> Result<UserName, ApiError> {
     let state = ctx.store().state();
     let auth = &ctx.shared.deps.auth;
     let provider = find(&state, name)?;
@@ -74,8 +112,15 @@ pub(super) async fn authenticate_program(ctx: &Ctx, name: &Name, token: &SecretV
             "programs need a provider that is configured with --acts-as",
         )
     })?;
-    let verification = auth.providers.verify_program_token((name, &provider), token.reveal(), &*ctx.store().env.clock);
-    auth.with_throttle(auth_attempt(ctx), async { Ok::<_, ApiError>(verification.await?) }).await?;
+    let verification = auth.providers.verify_program_token(
+        (name, &provider),
+        token.reveal(),
+        &*ctx.store().env.clock,
+    );
+    auth.with_throttle(auth_attempt(ctx), async {
+        Ok::<_, ApiError>(verification.await?)
+    })
+    .await?;
     Ok(user)
 }
 
@@ -89,36 +134,79 @@ pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
     let env = &ctx.store().env;
     let auth = &ctx.shared.deps.auth;
     let provider = find_login_provider(&state, &name)?;
-    let login = auth.providers.begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env).await?;
+    let login = auth
+        .providers
+        .begin(auth.tokens(), (&name, &provider), &redirect_uri(&ctx)?, env)
+        .await?;
     let mut response = ctx.json(state.index, &LoginRedirect { url: login.url })?;
     set_cookie(&mut response, &login.cookie, PENDING_LOGIN_TTL.0 / 1000);
     Ok(response)
 }
 
 pub(super) fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
-    let text = format!("{}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict", oidc::COOKIE_NAME);
-    response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("names, digits and base64url are a valid header value"));
+    let text = format!(
+        "{}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict",
+        oidc::COOKIE_NAME
+    );
+    response.headers_mut().append(
+        SET_COOKIE,
+        HeaderValue::try_from(text).expect("names, digits and base64url are a valid header value"),
+    );
 }
 
 /// Completes an OIDC login after the browser returns from the provider, and returns the verified identity.
-pub(super) async fn complete_login(ctx: &Ctx, callback: CallbackParams<'_>) -> Result<VerifiedIdentity, ApiError> {
+pub(super) async fn complete_login(
+    ctx: &Ctx,
+    callback: CallbackParams<'_>,
+) -> Result<VerifiedIdentity, ApiError> {
     let env = &ctx.store().env;
     let auth = &ctx.shared.deps.auth;
     let headers = &ctx.parts.headers;
-    let name = OidcClient::callback_provider(auth.tokens(), headers, callback.state, env.clock.now())?;
+    let name =
+        OidcClient::callback_provider(auth.tokens(), headers, callback.state, env.clock.now())?;
     let state = ctx.store().state();
     let provider = find_login_provider(&state, &name)?;
-    let open = |version: &Arc<SecretVersion>| ctx.shared.deps.secrets.open(&state, &IdentityProviderRow::secret_key(&name), version);
-    let secret = provider.secret.as_ref().map(open).transpose().map_err(ApiError::internal)?;
-    auth.providers.retain(|name| state.access.providers.contains_key(name));
+    let open = |version: &Arc<SecretVersion>| {
+        ctx.shared
+            .deps
+            .secrets
+            .open(&state, &IdentityProviderRow::secret_key(&name), version)
+    };
+    let secret = provider
+        .secret
+        .as_ref()
+        .map(open)
+        .transpose()
+        .map_err(ApiError::internal)?;
+    auth.providers
+        .retain(|name| state.access.providers.contains_key(name));
     let redirect = redirect_uri(ctx)?;
-    let verification = auth.providers.finish(auth.tokens(), (&name, &provider, secret), &redirect, headers, callback, env);
-    auth.with_throttle(auth_attempt(ctx), async { Ok(verification.await?) }).await
+    let verification = auth.providers.finish(
+        auth.tokens(),
+        (&name, &provider, secret),
+        &redirect,
+        headers,
+        callback,
+        env,
+    );
+    auth.with_throttle(auth_attempt(ctx), async { Ok(verification.await?) })
+        .await
 }
 
 fn to_api(name: &Name, row: &IdentityProviderRow) -> IdentityProvider {
-    let IdentityProviderRow { label, issuer, client_id, secret, scopes, name_claim, groups_claim, require, ca_pem, acts_as, changed_at } =
-        row;
+    let IdentityProviderRow {
+        label,
+        issuer,
+        client_id,
+        secret,
+        scopes,
+        name_claim,
+        groups_claim,
+        require,
+        ca_pem,
+        acts_as,
+        changed_at,
+    } = row;
     IdentityProvider {
         name: name.clone(),
         label: label.clone(),
@@ -142,8 +230,18 @@ pub(crate) async fn list_identity_providers(ctx: Ctx) -> Result<Response, ApiErr
     let query: ListQuery = ctx.query()?;
     let request = query.page(&ctx, "identity providers")?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.access.providers.iter().filter(|(name, _)| request.after.as_deref().is_none_or(|after| name.as_str() > after));
-    ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, row)| Some(to_api(name, row)))?)
+    let rows = state.access.providers.iter().filter(|(name, _)| {
+        request
+            .after
+            .as_deref()
+            .is_none_or(|after| name.as_str() > after)
+    });
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |(name, _)| name.to_string(),
+        |(name, row)| Some(to_api(name, row)),
+    )?)
 }
 
 /// Get an identity provider, without its client secret.
@@ -171,31 +269,72 @@ pub(crate) async fn set_identity_provider(mut ctx: Ctx) -> Result<Response, ApiE
         Some(secret) => {
             let (sealed, data_key) = seal(&ctx, &state, &name, &secret)?;
             let created_at = ctx.store().env.clock.now();
-            provider.secret = Some(Arc::new(SecretVersion { number: 1, sealed, created_at }));
+            provider.secret = Some(Arc::new(SecretVersion {
+                number: 1,
+                sealed,
+                created_at,
+            }));
             Some(data_key)
         }
         None => None,
     };
-    let committed = commit_change(&ctx, &bytes, AccessChange::SetProvider { name: name.clone(), provider, data_key }).await?;
+    let committed = commit_change(
+        &ctx,
+        &bytes,
+        AccessChange::SetProvider {
+            name: name.clone(),
+            provider,
+            data_key,
+        },
+    )
+    .await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }
 
-fn seal(ctx: &Ctx, state: &State, name: &Name, secret: &SecretValue) -> Result<(Vec<u8>, optimus_core::state::WrappedDataKey), ApiError> {
-    ctx.shared.deps.secrets.seal(state, &IdentityProviderRow::secret_key(name), secret).map_err(ApiError::internal)
+fn seal(
+    ctx: &Ctx,
+    state: &State,
+    name: &Name,
+    secret: &SecretValue,
+) -> Result<(Vec<u8>, optimus_core::state::WrappedDataKey), ApiError> {
+    ctx.shared
+        .deps
+        .secrets
+        .seal(state, &IdentityProviderRow::secret_key(name), secret)
+        .map_err(ApiError::internal)
 }
 
 fn validate_issuer(text: &str) -> Result<(), ApiError> {
-    let url = reqwest::Url::parse(text).ok().filter(|url| url.scheme() == "https" && url.query().is_none() && url.fragment().is_none());
-    if text.len() > TEXT_MAX || url.is_none_or(|url| !url.username().is_empty() || url.password().is_some()) {
-        return Err(ApiError::bad_request(format!("`issuer` must be an https:// URL of at most {TEXT_MAX} bytes without a query")));
+    let url = reqwest::Url::parse(text)
+        .ok()
+        .filter(|url| url.scheme() == "https" && url.query().is_none() && url.fragment().is_none());
+    if text.len() > TEXT_MAX
+        || url.is_none_or(|url| !url.username().is_empty() || url.password().is_some())
+    {
+        return Err(ApiError::bad_request(format!(
+            "`issuer` must be an https:// URL of at most {TEXT_MAX} bytes without a query"
+        )));
     }
     Ok(())
 }
 
 /// Validates a request and converts it to the stored provider.
-fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<IdentityProviderRow, ApiError> {
-    let IdentityProviderRequest { label, issuer, client_id, client_secret: _, scopes, name_claim, groups_claim, require, ca_pem, acts_as } =
-        request;
+fn validate_provider(
+    name: &Name,
+    request: IdentityProviderRequest,
+) -> Result<IdentityProviderRow, ApiError> {
+    let IdentityProviderRequest {
+        label,
+        issuer,
+        client_id,
+        client_secret: _,
+        scopes,
+        name_claim,
+        groups_claim,
+        require,
+        ca_pem,
+        acts_as,
+    } = request;
     if acts_as.is_some() && require.is_empty() {
         // Without required claims, a shared issuer such as GitHub would admit anyone's pipelines.
         let error = ApiError::bad_request(
@@ -208,24 +347,47 @@ fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<Id
     let label = label.unwrap_or_else(|| name.to_string());
     let name_claim = name_claim.unwrap_or_else(|| "preferred_username".into());
     let groups_claim = groups_claim.unwrap_or_else(|| "groups".into());
-    let is_text = |text: &str| (1..=TEXT_MAX).contains(&text.len()) && !text.contains(char::is_control);
-    let texts =
-        [("label", &label), ("issuer", &issuer), ("client_id", &client_id), ("name_claim", &name_claim), ("groups_claim", &groups_claim)];
+    let is_text =
+        |text: &str| (1..=TEXT_MAX).contains(&text.len()) && !text.contains(char::is_control);
+    let texts = [
+        ("label", &label),
+        ("issuer", &issuer),
+        ("client_id", &client_id),
+        ("name_claim", &name_claim),
+        ("groups_claim", &groups_claim),
+    ];
     if let Some((field, _)) = texts.into_iter().find(|(_, text)| !is_text(text)) {
-        return Err(ApiError::bad_request(format!("`{field}` must have 1 to {TEXT_MAX} bytes and no control characters")));
+        return Err(ApiError::bad_request(format!(
+            "`{field}` must have 1 to {TEXT_MAX} bytes and no control characters"
+        )));
     }
     let is_scope = |scope: &String| is_text(scope) && !scope.contains(' ');
     if scopes.len() > ITEMS_MAX || !scopes.iter().all(is_scope) {
-        return Err(ApiError::bad_request(format!("`scopes` must have at most {ITEMS_MAX} entries, each a single word")));
+        return Err(ApiError::bad_request(format!(
+            "`scopes` must have at most {ITEMS_MAX} entries, each a single word"
+        )));
     }
-    if require.len() > ITEMS_MAX || !require.iter().all(|(claim, value)| is_text(claim) && is_text(value)) {
-        return Err(ApiError::bad_request(format!("`require` must have at most {ITEMS_MAX} claims, each with a value")));
+    if require.len() > ITEMS_MAX
+        || !require
+            .iter()
+            .all(|(claim, value)| is_text(claim) && is_text(value))
+    {
+        return Err(ApiError::bad_request(format!(
+            "`require` must have at most {ITEMS_MAX} claims, each with a value"
+        )));
     }
     if let Some(pem) = &ca_pem {
-        let read = if pem.len() > CA_MAX { Err(format!("longer than {CA_MAX} bytes")) } else { oidc::parse_certificates(pem).map(drop) };
+        let read = if pem.len() > CA_MAX {
+            Err(format!("longer than {CA_MAX} bytes"))
+        } else {
+            oidc::parse_certificates(pem).map(drop)
+        };
         read.map_err(|reason| ApiError::bad_request(format!("invalid `ca_pem`: {reason}")))?;
     }
-    let scopes: BTreeSet<String> = scopes.into_iter().filter(|scope| scope != "openid").collect();
+    let scopes: BTreeSet<String> = scopes
+        .into_iter()
+        .filter(|scope| scope != "openid")
+        .collect();
     let changed_at = optimus_common::Timestamp::default();
     Ok(IdentityProviderRow {
         label,
@@ -248,7 +410,9 @@ fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<Id
 pub(crate) async fn remove_identity_provider(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("provider")?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    commit_change(&ctx, &bytes, AccessChange::RemoveProvider { name }).await?.respond_removed(&ctx)
+    commit_change(&ctx, &bytes, AccessChange::RemoveProvider { name })
+        .await?
+        .respond_removed(&ctx)
 }
 
 /// Approve a device login, for a program that runs without a browser. The program gets its own session as your user.
@@ -258,17 +422,37 @@ pub(crate) async fn approve_device_login(mut ctx: Ctx) -> Result<Response, ApiEr
     let (bytes, DeviceLogin { code }) = read_body(&mut ctx).await?;
     // An API key that could approve device logins would escape its own limits and survive its revocation.
     let PrincipalKind::User(user, AuthMethod::Session(_)) = ctx.principal().kind().clone() else {
-        return Err(ApiError::forbidden("only a logged-in user can approve a device login", "log in, then open the link again"));
+        return Err(ApiError::forbidden(
+            "only a logged-in user can approve a device login",
+            "log in, then open the link again",
+        ));
     };
-    let hash = parse_device_code(&code)
-        .ok_or_else(|| ApiError::bad_request("`code` must be the 32 hex digits shown by the program that is logging in"))?;
-    let committed = commit_change(&ctx, &bytes, AccessChange::ApproveLogin { hash, user: user.clone() }).await?;
+    let hash = parse_device_code(&code).ok_or_else(|| {
+        ApiError::bad_request(
+            "`code` must be the 32 hex digits shown by the program that is logging in",
+        )
+    })?;
+    let committed = commit_change(
+        &ctx,
+        &bytes,
+        AccessChange::ApproveLogin {
+            hash,
+            user: user.clone(),
+        },
+    )
+    .await?;
     committed.respond(&ctx, &DeviceLoginApproval { user })
 }
 
 fn issuer_to_api(state: &State) -> Result<IdentityIssuer, ApiError> {
-    let cluster = state.cluster.as_ref().ok_or_else(|| ApiError::internal("the cluster has not been created yet"))?.id;
-    Ok(IdentityIssuer { issuer: workload_identity::issuer(&state.access, cluster) })
+    let cluster = state
+        .cluster
+        .as_ref()
+        .ok_or_else(|| ApiError::internal("the cluster has not been created yet"))?
+        .id;
+    Ok(IdentityIssuer {
+        issuer: workload_identity::issuer(&state.access, cluster),
+    })
 }
 
 /// Get the issuer of workload identity tokens.
@@ -299,5 +483,7 @@ pub(crate) async fn set_identity_issuer(mut ctx: Ctx) -> Result<Response, ApiErr
 pub(crate) async fn rotate_signing_keys(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let key = ctx.shared.deps.auth.replace_signing_keys(ctx.store())?;
-    commit_change(&ctx, &bytes, key).await?.respond_removed(&ctx)
+    commit_change(&ctx, &bytes, key)
+        .await?
+        .respond_removed(&ctx)
 }

@@ -98,12 +98,20 @@ impl ListQuery {
 impl ScopedQuery {
     /// Returns the requested page of the list named `of`.
     pub fn page(&self, ctx: &Ctx, of: &str) -> Result<PageRequest, ApiError> {
-        let ScopedQuery { project, environment, .. } = self;
+        let ScopedQuery {
+            project,
+            environment,
+            ..
+        } = self;
         self.page_of(ctx, format!("{of} {project:?} {environment:?}"))
     }
 
     /// Returns whether this environment matches the query's filters.
     pub fn matches_environment(&self, project: &Name, environment: &Name) -> bool {
-        self.project.as_ref().is_none_or(|name| name == project) && self.environment.as_ref().is_none_or(|name| name == environment)
+        self.project.as_ref().is_none_or(|name| name == project)
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|name| name == environment)
     }
 }

@@ -16,18 +16,31 @@ use crate::request::commit::ChangeQuery;
 use crate::request::context::Ctx;
 
 fn quota_key(ctx: &Ctx, environment: bool) -> Result<QuotaKey, ApiError> {
-    let environment = if environment { Some(ctx.name("env")?) } else { None };
-    Ok(QuotaKey { project: ctx.name("project")?, environment })
+    let environment = if environment {
+        Some(ctx.name("env")?)
+    } else {
+        None
+    };
+    Ok(QuotaKey {
+        project: ctx.name("project")?,
+        environment,
+    })
 }
 
 /// Parses `shop` or `shop/prod`, as stored in page tokens.
 fn parse_scope(text: &str) -> Result<QuotaKey, ApiError> {
     let invalid_token = |_| ApiError::bad_request("query: invalid page_token");
     let (project, environment) = match text.split_once('/') {
-        Some((project, environment)) => (project, Some(Name::new(environment).map_err(invalid_token)?)),
+        Some((project, environment)) => (
+            project,
+            Some(Name::new(environment).map_err(invalid_token)?),
+        ),
         None => (text, None),
     };
-    Ok(QuotaKey { project: Name::new(project).map_err(invalid_token)?, environment })
+    Ok(QuotaKey {
+        project: Name::new(project).map_err(invalid_token)?,
+        environment,
+    })
 }
 
 /// List quotas and their usage, by project and environment.
@@ -40,12 +53,24 @@ pub(crate) async fn list_quotas(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let is_selected = |key: &QuotaKey| {
-        query.project.as_ref().is_none_or(|name| *name == key.project)
+        query
+            .project
+            .as_ref()
+            .is_none_or(|name| *name == key.project)
             && (query.environment.is_none() || query.environment == key.environment)
-            && Scope::new(Some(key.project.clone()), key.environment.clone()).is_some_and(|at| ctx.principal().may(Permission::View, &at))
+            && Scope::new(Some(key.project.clone()), key.environment.clone())
+                .is_some_and(|at| ctx.principal().may(Permission::View, &at))
     };
-    let rows = state.quotas.range((from, Bound::Unbounded)).filter(|(key, _)| is_selected(key));
-    let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::quota(&state, key, row)))?;
+    let rows = state
+        .quotas
+        .range((from, Bound::Unbounded))
+        .filter(|(key, _)| is_selected(key));
+    let page = request.list(
+        state.index,
+        rows,
+        |(key, _)| key.to_string(),
+        |(key, row)| Some(view::quota(&state, key, row)),
+    )?;
     ctx.page(&page)
 }
 
@@ -53,20 +78,48 @@ async fn show_quota(ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = quota_key(&ctx, environment)?;
     let state = ctx.read(query.fresh()).await?;
-    let row = state.quotas.get(&key).ok_or_else(|| ApiError::from(state::CommandError::NoSuchQuota(key.clone())))?;
+    let row = state
+        .quotas
+        .get(&key)
+        .ok_or_else(|| ApiError::from(state::CommandError::NoSuchQuota(key.clone())))?;
     ctx.object(&state, &view::quota(&state, &key, row))
 }
 
 async fn put_quota(mut ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
     let key = quota_key(&ctx, environment)?;
-    let (bytes, QuotaLimits { cpu, memory, disk, copies, devices }) = read_body(&mut ctx).await?;
-    let quota = state::Quota { cpu, memory, disk, replicas: copies, devices };
+    let (
+        bytes,
+        QuotaLimits {
+            cpu,
+            memory,
+            disk,
+            copies,
+            devices,
+        },
+    ) = read_body(&mut ctx).await?;
+    let quota = state::Quota {
+        cpu,
+        memory,
+        disk,
+        replicas: copies,
+        devices,
+    };
     if quota == state::Quota::default() {
-        return Err(ApiError::bad_request("the quota sets no limits")
-            .hint("set at least one of cpu, memory, disk, replicas and devices, or delete the quota"));
+        return Err(ApiError::bad_request("the quota sets no limits").hint(
+            "set at least one of cpu, memory, disk, replicas and devices, or delete the quota",
+        ));
     }
-    let command = Command::SetQuota { key: key.clone(), quota };
-    commit_update(ctx, &bytes, command, |state| state.quotas.get(&key).map(|row| view::quota(state, &key, row))).await
+    let command = Command::SetQuota {
+        key: key.clone(),
+        quota,
+    };
+    commit_update(ctx, &bytes, command, |state| {
+        state
+            .quotas
+            .get(&key)
+            .map(|row| view::quota(state, &key, row))
+    })
+    .await
 }
 
 async fn delete_quota(ctx: Ctx, environment: bool) -> Result<Response, ApiError> {

@@ -22,10 +22,15 @@ pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
     let before: Option<u64> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     workloads::find_workload(&state, &key)?;
-    let mut rows: Vec<_> = state.releases_of(&key).filter(|row| before.is_none_or(|before| row.number < before)).collect();
+    let mut rows: Vec<_> = state
+        .releases_of(&key)
+        .filter(|row| before.is_none_or(|before| row.number < before))
+        .collect();
     rows.reverse();
     let number = |row: &&std::sync::Arc<state::Release>| row.number.to_string();
-    let page = request.list(state.index, rows.into_iter(), number, |row| Some(view::release(&state, row, false)))?;
+    let page = request.list(state.index, rows.into_iter(), number, |row| {
+        Some(view::release(&state, row, false))
+    })?;
     ctx.page(&page)
 }
 
@@ -35,30 +40,65 @@ pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn get_release(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    let number: u64 = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the release must be a number, such as 3"))?;
+    let number: u64 = ctx
+        .param("number")?
+        .parse()
+        .map_err(|_| ApiError::bad_request("the release must be a number, such as 3"))?;
     let state = ctx.read(query.fresh()).await?;
     workloads::find_workload(&state, &key)?;
     let row = state.release(&key, number).ok_or_else(|| {
-        ApiError::not_found(format!("{key} has no release {number}; the latest {} releases are retained", state::RELEASES_KEPT))
+        ApiError::not_found(format!(
+            "{key} has no release {number}; the latest {} releases are retained",
+            state::RELEASES_KEPT
+        ))
     })?;
-    ctx.object(&state, &Release { drift: drift(&state, row), ..view::release(&state, row, true) })
+    ctx.object(
+        &state,
+        &Release {
+            drift: drift(&state, row),
+            ..view::release(&state, row, true)
+        },
+    )
 }
 
 /// Returns the fields that redeploying the workload's project file would change.
 fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChange>> {
     let key = &current.key;
-    let workload = state.workload(key).filter(|workload| workload.release == current.number)?;
+    let workload = state
+        .workload(key)
+        .filter(|workload| workload.release == current.number)?;
     // A release created by patching the spec has no file, so use the latest earlier release that has one.
-    let with_source = state.releases_of(key).filter(|release| release.number <= current.number && release.source.is_some()).last()?;
-    let evaluated = spec::promote_spec(&with_source.spec, key, with_source.source.as_deref(), &key.environment);
-    let PromotedSpec { spec: mut file, inherited: inherited_fields, .. } = evaluated.ok()?;
+    let with_source = state
+        .releases_of(key)
+        .filter(|release| release.number <= current.number && release.source.is_some())
+        .last()?;
+    let evaluated = spec::promote_spec(
+        &with_source.spec,
+        key,
+        with_source.source.as_deref(),
+        &key.environment,
+    );
+    let PromotedSpec {
+        spec: mut file,
+        inherited: inherited_fields,
+        ..
+    } = evaluated.ok()?;
     deploy::apply_defaults_to_workload(
         state,
-        &EnvironmentKey { project: key.project.clone(), environment: key.environment.clone() },
+        &EnvironmentKey {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+        },
         &mut file,
         inherited_fields,
     );
     // A file without `replicas` keeps the current replica count.
     file.replicas = file.replicas.or(Some(workload.replicas));
-    Some(differences(&file, &WorkloadSpec { replicas: Some(workload.replicas), ..(*current.spec).clone() }))
+    Some(differences(
+        &file,
+        &WorkloadSpec {
+            replicas: Some(workload.replicas),
+            ..(*current.spec).clone()
+        },
+    ))
 }

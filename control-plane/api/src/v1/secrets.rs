@@ -22,7 +22,10 @@ use crate::request::idempotency::RequestFingerprint;
 const WORKLOADS_NAMED_MAX: usize = 10;
 
 fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
-    let scope = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
+    let scope = SecretScope {
+        project: ctx.name("project")?,
+        environment: ctx.name("env")?,
+    };
     let name = ctx.param("secret")?.to_owned();
     match optimus_common::spec::secret_name_error(&name) {
         None => Ok(SecretKey { scope, name }),
@@ -31,7 +34,10 @@ fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
 }
 
 fn to_api(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
-    let row = state.secrets.get(key).ok_or_else(|| ApiError::from(CommandError::NoSuchSecret(key.clone())))?;
+    let row = state
+        .secrets
+        .get(key)
+        .ok_or_else(|| ApiError::from(CommandError::NoSuchSecret(key.clone())))?;
     Ok(view::secret(state, key, row))
 }
 
@@ -45,17 +51,39 @@ pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     let invalid_token = || ApiError::bad_request("query: invalid page_token");
     let parse = |text: &str| {
         let mut parts = text.splitn(3, '/');
-        let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(invalid_token);
-        let scope = SecretScope { project: name()?, environment: name()? };
-        Ok::<_, ApiError>(SecretKey { scope, name: parts.next().ok_or_else(invalid_token)?.to_owned() })
+        let mut name = || {
+            parts
+                .next()
+                .and_then(|part| Name::new(part).ok())
+                .ok_or_else(invalid_token)
+        };
+        let scope = SecretScope {
+            project: name()?,
+            environment: name()?,
+        };
+        Ok::<_, ApiError>(SecretKey {
+            scope,
+            name: parts.next().ok_or_else(invalid_token)?.to_owned(),
+        })
     };
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-    let is_selected = |SecretKey { scope: SecretScope { project, environment }, .. }: &SecretKey| {
-        query.matches_environment(project, environment) && ctx.principal().can_see(project, environment)
+    let is_selected = |SecretKey {
+                           scope:
+                               SecretScope {
+                                   project,
+                                   environment,
+                               },
+                           ..
+                       }: &SecretKey| {
+        query.matches_environment(project, environment)
+            && ctx.principal().can_see(project, environment)
     };
-    let rows = state.secrets.range((from, std::ops::Bound::Unbounded)).filter(|(key, _)| is_selected(key));
+    let rows = state
+        .secrets
+        .range((from, std::ops::Bound::Unbounded))
+        .filter(|(key, _)| is_selected(key));
     let page = request.list(
         state.index,
         rows,
@@ -78,10 +106,14 @@ pub(crate) async fn get_secret(ctx: Ctx) -> Result<Response, ApiError> {
 /// Parses the body. Error messages never quote its contents.
 fn parse_request(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
     serde_json::from_slice(bytes).map_err(|_| {
-        let value = serde_json::from_slice::<serde_json::Value>(bytes).ok().and_then(|body| body.get("value")?.as_str().map(str::to_owned));
+        let value = serde_json::from_slice::<serde_json::Value>(bytes)
+            .ok()
+            .and_then(|body| body.get("value")?.as_str().map(str::to_owned));
         match value.map(SecretValue::new) {
             Some(Err(error)) => ApiError::bad_request(error.to_string()),
-            _ => ApiError::bad_request("the request body must be {\"value\": TEXT}, optionally with \"restart\": true"),
+            _ => ApiError::bad_request(
+                "the request body must be {\"value\": TEXT}, optionally with \"restart\": true",
+            ),
         }
     })
 }
@@ -96,7 +128,10 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?);
     let SecretRequest { value, restart } = parse_request(&bytes)?;
     if restart {
-        ctx.require(Permission::Restart, &Scope::Environment(key.scope.project.clone(), key.scope.environment.clone()))?;
+        ctx.require(
+            Permission::Restart,
+            &Scope::Environment(key.scope.project.clone(), key.scope.environment.clone()),
+        )?;
     }
     let query: ChangeQuery = ctx.query()?;
     let secrets = ctx.shared.deps.secrets.clone();
@@ -104,29 +139,60 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let committed = commit(&ctx, fingerprint, &query, |state| {
         let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
-        if newest.is_some_and(|version| secrets.open(state, &key, version).is_ok_and(|stored| stored == value)) {
+        if newest.is_some_and(|version| {
+            secrets
+                .open(state, &key, version)
+                .is_ok_and(|stored| stored == value)
+        }) {
             return Ok(None);
         }
-        let (sealed, data_key) = secrets.seal(state, &key, &value).map_err(|e| ApiError::conflict(e.to_string()))?;
-        Ok(Some(Command::SetSecret { key: key.clone(), sealed, data_key }))
+        let (sealed, data_key) = secrets
+            .seal(state, &key, &value)
+            .map_err(|e| ApiError::conflict(e.to_string()))?;
+        Ok(Some(Command::SetSecret {
+            key: key.clone(),
+            sealed,
+            data_key,
+        }))
     })
     .await?;
     let secret = to_api(&committed.state, &key)?;
     let mut restarted = Vec::new();
     let mut refreshed = Vec::new();
-    let outdated = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
+    let outdated = secret.readers.iter().filter(|reader| {
+        restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version)
+    });
     for reader in outdated {
         let project = key.scope.project.clone();
         let environment = key.scope.environment.clone();
-        let workload = optimus_common::WorkloadKey { project, environment, workload: reader.workload.clone() };
+        let workload = optimus_common::WorkloadKey {
+            project,
+            environment,
+            workload: reader.workload.clone(),
+        };
         let deployment = DeploymentId(ctx.store().env.new_id());
         // A workload that reads the secret from an updatable file needs no restart.
         let state = &committed.state;
-        let release = state.workload(&workload).and_then(|row| state.release(&workload, row.release));
-        let (command, updated) = match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
-            true => (Command::Restart { key: workload, deployment }, &mut restarted),
-            false => (Command::RefreshSecrets { key: workload, deployment }, &mut refreshed),
-        };
+        let release = state
+            .workload(&workload)
+            .and_then(|row| state.release(&workload, row.release));
+        let (command, updated) =
+            match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
+                true => (
+                    Command::Restart {
+                        key: workload,
+                        deployment,
+                    },
+                    &mut restarted,
+                ),
+                false => (
+                    Command::RefreshSecrets {
+                        key: workload,
+                        deployment,
+                    },
+                    &mut refreshed,
+                ),
+            };
         match ctx.store().propose(command).await? {
             // The workload was stopped or removed in the meantime, or it is a job, whose next run gets the new version
             // anyway.
@@ -136,7 +202,16 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
     }
     let index = committed.index();
     let changed = committed.has_changed();
-    committed.respond(&ctx, &SecretResponse { index, changed, secret, restarted, refreshed })
+    committed.respond(
+        &ctx,
+        &SecretResponse {
+            index,
+            changed,
+            secret,
+            restarted,
+            refreshed,
+        },
+    )
 }
 
 #[derive(Debug, Default, Deserialize, IntoParams)]
@@ -177,13 +252,37 @@ fn check_kept_releases(state: &State, key: &SecretKey) -> Result<(), ApiError> {
         return Ok(());
     }
     let describe = |(workload, numbers): (&Name, &Vec<u64>)| {
-        let noun = if numbers.len() == 1 { "release" } else { "releases" };
-        format!("{workload} {noun} {}", numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(", "))
+        let noun = if numbers.len() == 1 {
+            "release"
+        } else {
+            "releases"
+        };
+        format!(
+            "{workload} {noun} {}",
+            numbers
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        )
     };
-    let mut named: Vec<String> = releases.iter().take(WORKLOADS_NAMED_MAX).map(describe).collect();
+    let mut named: Vec<String> = releases
+        .iter()
+        .take(WORKLOADS_NAMED_MAX)
+        .map(describe)
+        .collect();
     if releases.len() > WORKLOADS_NAMED_MAX {
-        named.push(format!("and {} more workloads", releases.len() - WORKLOADS_NAMED_MAX));
+        named.push(format!(
+            "and {} more workloads",
+            releases.len() - WORKLOADS_NAMED_MAX
+        ));
     }
-    Err(ApiError::conflict(format!("secret {key} is needed to roll back to {}", named.join("; ")))
-        .hint(format!("to remove it and give up those rollbacks: `optimus secret rm {}/{} --force`", key.scope, key.name)))
+    Err(ApiError::conflict(format!(
+        "secret {key} is needed to roll back to {}",
+        named.join("; ")
+    ))
+    .hint(format!(
+        "to remove it and give up those rollbacks: `optimus secret rm {}/{} --force`",
+        key.scope, key.name
+    )))
 }

@@ -9,7 +9,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{SET_COOKIE, USER_AGENT};
 use http::{HeaderValue, StatusCode};
 use optimus_api_types::access::{AccessTokenResponse, Session, TokenRequest};
-use optimus_api_types::v1::{LoginCodeResponse, LoginRequest, Page, RemoveResponse, SessionResponse};
+use optimus_api_types::v1::{
+    LoginCodeResponse, LoginRequest, Page, RemoveResponse, SessionResponse,
+};
 use optimus_common::secret::SecretValue;
 use optimus_common::{SessionId, Span, UserName};
 use optimus_control_plane::identity::pem;
@@ -22,7 +24,10 @@ use super::access::{auth_attempt, commit_change_with, read_body};
 use super::{ListQuery, ReadQuery, actions, providers};
 use crate::auth::oidc::CallbackParams;
 use crate::auth::session::{COOKIE_NAME, SESSION_TTL};
-use crate::auth::{AuthError, AuthMethod, LoginError, NewSession, PROGRAM_TTL, Permission, PrincipalKind, Scope, TokenPair};
+use crate::auth::{
+    AuthError, AuthMethod, LoginError, NewSession, PROGRAM_TTL, Permission, PrincipalKind, Scope,
+    TokenPair,
+};
 use crate::problem::ApiError;
 use crate::request::access::actor;
 use crate::request::commit::ChangeQuery;
@@ -58,37 +63,89 @@ pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
     let auth = &ctx.shared.deps.auth;
     let now = env.clock.now();
     let entropy = &*env.entropy;
-    let (code, expires_at) = if any_server { auth.cluster_login_code(now, entropy) } else { auth.login_code(now, entropy) };
-    let mut response = ctx.json(ctx.store().state().index, &LoginCodeResponse { code, expires_at })?;
+    let (code, expires_at) = if any_server {
+        auth.cluster_login_code(now, entropy)
+    } else {
+        auth.login_code(now, entropy)
+    };
+    let mut response = ctx.json(
+        ctx.store().state().index,
+        &LoginCodeResponse { code, expires_at },
+    )?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
 
 /// Builds the audit actor for a request whose credential is in the body.
 fn login_actor(ctx: &Ctx, principal: String) -> Actor {
-    Actor { principal, ..actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path()) }
+    Actor {
+        principal,
+        ..actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path())
+    }
 }
 
 /// Opens a session for an authenticated user.
-async fn open_session(ctx: &Ctx, name: &UserName, browser: bool, device: Option<&str>, ttl: Option<Span>) -> Result<NewSession, ApiError> {
-    let client = ctx.parts.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
+async fn open_session(
+    ctx: &Ctx,
+    name: &UserName,
+    browser: bool,
+    device: Option<&str>,
+    ttl: Option<Span>,
+) -> Result<NewSession, ApiError> {
+    let client = ctx
+        .parts
+        .headers
+        .get(USER_AGENT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+        .to_owned();
     let from = (ctx.trace.client.to_string(), client);
     let audit = Arc::new(AuditContext::new(login_actor(ctx, format!("user {name}"))));
-    let opening = ctx.shared.deps.auth.open_session(ctx.store(), name.clone(), browser, from, device, ttl);
+    let opening =
+        ctx.shared
+            .deps
+            .auth
+            .open_session(ctx.store(), name.clone(), browser, from, device, ttl);
     Ok(audit.scope(opening).await?)
 }
 
 /// Checks a password and opens a session for its user.
-async fn log_in_with_password(ctx: &Ctx, user: String, password: &SecretValue, browser: bool) -> Result<(UserName, NewSession), ApiError> {
+async fn log_in_with_password(
+    ctx: &Ctx,
+    user: String,
+    password: &SecretValue,
+    browser: bool,
+) -> Result<(UserName, NewSession), ApiError> {
     let typed = Zeroizing::new(password.reveal().to_owned());
-    match ctx.shared.deps.auth.check_password(ctx.store(), &user, typed, auth_attempt(ctx)).await {
-        Ok(name) => Ok((name.clone(), open_session(ctx, &name, browser, None, None).await?)),
+    match ctx
+        .shared
+        .deps
+        .auth
+        .check_password(ctx.store(), &user, typed, auth_attempt(ctx))
+        .await
+    {
+        Ok(name) => Ok((
+            name.clone(),
+            open_session(ctx, &name, browser, None, None).await?,
+        )),
         Err(error) => {
-            if matches!(error, LoginError::WrongCredentials | LoginError::Auth(AuthError::Throttled { .. })) {
+            if matches!(
+                error,
+                LoginError::WrongCredentials | LoginError::Auth(AuthError::Throttled { .. })
+            ) {
                 // Only log known user names, because the user may have typed a password into the name field.
-                let known_user = UserName::new(&user).ok().filter(|name| ctx.store().state().access.users.contains_key(name));
-                let who = known_user.map_or_else(|| "nobody known".to_owned(), |name| format!("somebody as {name}"));
-                ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(ctx, who), error.to_string());
+                let known_user = UserName::new(&user)
+                    .ok()
+                    .filter(|name| ctx.store().state().access.users.contains_key(name));
+                let who = known_user.map_or_else(
+                    || "nobody known".to_owned(),
+                    |name| format!("somebody as {name}"),
+                );
+                ctx.shared.audit_buffer.record_denial(
+                    ctx.store(),
+                    login_actor(ctx, who),
+                    error.to_string(),
+                );
             }
             Err(error.into())
         }
@@ -98,16 +155,30 @@ async fn log_in_with_password(ctx: &Ctx, user: String, password: &SecretValue, b
 /// Records a denied login in the audit log.
 fn audit_denial(ctx: &Ctx, error: &ApiError) {
     if !error.status.is_server_error() {
-        ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(ctx, "nobody known".into()), error.detail.clone());
+        ctx.shared.audit_buffer.record_denial(
+            ctx.store(),
+            login_actor(ctx, "nobody known".into()),
+            error.detail.clone(),
+        );
     }
 }
 
 /// Opens a session for a browser that has returned from an identity provider.
-async fn log_in_with_provider(ctx: &Ctx, callback: CallbackParams<'_>) -> Result<NewSession, ApiError> {
+async fn log_in_with_provider(
+    ctx: &Ctx,
+    callback: CallbackParams<'_>,
+) -> Result<NewSession, ApiError> {
     let denied = |error: &ApiError| audit_denial(ctx, error);
-    let identity = providers::complete_login(ctx, callback).await.inspect_err(denied)?;
-    let audit = Arc::new(AuditContext::new(login_actor(ctx, format!("identity provider {}", identity.issuer))));
-    let provisioned = audit.scope(ctx.shared.deps.auth.provision_user(ctx.store(), identity)).await;
+    let identity = providers::complete_login(ctx, callback)
+        .await
+        .inspect_err(denied)?;
+    let audit = Arc::new(AuditContext::new(login_actor(
+        ctx,
+        format!("identity provider {}", identity.issuer),
+    )));
+    let provisioned = audit
+        .scope(ctx.shared.deps.auth.provision_user(ctx.store(), identity))
+        .await;
     let name = provisioned.map_err(ApiError::from).inspect_err(denied)?;
     open_session(ctx, &name, true, None, None).await
 }
@@ -117,11 +188,25 @@ async fn log_in_with_provider(ctx: &Ctx, callback: CallbackParams<'_>) -> Result
 #[utoipa::path(post, path = "/v1/sessions", tag = "access", operation_id = "log_in", request_body = LoginRequest,
     responses((status = 201, body = SessionResponse)))]
 pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (_, LoginRequest { code, user, password, state, iss }) = read_body(&mut ctx).await?;
+    let (
+        _,
+        LoginRequest {
+            code,
+            user,
+            password,
+            state,
+            iss,
+        },
+    ) = read_body(&mut ctx).await?;
     let via_provider = state.is_some();
     let (cookie, expires_at) = match (code, user, password, state) {
         (Some(code), None, None, None) => {
-            let opened = ctx.shared.deps.auth.log_in(ctx.store(), &code, auth_attempt(&ctx)).await;
+            let opened = ctx
+                .shared
+                .deps
+                .auth
+                .log_in(ctx.store(), &code, auth_attempt(&ctx))
+                .await;
             let (cookie, expires_at) = opened.map_err(|error| match error {
                 LoginError::Auth(AuthError::Invalid) => {
                     let detail = "the login link is invalid or has expired";
@@ -139,10 +224,22 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             (opened.credential, opened.expires_at)
         }
         (Some(code), None, None, Some(state)) => {
-            let opened = log_in_with_provider(&ctx, CallbackParams { code: &code, state: &state, issuer: iss.as_deref() }).await?;
+            let opened = log_in_with_provider(
+                &ctx,
+                CallbackParams {
+                    code: &code,
+                    state: &state,
+                    issuer: iss.as_deref(),
+                },
+            )
+            .await?;
             (opened.credential, opened.expires_at)
         }
-        _ => return Err(ApiError::bad_request("specify `code`, or `user` and `password`, or `code` and `state`")),
+        _ => {
+            return Err(ApiError::bad_request(
+                "specify `code`, or `user` and `password`, or `code` and `state`",
+            ));
+        }
     };
     let mut response = ctx.json(ctx.store().state().index, &SessionResponse { expires_at })?;
     *response.status_mut() = StatusCode::CREATED;
@@ -160,9 +257,17 @@ pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
     match ctx.principal().kind() {
         PrincipalKind::User(_, AuthMethod::Session(id)) => {
             // A session that has already ended is not an error.
-            ctx.store().propose(optimus_core::state::Command::Access(AccessChange::EndSession { id: *id })).await?;
+            ctx.store()
+                .propose(optimus_core::state::Command::Access(
+                    AccessChange::EndSession { id: *id },
+                ))
+                .await?;
         }
-        _ => ctx.shared.deps.auth.log_out(&ctx.parts.headers, ctx.store().env.clock.now()),
+        _ => ctx
+            .shared
+            .deps
+            .auth
+            .log_out(&ctx.parts.headers, ctx.store().env.clock.now()),
     }
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
@@ -171,20 +276,39 @@ pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
-    let text = format!("{COOKIE_NAME}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict");
-    response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("base64url and digits are a valid header value"));
+    let text = format!(
+        "{COOKIE_NAME}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict"
+    );
+    response.headers_mut().append(
+        SET_COOKIE,
+        HeaderValue::try_from(text).expect("base64url and digits are a valid header value"),
+    );
 }
 
 /// Log in as a program, or refresh its tokens.
 #[utoipa::path(post, path = "/v1/tokens", tag = "access", operation_id = "create_tokens", request_body = TokenRequest,
     responses((status = 201, body = AccessTokenResponse)))]
 pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (_, TokenRequest { user, password, refresh_token, device_secret, provider, identity_token }) = read_body(&mut ctx).await?;
+    let (
+        _,
+        TokenRequest {
+            user,
+            password,
+            refresh_token,
+            device_secret,
+            provider,
+            identity_token,
+        },
+    ) = read_body(&mut ctx).await?;
     let auth = ctx.shared.deps.auth.clone();
     let provider_token = match (provider, identity_token) {
         (None, None) => None,
         (Some(provider), Some(token)) => Some((provider, token)),
-        _ => return Err(ApiError::bad_request("`identity_token` and `provider` must be specified together")),
+        _ => {
+            return Err(ApiError::bad_request(
+                "`identity_token` and `provider` must be specified together",
+            ));
+        }
     };
     let (user, tokens) = match (user, password, refresh_token, device_secret, provider_token) {
         (Some(user), Some(password), None, None, None) => {
@@ -199,16 +323,25 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
             (user, tokens)
         }
         (None, None, None, None, Some((provider, token))) => {
-            let user = providers::authenticate_program(&ctx, &provider, &token).await.inspect_err(|error| audit_denial(&ctx, error))?;
+            let user = providers::authenticate_program(&ctx, &provider, &token)
+                .await
+                .inspect_err(|error| audit_denial(&ctx, error))?;
             let opened = open_session(&ctx, &user, false, None, Some(PROGRAM_TTL)).await?;
             let tokens = auth.issue_tokens(ctx.store(), &user, opened).await?;
             (user, tokens)
         }
-        (None, None, Some(token), None, None) => match auth.refresh(ctx.store(), token.reveal(), auth_attempt(&ctx)).await {
+        (None, None, Some(token), None, None) => match auth
+            .refresh(ctx.store(), token.reveal(), auth_attempt(&ctx))
+            .await
+        {
             Ok(fresh) => fresh,
             Err(error) => {
                 if matches!(error, LoginError::InvalidRefreshToken) {
-                    ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(&ctx, "nobody known".into()), error.to_string());
+                    ctx.shared.audit_buffer.record_denial(
+                        ctx.store(),
+                        login_actor(&ctx, "nobody known".into()),
+                        error.to_string(),
+                    );
                 }
                 return Err(error.into());
             }
@@ -219,9 +352,20 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request(format!("specify {options}")));
         }
     };
-    let TokenPair { access, access_expires_at, refresh, refresh_expires_at } = tokens;
+    let TokenPair {
+        access,
+        access_expires_at,
+        refresh,
+        refresh_expires_at,
+    } = tokens;
     let state = ctx.store().state();
-    let ca_pem = state.cluster.iter().flat_map(|cluster| cluster.roots()).filter(|der| !der.is_empty()).map(pem).collect();
+    let ca_pem = state
+        .cluster
+        .iter()
+        .flat_map(|cluster| cluster.roots())
+        .filter(|der| !der.is_empty())
+        .map(pem)
+        .collect();
     let body = AccessTokenResponse {
         user,
         access_token: SecretValue::new(access).map_err(ApiError::internal)?,
@@ -251,7 +395,10 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
         let y = URL_SAFE_NO_PAD.encode(y);
         Some(serde_json::json!({ "kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": key.id, "x": x, "y": y }))
     });
-    ctx.json(state.index, &serde_json::json!({ "keys": workload_keys.chain(access_keys).collect::<Vec<_>>() }))
+    ctx.json(
+        state.index,
+        &serde_json::json!({ "keys": workload_keys.chain(access_keys).collect::<Vec<_>>() }),
+    )
 }
 
 /// Get the OpenID Connect discovery document for verifying workload identity tokens. Returns 404 until an issuer is
@@ -284,9 +431,17 @@ pub(crate) async fn list_sessions(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, "sessions")?;
     let after: Option<SessionId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.access.sessions.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+    let rows = state.access.sessions.range((
+        after.map_or(Bound::Unbounded, Bound::Excluded),
+        Bound::Unbounded,
+    ));
     let rows = rows.filter(|(_, row)| row.expires_at > ctx.received_at && is_visible(&ctx, row));
-    ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(to_api(&ctx, *id, row)))?)
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |(id, _)| id.to_string(),
+        |(id, row)| Some(to_api(&ctx, *id, row)),
+    )?)
 }
 
 /// Get one of your sessions. With the `access` permission, gets any user's session.
@@ -314,17 +469,26 @@ fn to_api(ctx: &Ctx, id: SessionId, row: &Row) -> Session {
 }
 
 fn is_visible(ctx: &Ctx, row: &Row) -> bool {
-    ctx.principal().user() == Some(&row.user) || ctx.principal().may(Permission::Access, &Scope::Everything)
+    ctx.principal().user() == Some(&row.user)
+        || ctx.principal().may(Permission::Access, &Scope::Everything)
 }
 
 fn session_id_param(ctx: &Ctx) -> Result<SessionId, ApiError> {
-    ctx.param("session")?.parse().map_err(|_| ApiError::bad_request("the session ID must be a UUID"))
+    ctx.param("session")?
+        .parse()
+        .map_err(|_| ApiError::bad_request("the session ID must be a UUID"))
 }
 
 fn find<'s>(ctx: &Ctx, state: &'s State, id: SessionId) -> Result<&'s Row, ApiError> {
-    let row = state.access.sessions.get(&id).filter(|row| is_visible(ctx, row));
-    row.map(|row| &**row)
-        .ok_or_else(|| ApiError::not_found(format!("session {id} not found")).hint("`optimus access sessions` lists the sessions"))
+    let row = state
+        .access
+        .sessions
+        .get(&id)
+        .filter(|row| is_visible(ctx, row));
+    row.map(|row| &**row).ok_or_else(|| {
+        ApiError::not_found(format!("session {id} not found"))
+            .hint("`optimus access sessions` lists the sessions")
+    })
 }
 
 /// Revoke a session. All servers reject it within five seconds.
@@ -334,5 +498,7 @@ pub(crate) async fn revoke_session(mut ctx: Ctx) -> Result<Response, ApiError> {
     let id = session_id_param(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let revoke = |state: &State| find(&ctx, state, id).map(|_| AccessChange::EndSession { id });
-    commit_change_with(&ctx, &bytes, revoke).await?.respond_removed(&ctx)
+    commit_change_with(&ctx, &bytes, revoke)
+        .await?
+        .respond_removed(&ctx)
 }

@@ -15,7 +15,9 @@ pub(super) async fn commit_removal(mut ctx: Ctx, command: Command) -> Result<Res
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
-    commit(&ctx, fingerprint, &query, |_| Ok(command)).await?.respond_removed(&ctx)
+    commit(&ctx, fingerprint, &query, |_| Ok(command))
+        .await?
+        .respond_removed(&ctx)
 }
 
 /// Commits a change and responds with the resulting object.
@@ -29,11 +31,14 @@ pub(super) async fn commit_update<T: serde::Serialize>(
     let fingerprint = RequestFingerprint::from_request(&ctx, bytes)?;
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
     // Another request may have removed the object in the meantime.
-    let object = render(&committed.state).ok_or_else(|| ApiError::conflict("the object was removed by a concurrent request"))?;
+    let object = render(&committed.state)
+        .ok_or_else(|| ApiError::conflict("the object was removed by a concurrent request"))?;
     committed.respond_with_object(&ctx, &object)
 }
 
-pub(super) async fn read_body<T: serde::de::DeserializeOwned + serde::Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {
+pub(super) async fn read_body<T: serde::de::DeserializeOwned + serde::Serialize>(
+    ctx: &mut Ctx,
+) -> Result<(Vec<u8>, T), ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let value = json::parse(&bytes)?;

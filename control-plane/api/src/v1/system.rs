@@ -17,7 +17,9 @@ const MIN_CLIENT: &str = "0.1.0";
 
 fn text_response(kind: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
 
@@ -34,7 +36,10 @@ pub(crate) async fn healthz(_ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn readyz(ctx: Ctx) -> Result<Response, ApiError> {
     match ctx.store().leader() {
         Some(_) => Ok(text_response("text/plain; charset=utf-8", "ready\n")),
-        None => Err(optimus_control_plane::store::ProposeError::NoLeader { retry_after: RETRY_DEFAULT.into() }.into()),
+        None => Err(optimus_control_plane::store::ProposeError::NoLeader {
+            retry_after: RETRY_DEFAULT.into(),
+        }
+        .into()),
     }
 }
 
@@ -44,7 +49,9 @@ pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().state();
     let version = Version {
         version: env!("CARGO_PKG_VERSION").into(),
-        api: (1..=LATEST_VERSION).map(|version| format!("v{version}")).collect(),
+        api: (1..=LATEST_VERSION)
+            .map(|version| format!("v{version}"))
+            .collect(),
         min_client: MIN_CLIENT.into(),
         cluster: state.cluster.as_ref().map(|cluster| cluster.id),
     };
@@ -55,7 +62,12 @@ pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(get, path = "/metrics", tag = "server", operation_id = "metrics",
     responses((status = 200, description = "Prometheus text format.", body = String, content_type = "text/plain")))]
 pub(crate) async fn metrics(ctx: Ctx) -> Result<Response, ApiError> {
-    let body = ctx.shared.deps.metrics.render(ctx.store()).map_err(ApiError::internal)?;
+    let body = ctx
+        .shared
+        .deps
+        .metrics
+        .render(ctx.store())
+        .map_err(ApiError::internal)?;
     Ok(text_response(prometheus::TEXT_FORMAT, body))
 }
 
@@ -63,7 +75,10 @@ pub(crate) async fn metrics(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(get, path = "/v1/openapi.json", tag = "server", operation_id = "openapi",
     responses((status = 200, description = "OpenAPI 3.1.", body = serde_json::Value)))]
 pub(crate) async fn openapi(ctx: Ctx) -> Result<Response, ApiError> {
-    Ok(text_response("application/json", (ctx.shared.openapi_document)(ctx.version)))
+    Ok(text_response(
+        "application/json",
+        (ctx.shared.openapi_document)(ctx.version),
+    ))
 }
 
 /// Get a summary of the cluster's status.
@@ -74,8 +89,17 @@ pub(crate) async fn get_status(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let consensus = ctx.store().status();
     let summaries = ctx.shared.streams.hub.workload_summaries(&state);
-    let Some(status) = view::status(&state, consensus.leader, consensus.term, consensus.voters, &summaries, |key| ctx.can_see(key)) else {
-        return Err(ApiError::not_found("the cluster has not been created yet").retry(RETRY_DEFAULT));
+    let Some(status) = view::status(
+        &state,
+        consensus.leader,
+        consensus.term,
+        consensus.voters,
+        &summaries,
+        |key| ctx.can_see(key),
+    ) else {
+        return Err(
+            ApiError::not_found("the cluster has not been created yet").retry(RETRY_DEFAULT)
+        );
     };
     ctx.object(&state, &status)
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_api_types::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
+use optimus_api_types::v1::{
+    ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse,
+};
 use optimus_common::join_token::Role;
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
@@ -26,7 +28,11 @@ pub const TTL_DEFAULT: Span = Span::secs(3600);
 pub const TTL_MIN: Span = Span::secs(1);
 pub const TTL_MAX: Span = Span::secs(30 * 24 * 3600);
 pub const USES_MAX: u32 = 10_000;
-const DEFAULT_REQUEST: JoinTokenRequest = JoinTokenRequest { ttl: None, uses: None, role: Role::Agent };
+const DEFAULT_REQUEST: JoinTokenRequest = JoinTokenRequest {
+    ttl: None,
+    uses: None,
+    role: Role::Agent,
+};
 
 /// Query parameters of [`create_join_token`].
 #[derive(Debug, serde::Deserialize, utoipa::IntoParams)]
@@ -57,7 +63,9 @@ pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError
         CreateQuery { reusable: false } => validate_limits(&request)?,
         CreateQuery { reusable: true } if request == DEFAULT_REQUEST => REUSABLE,
         CreateQuery { reusable: true } => {
-            return Err(ApiError::bad_request("a reusable join token is for agents, and takes no `ttl` or `uses`"));
+            return Err(ApiError::bad_request(
+                "a reusable join token is for agents, and takes no `ttl` or `uses`",
+            ));
         }
     };
     let created = create(&ctx, request.role, ttl, uses).await?;
@@ -72,10 +80,16 @@ fn validate_limits(request: &JoinTokenRequest) -> Result<(Span, u32), ApiError> 
     let uses = request.uses.unwrap_or(1);
     let mut errors = Vec::new();
     if ttl < TTL_MIN || ttl > TTL_MAX {
-        errors.push(FieldError { pointer: "/ttl".into(), message: format!("`{ttl}` is not between {TTL_MIN} and {TTL_MAX}") });
+        errors.push(FieldError {
+            pointer: "/ttl".into(),
+            message: format!("`{ttl}` is not between {TTL_MIN} and {TTL_MAX}"),
+        });
     }
     if uses == 0 || uses > USES_MAX {
-        errors.push(FieldError { pointer: "/uses".into(), message: format!("{uses} is not between 1 and {USES_MAX}") });
+        errors.push(FieldError {
+            pointer: "/uses".into(),
+            message: format!("{uses} is not between 1 and {USES_MAX}"),
+        });
     }
     if let Some(first) = errors.first() {
         let detail = format!("`{}`: {}", first.pointer, first.message);
@@ -84,11 +98,21 @@ fn validate_limits(request: &JoinTokenRequest) -> Result<(Span, u32), ApiError> 
     Ok((ttl, uses))
 }
 
-pub(super) async fn create(ctx: &Ctx, role: Role, ttl: Span, uses: u32) -> Result<JoinTokenResponse, ApiError> {
-    ctx.shared.deps.joins.create(role, ttl, uses).await.map_err(|error| match error {
-        JoinTokenError::Refused(reason) => ApiError::conflict(reason),
-        JoinTokenError::Propose(error) => error.into(),
-    })
+pub(super) async fn create(
+    ctx: &Ctx,
+    role: Role,
+    ttl: Span,
+    uses: u32,
+) -> Result<JoinTokenResponse, ApiError> {
+    ctx.shared
+        .deps
+        .joins
+        .create(role, ttl, uses)
+        .await
+        .map_err(|error| match error {
+            JoinTokenError::Refused(reason) => ApiError::conflict(reason),
+            JoinTokenError::Propose(error) => error.into(),
+        })
 }
 
 /// List the join tokens that are still valid, oldest first.
@@ -100,11 +124,30 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
     let after: Option<TokenId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let now = ctx.store().env.clock.now();
-    let rows = state.tokens.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, row)| row);
+    let rows = state
+        .tokens
+        .range((
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ))
+        .map(|(_, row)| row);
     let rows = rows.filter(|row| row.expires_at > now && row.uses_left > 0);
     let to_api = |row: &Arc<JoinToken>| {
-        let JoinToken { id, secret_hash: _, created_at, expires_at, uses_left, role } = &**row;
-        Some(ActiveJoinToken { id: *id, role: *role, uses_left: *uses_left, created_at: *created_at, expires_at: *expires_at })
+        let JoinToken {
+            id,
+            secret_hash: _,
+            created_at,
+            expires_at,
+            uses_left,
+            role,
+        } = &**row;
+        Some(ActiveJoinToken {
+            id: *id,
+            role: *role,
+            uses_left: *uses_left,
+            created_at: *created_at,
+            expires_at: *expires_at,
+        })
     };
     ctx.page(&request.list(state.index, rows, |row| row.id.to_string(), to_api)?)
 }
@@ -113,13 +156,19 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", operation_id = "revoke_join_token", params(ChangeQuery),
     responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn revoke_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let id: TokenId = ctx.param("token")?.parse().map_err(|_| ApiError::bad_request("the join token ID must be a UUID"))?;
+    let id: TokenId = ctx
+        .param("token")?
+        .parse()
+        .map_err(|_| ApiError::bad_request("the join token ID must be a UUID"))?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let revoke = |state: &State| match state.tokens.contains_key(&id) {
         true => Ok(Command::RevokeToken { id }),
-        false => Err(ApiError::not_found(format!("join token {id} not found")).hint("`optimus nodes join-token ls` lists the join tokens")),
+        false => Err(ApiError::not_found(format!("join token {id} not found"))
+            .hint("`optimus nodes join-token ls` lists the join tokens")),
     };
-    commit(&ctx, fingerprint, &query, revoke).await?.respond_removed(&ctx)
+    commit(&ctx, fingerprint, &query, revoke)
+        .await?
+        .respond_removed(&ctx)
 }

@@ -25,8 +25,19 @@ pub(crate) async fn workload_traffic(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
     workloads::find_workload(&state, &key)?;
-    let history = ctx.shared.deps.agents.request_history().history(ctx.store().env.clock.now(), &|other| *other == key);
-    ctx.json(state.index, &TrafficHistory { workloads: vec![], ..history })
+    let history = ctx
+        .shared
+        .deps
+        .agents
+        .request_history()
+        .history(ctx.store().env.clock.now(), &|other| *other == key);
+    ctx.json(
+        state.index,
+        &TrafficHistory {
+            workloads: vec![],
+            ..history
+        },
+    )
 }
 
 /// Get the combined request rate, error rate and latency over the last hour of all workloads that the caller may view,
@@ -37,10 +48,23 @@ pub(crate) async fn cluster_traffic(ctx: Ctx) -> Result<Response, ApiError> {
     let query: TrafficQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let is_selected = |key: &WorkloadKey| {
-        query.project.as_ref().is_none_or(|name| *name == key.project)
-            && query.environment.as_ref().is_none_or(|name| *name == key.environment)
+        query
+            .project
+            .as_ref()
+            .is_none_or(|name| *name == key.project)
+            && query
+                .environment
+                .as_ref()
+                .is_none_or(|name| *name == key.environment)
             && state.workloads.contains_key(key)
             && ctx.can_see(key)
     };
-    ctx.json(state.index, &ctx.shared.deps.agents.request_history().history(ctx.store().env.clock.now(), &is_selected))
+    ctx.json(
+        state.index,
+        &ctx.shared
+            .deps
+            .agents
+            .request_history()
+            .history(ctx.store().env.clock.now(), &is_selected),
+    )
 }

@@ -6,7 +6,9 @@ use axum::response::Response;
 use optimus_api_types::usage::{MetricHistory, MetricSeries, UsageList, UsageRow};
 use optimus_api_types::v1::{PAGE_DEFAULT, PAGE_MAX};
 use optimus_common::usage::{HistoryRequest, POINTS_MAX};
-use optimus_common::{AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
+use optimus_common::{
+    AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey,
+};
 use optimus_control_plane::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
@@ -67,29 +69,57 @@ pub(super) fn parse_range(
 }
 
 impl HistoryQuery {
-    fn request(self, alloc: Option<AllocId>, now: Timestamp) -> Result<(HistoryRequest, Vec<Metric>), ApiError> {
+    fn request(
+        self,
+        alloc: Option<AllocId>,
+        now: Timestamp,
+    ) -> Result<(HistoryRequest, Vec<Metric>), ApiError> {
         let names = self.metrics.as_deref().unwrap_or("cpu,memory_working");
         let mut metrics = Vec::new();
         for name in names.split(',') {
             let metric: Metric = name.trim().parse().map_err(|error| {
                 let known: Vec<_> = Metric::ALL.iter().map(|m| m.as_str()).collect();
-                invalid_param("metrics", format!("{error}")).hint(format!("valid metrics: {}", known.join(", ")))
+                invalid_param("metrics", format!("{error}"))
+                    .hint(format!("valid metrics: {}", known.join(", ")))
             })?;
             if metrics.contains(&metric) {
-                return Err(invalid_param("metrics", format!("`{metric}` is specified more than once")));
+                return Err(invalid_param(
+                    "metrics",
+                    format!("`{metric}` is specified more than once"),
+                ));
             }
             metrics.push(metric);
         }
         let (from, to) = parse_range(self.from, self.to, RANGE_DEFAULT, now)?;
         let length = to.since(from).0;
-        let step = self.step.unwrap_or(Span(length.div_ceil(POINTS_DEFAULT).max(STEP_MIN.0)));
+        let step = self
+            .step
+            .unwrap_or(Span(length.div_ceil(POINTS_DEFAULT).max(STEP_MIN.0)));
         if step < STEP_MIN {
-            return Err(invalid_param("step", format!("{step} is below the minimum of {STEP_MIN}")));
+            return Err(invalid_param(
+                "step",
+                format!("{step} is below the minimum of {STEP_MIN}"),
+            ));
         }
         if length.div_ceil(step.0) > POINTS_MAX {
-            return Err(invalid_param("step", format!("{} points exceed the limit of {POINTS_MAX}", length.div_ceil(step.0))));
+            return Err(invalid_param(
+                "step",
+                format!(
+                    "{} points exceed the limit of {POINTS_MAX}",
+                    length.div_ceil(step.0)
+                ),
+            ));
         }
-        Ok((HistoryRequest { alloc, metrics: metrics.iter().map(|m| *m as u8).collect(), from, to, step }, metrics))
+        Ok((
+            HistoryRequest {
+                alloc,
+                metrics: metrics.iter().map(|m| *m as u8).collect(),
+                from,
+                to,
+                step,
+            },
+            metrics,
+        ))
     }
 }
 
@@ -114,17 +144,34 @@ pub(crate) async fn allocation_metrics(ctx: Ctx) -> Result<Response, ApiError> {
     history_response(ctx, state.index, alloc.node, Some(alloc.id), query).await
 }
 
-async fn history_response(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, query: HistoryQuery) -> Result<Response, ApiError> {
+async fn history_response(
+    ctx: Ctx,
+    index: u64,
+    node: NodeId,
+    alloc: Option<AllocId>,
+    query: HistoryQuery,
+) -> Result<Response, ApiError> {
     let (request, metrics) = query.request(alloc, ctx.store().env.clock.now())?;
     let HistoryRequest { from, to, step, .. } = request;
     let response = ctx.shared.deps.agents.history(node, request).await?;
-    let series = metrics.into_iter().zip(response.series).map(|(metric, points)| MetricSeries {
-        metric,
-        unit: metric.unit(),
-        mean: points.iter().map(|point| point.map(|p| p.mean)).collect(),
-        max: points.iter().map(|point| point.map(|p| p.max)).collect(),
-    });
-    ctx.json(index, &MetricHistory { from, to, step, series: series.collect() })
+    let series = metrics
+        .into_iter()
+        .zip(response.series)
+        .map(|(metric, points)| MetricSeries {
+            metric,
+            unit: metric.unit(),
+            mean: points.iter().map(|point| point.map(|p| p.mean)).collect(),
+            max: points.iter().map(|point| point.map(|p| p.max)).collect(),
+        });
+    ctx.json(
+        index,
+        &MetricHistory {
+            from,
+            to,
+            step,
+            series: series.collect(),
+        },
+    )
 }
 
 /// The value to sort by, highest first.
@@ -173,31 +220,62 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     let query: UsageQuery = ctx.query()?;
     let limit = query.limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(ApiError::bad_request(format!("query: limit must be between 1 and {PAGE_MAX}")));
+        return Err(ApiError::bad_request(format!(
+            "query: limit must be between 1 and {PAGE_MAX}"
+        )));
     }
     if query.of == UsageSubject::Nodes {
         ctx.require(Permission::Nodes, &Scope::Everything)?;
     }
-    let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
-    let node_filter = query.node.as_deref().map(|node| find_node(&state, node)).transpose()?.map(|node| node.id);
+    let state = ctx
+        .read(Freshness {
+            consistency: Some(Consistency::Stale),
+            ..Freshness::default()
+        })
+        .await?;
+    let node_filter = query
+        .node
+        .as_deref()
+        .map(|node| find_node(&state, node))
+        .transpose()?
+        .map(|node| node.id);
     let now = ctx.store().env.clock.monotonic();
     // Closeness to a limit changes slowly. Polling for it, as an open overview page does, should not make agents report
     // more often.
     let watch = query.by != UsageOrder::Tight;
-    let usages: BTreeMap<NodeId, NodeUsage> = ctx.shared.deps.agents.usages(watch).await.into_iter().collect();
+    let usages: BTreeMap<NodeId, NodeUsage> = ctx
+        .shared
+        .deps
+        .agents
+        .usages(watch)
+        .await
+        .into_iter()
+        .collect();
     let mut items = Vec::new();
     let mut missing = Vec::new();
     // A principal without the nodes permission only learns of nodes that run its replicas.
     let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
-    for node in state.nodes.values().filter(|node| node_filter.is_none_or(|node_filter| node_filter == node.id)) {
-        let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
+    for node in state
+        .nodes
+        .values()
+        .filter(|node| node_filter.is_none_or(|node_filter| node_filter == node.id))
+    {
+        let fresh = usages
+            .get(&node.id)
+            .filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
         let Some(usage) = fresh else {
-            if all_hosts || state.allocs_on(node.id).any(|alloc| ctx.can_see(&alloc.key)) {
+            if all_hosts
+                || state
+                    .allocs_on(node.id)
+                    .any(|alloc| ctx.can_see(&alloc.key))
+            {
                 missing.push(node.facts.name.clone());
             }
             continue;
         };
-        items.extend(usage_rows(&state, node.id, usage, now, query.of, &|key| query.matches(key) && ctx.can_see(key)));
+        items.extend(usage_rows(&state, node.id, usage, now, query.of, &|key| {
+            query.matches(key) && ctx.can_see(key)
+        }));
     }
     items.sort_by_key(|row: &UsageRow| {
         std::cmp::Reverse(match query.by {
@@ -207,25 +285,54 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
         })
     });
     let total = items.len() as u64;
-    let cpu = items.iter().filter_map(|row| row.cpu).fold(0, |sum: u32, cpu| sum.saturating_add(cpu.0));
-    let memory = items.iter().filter_map(|row| row.memory).fold(0, |sum: u64, memory| sum.saturating_add(memory.0));
+    let cpu = items
+        .iter()
+        .filter_map(|row| row.cpu)
+        .fold(0, |sum: u32, cpu| sum.saturating_add(cpu.0));
+    let memory = items
+        .iter()
+        .filter_map(|row| row.memory)
+        .fold(0, |sum: u64, memory| sum.saturating_add(memory.0));
     items.truncate(limit);
     missing.truncate(MISSING_MAX);
-    ctx.json(state.index, &UsageList { items, total, cpu: Millicores(cpu), memory: Bytes(memory), missing, index: state.index })
+    ctx.json(
+        state.index,
+        &UsageList {
+            items,
+            total,
+            cpu: Millicores(cpu),
+            memory: Bytes(memory),
+            missing,
+            index: state.index,
+        },
+    )
 }
 
 /// Returns the usage of the nearest limit, in thousandths.
 fn limit_utilization(row: &UsageRow) -> u64 {
     let per_mille = |used: u64, limit: u64| used.saturating_mul(1000) / limit.max(1);
-    let cpu = row.cpu.map_or(0, |cpu| per_mille(cpu.0.into(), row.cpu_limit.0.into()));
-    cpu.max(row.memory.map_or(0, |memory| per_mille(memory.0, row.memory_limit.0)))
+    let cpu = row
+        .cpu
+        .map_or(0, |cpu| per_mille(cpu.0.into(), row.cpu_limit.0.into()));
+    cpu.max(
+        row.memory
+            .map_or(0, |memory| per_mille(memory.0, row.memory_limit.0)),
+    )
 }
 
 impl UsageQuery {
     fn matches(&self, key: &WorkloadKey) -> bool {
-        self.project.as_ref().is_none_or(|name| *name == key.project)
-            && self.environment.as_ref().is_none_or(|name| *name == key.environment)
-            && self.workload.as_ref().is_none_or(|name| *name == key.workload)
+        self.project
+            .as_ref()
+            .is_none_or(|name| *name == key.project)
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|name| *name == key.environment)
+            && self
+                .workload
+                .as_ref()
+                .is_none_or(|name| *name == key.workload)
     }
 }
 
@@ -237,30 +344,60 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
     fn query(metrics: Option<&str>, from: Option<&str>, step: Option<u64>) -> HistoryQuery {
-        HistoryQuery { metrics: metrics.map(str::to_owned), from: from.map(str::to_owned), to: None, step: step.map(Span) }
+        HistoryQuery {
+            metrics: metrics.map(str::to_owned),
+            from: from.map(str::to_owned),
+            to: None,
+            step: step.map(Span),
+        }
     }
 
     #[test]
     fn omitted_parameters_use_defaults() {
         let (request, metrics) = query(None, None, None).request(None, NOW).unwrap();
         assert_eq!(metrics, [Metric::Cpu, Metric::MemoryWorking]);
-        assert_eq!((request.from, request.to, request.step), (NOW - RANGE_DEFAULT, NOW, Span::secs(5)));
-        let (request, _) = query(Some("fds"), Some("10s"), None).request(None, NOW).unwrap();
-        assert_eq!(request.step, Span::secs(1), "the step is never shorter than the sampling interval");
+        assert_eq!(
+            (request.from, request.to, request.step),
+            (NOW - RANGE_DEFAULT, NOW, Span::secs(5))
+        );
+        let (request, _) = query(Some("fds"), Some("10s"), None)
+            .request(None, NOW)
+            .unwrap();
+        assert_eq!(
+            request.step,
+            Span::secs(1),
+            "the step is never shorter than the sampling interval"
+        );
     }
 
     #[test]
     fn invalid_query_names_the_problem() {
         for (query, why) in [
             (query(Some("cpu,cpux"), None, None), "unknown metric `cpux`"),
-            (query(Some("cpu,cpu"), None, None), "specified more than once"),
-            (query(None, Some("yesterday"), None), "must be a timestamp or a duration"),
-            (query(None, Some("2100-01-01T00:00:00Z"), None), "must be before"),
-            (query(None, Some("6h"), Some(1000)), "21600 points exceed the limit of 2000"),
+            (
+                query(Some("cpu,cpu"), None, None),
+                "specified more than once",
+            ),
+            (
+                query(None, Some("yesterday"), None),
+                "must be a timestamp or a duration",
+            ),
+            (
+                query(None, Some("2100-01-01T00:00:00Z"), None),
+                "must be before",
+            ),
+            (
+                query(None, Some("6h"), Some(1000)),
+                "21600 points exceed the limit of 2000",
+            ),
             (query(None, None, Some(10)), "below the minimum of 1s"),
         ] {
             let error = query.request(None, NOW).unwrap_err();
-            assert!(error.problem("r").detail.contains(why), "{why}: {}", error.problem("r").detail);
+            assert!(
+                error.problem("r").detail.contains(why),
+                "{why}: {}",
+                error.problem("r").detail
+            );
         }
     }
 }

@@ -28,8 +28,14 @@ async fn commit_for_volume(
     let query: ChangeQuery = ctx.query()?;
     let not_found = || ApiError::from(CommandError::NoSuchVolume(key.clone()));
     let fingerprint = RequestFingerprint::from_request(ctx, bytes)?;
-    let committed =
-        commit(ctx, fingerprint, &query, |state| if state.volumes.contains_key(key) { command(state) } else { Err(not_found()) }).await?;
+    let committed = commit(ctx, fingerprint, &query, |state| {
+        if state.volumes.contains_key(key) {
+            command(state)
+        } else {
+            Err(not_found())
+        }
+    })
+    .await?;
     let row = committed.state.volumes.get(key).ok_or_else(not_found)?;
     committed.respond(ctx, &view::volume(&committed.state, row))
 }
@@ -40,18 +46,37 @@ async fn commit_for_volume(
     params(ChangeQuery), request_body = VolumeMoveRequest, responses((status = 200, body = Volume)))]
 pub(crate) async fn move_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = volume_key(&ctx)?;
-    let (bytes, VolumeMoveRequest { to, source, deadline }) = read_body(&mut ctx).await?;
+    let (
+        bytes,
+        VolumeMoveRequest {
+            to,
+            source,
+            deadline,
+        },
+    ) = read_body(&mut ctx).await?;
     let deadline = deadline.unwrap_or(DEFAULT_DEADLINE);
     if deadline < DEADLINE_RANGE.0 || deadline > DEADLINE_RANGE.1 {
-        return Err(ApiError::bad_request(format!("`deadline` must be between {} and {}", DEADLINE_RANGE.0, DEADLINE_RANGE.1)));
+        return Err(ApiError::bad_request(format!(
+            "`deadline` must be between {} and {}",
+            DEADLINE_RANGE.0, DEADLINE_RANGE.1
+        )));
     }
     let id = RunId(ctx.store().env.new_id());
     let now = ctx.store().env.clock.now();
     commit_for_volume(&ctx, &bytes, &key, |state| {
-        let request = MoveRequest { id, to: find_node(state, &to)?.id, source, deadline };
+        let request = MoveRequest {
+            id,
+            to: find_node(state, &to)?.id,
+            source,
+            deadline,
+        };
         let row = volume_moves::plan_move(state, &key, request, now)
             .map_err(|MoveRefusal { detail, hint }| ApiError::conflict(detail).hint(hint))?;
-        Ok(Command::MoveVolume { key: key.clone(), id, step: VolumeMoveStep::Begin(Box::new(row)) })
+        Ok(Command::MoveVolume {
+            key: key.clone(),
+            id,
+            step: VolumeMoveStep::Begin(Box::new(row)),
+        })
     })
     .await
 }
@@ -63,8 +88,11 @@ pub(crate) async fn cancel_volume_move(mut ctx: Ctx) -> Result<Response, ApiErro
     let key = volume_key(&ctx)?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     commit_for_volume(&ctx, &bytes, &key, |state| {
-        volume_moves::cancel(state, &key, &mut || ctx.store().env.new_id())
-            .ok_or_else(|| ApiError::conflict(format!("volume {key} is not being moved, or has already reached its new node")))
+        volume_moves::cancel(state, &key, &mut || ctx.store().env.new_id()).ok_or_else(|| {
+            ApiError::conflict(format!(
+                "volume {key} is not being moved, or has already reached its new node"
+            ))
+        })
     })
     .await
 }

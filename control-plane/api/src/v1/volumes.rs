@@ -27,13 +27,24 @@ use crate::request::lookup::find_node;
 const ERASE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn volume_key(ctx: &Ctx) -> Result<VolumeKey, ApiError> {
-    Ok(VolumeKey { project: ctx.name("project")?, environment: ctx.name("env")?, name: ctx.name("volume")? })
+    Ok(VolumeKey {
+        project: ctx.name("project")?,
+        environment: ctx.name("env")?,
+        name: ctx.name("volume")?,
+    })
 }
 
 fn parse_volume(text: &str) -> Result<VolumeKey, ApiError> {
-    let names: Vec<Name> = text.split('/').filter_map(|part| Name::new(part).ok()).collect();
+    let names: Vec<Name> = text
+        .split('/')
+        .filter_map(|part| Name::new(part).ok())
+        .collect();
     match <[Name; 3]>::try_from(names) {
-        Ok([project, environment, name]) => Ok(VolumeKey { project, environment, name }),
+        Ok([project, environment, name]) => Ok(VolumeKey {
+            project,
+            environment,
+            name,
+        }),
         Err(_) => Err(ApiError::bad_request("query: invalid page_token")),
     }
 }
@@ -49,10 +60,20 @@ pub(crate) async fn list_volumes(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let is_selected = |key: &VolumeKey| {
-        query.matches_environment(&key.project, &key.environment) && ctx.principal().can_see(&key.project, &key.environment)
+        query.matches_environment(&key.project, &key.environment)
+            && ctx.principal().can_see(&key.project, &key.environment)
     };
-    let rows = state.volumes.range((from, Bound::Unbounded)).filter(|(key, _)| is_selected(key)).map(|(_, row)| row);
-    let page = request.list(state.index, rows, |row: &&Arc<state::Volume>| row.key.to_string(), |row| Some(view::volume(&state, row)))?;
+    let rows = state
+        .volumes
+        .range((from, Bound::Unbounded))
+        .filter(|(key, _)| is_selected(key))
+        .map(|(_, row)| row);
+    let page = request.list(
+        state.index,
+        rows,
+        |row: &&Arc<state::Volume>| row.key.to_string(),
+        |row| Some(view::volume(&state, row)),
+    )?;
     ctx.page(&page)
 }
 
@@ -63,7 +84,10 @@ pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = volume_key(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
-    let row = state.volumes.get(&key).ok_or_else(|| ApiError::from(state::CommandError::NoSuchVolume(key.clone())))?;
+    let row = state
+        .volumes
+        .get(&key)
+        .ok_or_else(|| ApiError::from(state::CommandError::NoSuchVolume(key.clone())))?;
     ctx.object(&state, &view::volume(&state, row))
 }
 
@@ -75,8 +99,16 @@ pub(crate) async fn set_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = volume_key(&ctx)?;
     let (bytes, VolumeRequest { node }) = read_body(&mut ctx).await?;
     let node = find_node(&*ctx.read(Freshness::default()).await?, &node)?.id;
-    let command = Command::SetVolume { volume: state::Volume { key: key.clone(), node } };
-    commit_update(ctx, &bytes, command, |state| state.volumes.get(&key).map(|row| view::volume(state, row))).await
+    let command = Command::SetVolume {
+        volume: state::Volume {
+            key: key.clone(),
+            node,
+        },
+    };
+    commit_update(ctx, &bytes, command, |state| {
+        state.volumes.get(&key).map(|row| view::volume(state, row))
+    })
+    .await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -100,10 +132,18 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let RemoveVolumeQuery { dry_run, files } = ctx.query()?;
     let state = ctx.read(Freshness::default()).await?;
-    let volume = state.volumes.get(&key).filter(|_| files).map(|row| view::volume(&state, row));
+    let volume = state
+        .volumes
+        .get(&key)
+        .filter(|_| files)
+        .map(|row| view::volume(&state, row));
     if let Some(volume) = volume.as_ref().filter(|volume| !volume.node_up) {
-        let detail = format!("node {} is down, so the volume's files cannot be deleted", volume.node_name);
-        return Err(ApiError::conflict(detail).hint("omit `files` to remove the volume and leave its files on the node"));
+        let detail = format!(
+            "node {} is down, so the volume's files cannot be deleted",
+            volume.node_name
+        );
+        return Err(ApiError::conflict(detail)
+            .hint("omit `files` to remove the volume and leave its files on the node"));
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::RemoveVolume { key: key.clone() };
@@ -112,19 +152,37 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         return committed.respond_removed(&ctx);
     }
     // Use a status that clients do not retry: a retry would find no volume and report success.
-    let files_remain =
-        |message: String| ApiError::conflict(message).hint("create the volume again on the same node, then remove it with its files");
+    let files_remain = |message: String| {
+        ApiError::conflict(message)
+            .hint("create the volume again on the same node, then remove it with its files")
+    };
     let Some(volume) = volume.filter(|_| !committed.replayed) else {
         return Err(files_remain(
             "the volume was removed, but only the first attempt of this request reported whether its files were deleted".into(),
         ));
     };
     // Delete the files last, when the volume can no longer be assigned to a replica.
-    let VolumeKey { project, environment, name } = key;
-    let erased = ctx.shared.deps.agents.erase_volume(volume.node, VolumeDeleteRequest { project, environment, name });
-    let erased = tokio::time::timeout(ERASE_TIMEOUT, erased).await.unwrap_or(Err(AgentCallError::TimedOut));
+    let VolumeKey {
+        project,
+        environment,
+        name,
+    } = key;
+    let erased = ctx.shared.deps.agents.erase_volume(
+        volume.node,
+        VolumeDeleteRequest {
+            project,
+            environment,
+            name,
+        },
+    );
+    let erased = tokio::time::timeout(ERASE_TIMEOUT, erased)
+        .await
+        .unwrap_or(Err(AgentCallError::TimedOut));
     erased.map_err(|error| {
-        files_remain(format!("the volume was removed, but some of its files on {} were not deleted: {error}", volume.node_name))
+        files_remain(format!(
+            "the volume was removed, but some of its files on {} were not deleted: {error}",
+            volume.node_name
+        ))
     })?;
     committed.respond_removed(&ctx)
 }

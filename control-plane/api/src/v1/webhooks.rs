@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_api_types::v1::{Event, Page, RemoveResponse};
-use optimus_api_types::webhooks::{DEFAULT_WEBHOOK_FILTER, Webhook, WebhookRequest, WebhookTestResult};
+use optimus_api_types::webhooks::{
+    DEFAULT_WEBHOOK_FILTER, Webhook, WebhookRequest, WebhookTestResult,
+};
 use optimus_common::Name;
 use optimus_common::secret::SecretValue;
 use optimus_control_plane::egress_policy;
@@ -23,7 +25,18 @@ use crate::request::idempotency::RequestFingerprint;
 const FILTER_FIELDS: [&str; 7] = ["index", "n", "at", "kind", "subject", "message", "reason"];
 
 fn to_api(name: &Name, row: &Row) -> Webhook {
-    let Row { sealed: _, host, format, filter, revision: _, changed_at, cursor: _, last_delivered_at, failing, dropped } = row;
+    let Row {
+        sealed: _,
+        host,
+        format,
+        filter,
+        revision: _,
+        changed_at,
+        cursor: _,
+        last_delivered_at,
+        failing,
+        dropped,
+    } = row;
     let (failing_since, failing_why) = failing.clone().unzip();
     Webhook {
         name: name.clone(),
@@ -39,14 +52,22 @@ fn to_api(name: &Name, row: &Row) -> Webhook {
 }
 
 fn find(state: &State, name: &Name) -> Result<Arc<Row>, ApiError> {
-    let missing = || ApiError::not_found(format!("webhook {name} not found")).hint("`optimus webhooks` lists the webhooks");
+    let missing = || {
+        ApiError::not_found(format!("webhook {name} not found"))
+            .hint("`optimus webhooks` lists the webhooks")
+    };
     state.webhooks.get(name).cloned().ok_or_else(missing)
 }
 
-async fn commit_change(ctx: &Ctx, body: &[u8], change: WebhookChange) -> Result<Committed, ApiError> {
+async fn commit_change(
+    ctx: &Ctx,
+    body: &[u8],
+    change: WebhookChange,
+) -> Result<Committed, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     // Blind the body, so that the stored request fingerprint reveals nothing about the URL.
-    let fingerprint = RequestFingerprint::from_request(ctx, &ctx.shared.deps.secrets.keyed_digest(body))?;
+    let fingerprint =
+        RequestFingerprint::from_request(ctx, &ctx.shared.deps.secrets.keyed_digest(body))?;
     commit(ctx, fingerprint, &query, |_| Ok(Command::Webhook(change))).await
 }
 
@@ -57,8 +78,18 @@ pub(crate) async fn list_webhooks(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ListQuery = ctx.query()?;
     let request = query.page(&ctx, "webhooks")?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.webhooks.iter().filter(|(name, _)| request.after.as_deref().is_none_or(|after| name.as_str() > after));
-    ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, row)| Some(to_api(name, row)))?)
+    let rows = state.webhooks.iter().filter(|(name, _)| {
+        request
+            .after
+            .as_deref()
+            .is_none_or(|after| name.as_str() > after)
+    });
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |(name, _)| name.to_string(),
+        |(name, row)| Some(to_api(name, row)),
+    )?)
 }
 
 /// Get a webhook and its delivery status.
@@ -76,24 +107,49 @@ pub(crate) async fn get_webhook(ctx: Ctx) -> Result<Response, ApiError> {
     request_body = WebhookRequest, responses((status = 200, body = Webhook)))]
 pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("webhook")?;
-    let (bytes, WebhookRequest { url, form, filter, secret }) = read_body::<WebhookRequest>(&mut ctx).await?;
+    let (
+        bytes,
+        WebhookRequest {
+            url,
+            form,
+            filter,
+            secret,
+        },
+    ) = read_body::<WebhookRequest>(&mut ctx).await?;
     let sender = &ctx.shared.deps.webhooks;
     let url = egress_policy::check_url(url.reveal(), sender.allows_loopback())
         .map_err(|reason| ApiError::bad_request(format!("`url`: {reason}")))?;
     let filter = filter.unwrap_or_else(|| DEFAULT_WEBHOOK_FILTER.to_owned());
-    let parsed = Filter::parse(&filter).map_err(|reason| ApiError::bad_request(format!("`filter`: {reason}")))?;
-    let unknown = parsed.fields().into_iter().find(|path| !path.first().is_some_and(|first| FILTER_FIELDS.contains(&first.as_str())));
+    let parsed = Filter::parse(&filter)
+        .map_err(|reason| ApiError::bad_request(format!("`filter`: {reason}")))?;
+    let unknown = parsed.fields().into_iter().find(|path| {
+        !path
+            .first()
+            .is_some_and(|first| FILTER_FIELDS.contains(&first.as_str()))
+    });
     if let Some(path) = unknown {
-        let error = ApiError::bad_request(format!("`filter`: unknown event field `{}`", path.join(".")));
+        let error = ApiError::bad_request(format!(
+            "`filter`: unknown event field `{}`",
+            path.join(".")
+        ));
         return Err(error.hint(format!("valid fields: {}", FILTER_FIELDS.join(", "))));
     }
     let state = ctx.read(Freshness::default()).await?;
-    let text =
-        SecretValue::new(WebhookSender::encode_secrets(&url, secret.as_ref())).map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let (sealed, vault) = ctx.shared.deps.secrets.seal(&state, &Row::secret_key(&name), &text).map_err(ApiError::internal)?;
+    let text = SecretValue::new(WebhookSender::encode_secrets(&url, secret.as_ref()))
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let (sealed, vault) = ctx
+        .shared
+        .deps
+        .secrets
+        .seal(&state, &Row::secret_key(&name), &text)
+        .map_err(ApiError::internal)?;
     let now = ctx.store().env.clock.now();
     let hook = Row {
-        sealed: Arc::new(SecretVersion { number: 1, sealed, created_at: now }),
+        sealed: Arc::new(SecretVersion {
+            number: 1,
+            sealed,
+            created_at: now,
+        }),
         host: webhooks::host(&url),
         format: form,
         filter,
@@ -104,7 +160,16 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         failing: None,
         dropped: None,
     };
-    let committed = commit_change(&ctx, &bytes, WebhookChange::Set { name: name.clone(), hook, data_key: Some(vault) }).await?;
+    let committed = commit_change(
+        &ctx,
+        &bytes,
+        WebhookChange::Set {
+            name: name.clone(),
+            hook,
+            data_key: Some(vault),
+        },
+    )
+    .await?;
     committed.respond_with_object(&ctx, &to_api(&name, &*find(&committed.state, &name)?))
 }
 
@@ -114,7 +179,9 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn remove_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("webhook")?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
-    commit_change(&ctx, &bytes, WebhookChange::Remove { name }).await?.respond_removed(&ctx)
+    commit_change(&ctx, &bytes, WebhookChange::Remove { name })
+        .await?
+        .respond_removed(&ctx)
 }
 
 /// Send a test event to a webhook and report whether it was accepted.
@@ -136,6 +203,19 @@ pub(crate) async fn test_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         count: None,
         reason: None,
     };
-    let why = ctx.shared.deps.webhooks.send(&state, (&name, &*hook), vec![event], false, at).await.err().map(|error| error.to_string());
-    ctx.json(state.index, &WebhookTestResult { taken: why.is_none(), why })
+    let why = ctx
+        .shared
+        .deps
+        .webhooks
+        .send(&state, (&name, &*hook), vec![event], false, at)
+        .await
+        .err()
+        .map(|error| error.to_string());
+    ctx.json(
+        state.index,
+        &WebhookTestResult {
+            taken: why.is_none(),
+            why,
+        },
+    )
 }

@@ -35,22 +35,39 @@ reads! {
 pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WorkloadsQuery = ctx.query()?;
     let name_or_wildcard = |name: &Option<Name>| name.as_ref().map_or("*", Name::as_str).to_owned();
-    let scope = format!("workloads {} {}", name_or_wildcard(&query.project), name_or_wildcard(&query.environment));
+    let scope = format!(
+        "workloads {} {}",
+        name_or_wildcard(&query.project),
+        name_or_wildcard(&query.environment)
+    );
     let request = query.page_of(&ctx, scope)?;
     let after = request.after.as_deref().map(parse_key).transpose()?;
     let now = ctx.store().env.clock.now();
-    let usage_by_workload = request.requests_field("usage").then(|| ctx.shared.deps.agents.workload_usage());
+    let usage_by_workload = request
+        .requests_field("usage")
+        .then(|| ctx.shared.deps.agents.workload_usage());
     let to_view = |state: &State, row: &state::Workload| {
-        let usage = usage_by_workload.as_ref().and_then(|usage_by_workload| usage_by_workload.get(&row.key));
-        Workload { usage, ..view::workload(state, row, now) }
+        let usage = usage_by_workload
+            .as_ref()
+            .and_then(|usage_by_workload| usage_by_workload.get(&row.key));
+        Workload {
+            usage,
+            ..view::workload(state, row, now)
+        }
     };
     let page = |state: &State| {
         if request.is_filtered_or_sorted_by(&WorkloadOutline::FIELDS) {
             let summaries = ctx.shared.streams.hub.workload_summaries(state);
-            let rows = summaries.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
+            let rows = summaries
+                .after(state, after.as_ref())
+                .filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
             // Same text as the key's `Display`, but built with one allocation, because this runs for every workload.
             let key = |(row, _): &(&Arc<state::Workload>, WorkloadSummary)| {
-                let WorkloadKey { project, environment, workload } = &row.key;
+                let WorkloadKey {
+                    project,
+                    environment,
+                    workload,
+                } = &row.key;
                 [project.as_str(), environment.as_str(), workload.as_str()].join("/")
             };
             return request.list_by_summary(
@@ -63,9 +80,20 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
         }
         if let Some(prefilter) = request.prefilter(&WorkloadOutline::FIELDS) {
             let summaries = ctx.shared.streams.hub.workload_summaries(state);
-            let rows = summaries.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
-            let rows = rows.filter(|&(row, summary)| prefilter.may_match(&WorkloadOutline::new(state, row, summary))).map(|(row, _)| row);
-            return request.list(state.index, rows, |row| row.key.to_string(), |row| Some(to_view(state, row)));
+            let rows = summaries
+                .after(state, after.as_ref())
+                .filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
+            let rows = rows
+                .filter(|&(row, summary)| {
+                    prefilter.may_match(&WorkloadOutline::new(state, row, summary))
+                })
+                .map(|(row, _)| row);
+            return request.list(
+                state.index,
+                rows,
+                |row| row.key.to_string(),
+                |row| Some(to_view(state, row)),
+            );
         }
         request.list(
             state.index,
@@ -78,7 +106,14 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         // The page includes the index, which always grows, so compare only its contents.
         let render = |state: &State| page(state)?.content_bytes();
-        state = watch::wait_for_change(&ctx, state, wait, |subject| query.matches_subject(subject), render).await?;
+        state = watch::wait_for_change(
+            &ctx,
+            state,
+            wait,
+            |subject| query.matches_subject(subject),
+            render,
+        )
+        .await?;
     }
     ctx.page(&page(&state)?)
 }
@@ -108,7 +143,10 @@ struct LatestDeployment<'a>(&'a State, &'a state::Workload);
 impl Serialize for LatestDeployment<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let LatestDeployment(state, row) = self;
-        state.newest_deployment(row).map(|row| deployments::DeploymentOutline::from_row(row)).serialize(serializer)
+        state
+            .newest_deployment(row)
+            .map(|row| deployments::DeploymentOutline::from_row(row))
+            .serialize(serializer)
     }
 }
 
@@ -132,8 +170,18 @@ impl<'a> WorkloadOutline<'a> {
     ];
 
     fn new(state: &'a State, row: &'a state::Workload, summary: WorkloadSummary) -> Self {
-        let WorkloadSummary { phase, copies_wanted, copies_ready, restarts, .. } = summary;
-        let WorkloadKey { project, environment, workload } = &row.key;
+        let WorkloadSummary {
+            phase,
+            copies_wanted,
+            copies_ready,
+            restarts,
+            ..
+        } = summary;
+        let WorkloadKey {
+            project,
+            environment,
+            workload,
+        } = &row.key;
         let release = row.release;
         let created_at = row.created_at;
         let updated_at = row.updated_at;
@@ -164,7 +212,11 @@ impl WorkloadsQuery {
     }
 
     fn matches_environment(&self, project: &Name, environment: &Name) -> bool {
-        self.project.as_ref().is_none_or(|name| name == project) && self.environment.as_ref().is_none_or(|name| name == environment)
+        self.project.as_ref().is_none_or(|name| name == project)
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|name| name == environment)
     }
 
     /// Returns the visible workloads that match the query, starting after a key. Visibility is per environment, so
@@ -178,38 +230,60 @@ impl WorkloadsQuery {
         let from = after.as_ref().map(EnvironmentKey::for_workload);
         let is_visible = |env_key: &EnvironmentKey| {
             self.matches_environment(&env_key.project, &env_key.environment)
-                && ctx.principal().can_see(&env_key.project, &env_key.environment)
+                && ctx
+                    .principal()
+                    .can_see(&env_key.project, &env_key.environment)
         };
-        let environments = state
-            .workloads_by_environment()
-            .filter(|&(env_key, _)| from.as_ref().is_none_or(|from| env_key >= from) && is_visible(env_key));
+        let environments = state.workloads_by_environment().filter(|&(env_key, _)| {
+            from.as_ref().is_none_or(|from| env_key >= from) && is_visible(env_key)
+        });
         let environments: Vec<_> = environments.collect();
         CountedRows {
             remaining: environments.iter().map(|(_, count)| *count as usize).sum(),
-            rows: environments
-                .into_iter()
-                .flat_map(move |(env_key, _)| state.workloads_after(&env_key.project, &env_key.environment, after.as_ref())),
+            rows: environments.into_iter().flat_map(move |(env_key, _)| {
+                state.workloads_after(&env_key.project, &env_key.environment, after.as_ref())
+            }),
         }
     }
 
     /// Returns whether an event subject such as `shop/prod/web-0` matches the query's filters.
     fn matches_subject(&self, subject: &str) -> bool {
         let mut parts = subject.split('/');
-        let (Some(project), Some(environment), Some(_)) = (parts.next(), parts.next(), parts.next()) else { return false };
-        self.project.as_ref().is_none_or(|p| p.as_str() == project) && self.environment.as_ref().is_none_or(|e| e.as_str() == environment)
+        let (Some(project), Some(environment), Some(_)) =
+            (parts.next(), parts.next(), parts.next())
+        else {
+            return false;
+        };
+        self.project.as_ref().is_none_or(|p| p.as_str() == project)
+            && self
+                .environment
+                .as_ref()
+                .is_none_or(|e| e.as_str() == environment)
     }
 }
 
 pub(crate) fn parse_key(text: &str) -> Result<WorkloadKey, ApiError> {
     let mut names = text.split('/').map(|name| Name::new(name).ok());
-    match (names.next().flatten(), names.next().flatten(), names.next().flatten(), names.next()) {
-        (Some(project), Some(environment), Some(workload), None) => Ok(WorkloadKey { project, environment, workload }),
+    match (
+        names.next().flatten(),
+        names.next().flatten(),
+        names.next().flatten(),
+        names.next(),
+    ) {
+        (Some(project), Some(environment), Some(workload), None) => Ok(WorkloadKey {
+            project,
+            environment,
+            workload,
+        }),
         _ => Err(ApiError::bad_request("query: invalid page_token")),
     }
 }
 
 /// Returns a workload's row, or 404.
-pub(crate) fn find_workload<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
+pub(crate) fn find_workload<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+) -> Result<&'a Arc<state::Workload>, ApiError> {
     state.workloads.get(key).ok_or_else(|| {
         ApiError::not_found(format!("workload {key} not found"))
             .hint("`optimus ps` lists the workloads; names are project/environment/workload")
@@ -222,11 +296,19 @@ fn resolve_key(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
     if key.as_ref().is_ok_and(|key| state.workload(key).is_some()) {
         return key;
     }
-    let Ok(id) = ctx.param("workload")?.parse::<WorkloadId>() else { return key };
+    let Ok(id) = ctx.param("workload")?.parse::<WorkloadId>() else {
+        return key;
+    };
     let project = ctx.name("project")?;
     let environment = ctx.name("env")?;
-    let found = state.workloads_in(&project, &environment).find(|row| row.id() == id);
-    found.map(|row| row.key.clone()).ok_or_else(|| ApiError::not_found(format!("workload {id} not found in {project}/{environment}")))
+    let found = state
+        .workloads_in(&project, &environment)
+        .find(|row| row.id() == id);
+    found.map(|row| row.key.clone()).ok_or_else(|| {
+        ApiError::not_found(format!(
+            "workload {id} not found in {project}/{environment}"
+        ))
+    })
 }
 
 /// Get a workload by name or id. To wait for a change in it or its replicas, pass `wait` with `index` or
@@ -238,12 +320,24 @@ pub(crate) async fn get_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
     let mut state = ctx.read(query.fresh()).await?;
     let key = resolve_key(&ctx, &state)?;
-    let to_view = |state: &State| Ok::<_, ApiError>(view::workload(state, find_workload(state, &key)?, now));
+    let to_view =
+        |state: &State| Ok::<_, ApiError>(view::workload(state, find_workload(state, &key)?, now));
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let render = |state: &State| to_json(&to_view(state)?);
-        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+        state = watch::wait_for_change(
+            &ctx,
+            state,
+            wait,
+            |subject| watch::is_about(subject, &key),
+            render,
+        )
+        .await?;
     }
-    ctx.object_for_row(&state, Some(&ObjectRef::Workload(key.clone())), &to_view(&state)?)
+    ctx.object_for_row(
+        &state,
+        Some(&ObjectRef::Workload(key.clone())),
+        &to_view(&state)?,
+    )
 }
 
 /// Explain a workload's current state.
@@ -254,5 +348,8 @@ pub(crate) async fn explain_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
     let workload = find_workload(&state, &key)?;
-    ctx.object(&state, &view::explain_workload(&state, workload, ctx.store().env.clock.now()))
+    ctx.object(
+        &state,
+        &view::explain_workload(&state, workload, ctx.store().env.clock.now()),
+    )
 }

@@ -17,12 +17,21 @@ async fn every_route_rejects_unauthenticated_requests() {
             std::mem::replace(&mut server, start().await).stop().await;
         }
         let path = fill_template(route.path);
-        let unauthenticated = TestResponse::read(server.anonymous(route.method.as_str(), &path).send().await.unwrap()).await;
+        let unauthenticated = TestResponse::read(
+            server
+                .anonymous(route.method.as_str(), &path)
+                .send()
+                .await
+                .unwrap(),
+        )
+        .await;
         if route.permission == Permission::Public {
             // Login, join and webhook routes are public, but reject this empty request.
             let expected = match route.path {
                 "/v1/sessions" | "/v1/tokens" | "/v1/join-tokens:exchange" => 415,
-                "/v1/identity-providers/{provider}:begin" | "/.well-known/openid-configuration" => 404,
+                "/v1/identity-providers/{provider}:begin" | "/.well-known/openid-configuration" => {
+                    404
+                }
                 "/v1/git-hooks/{project}" => 401,
                 _ => 200,
             };
@@ -30,9 +39,17 @@ async fn every_route_rejects_unauthenticated_requests() {
             continue;
         }
         unauthenticated.assert_problem(401, "OPT-1102");
-        assert!(unauthenticated.header("www-authenticate").starts_with("Bearer"));
-        let wrong = server.anonymous(route.method.as_str(), &path).bearer_auth(format!("{}x", server.token.expose()));
-        TestResponse::read(wrong.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
+        assert!(
+            unauthenticated
+                .header("www-authenticate")
+                .starts_with("Bearer")
+        );
+        let wrong = server
+            .anonymous(route.method.as_str(), &path)
+            .bearer_auth(format!("{}x", server.token.expose()));
+        TestResponse::read(wrong.send().await.unwrap())
+            .await
+            .assert_problem(401, "OPT-1102");
     }
     server.stop().await;
 }
@@ -42,7 +59,15 @@ async fn wrong_credentials_are_throttled_and_lock_nobody_out() {
     let server = start().await;
     let mut throttled = None;
     for _ in 0..200 {
-        let response = TestResponse::read(server.anonymous("GET", "/v1/status").bearer_auth("guess").send().await.unwrap()).await;
+        let response = TestResponse::read(
+            server
+                .anonymous("GET", "/v1/status")
+                .bearer_auth("guess")
+                .send()
+                .await
+                .unwrap(),
+        )
+        .await;
         if response.status != 401 {
             throttled = Some(response);
             break;
@@ -58,15 +83,42 @@ async fn wrong_credentials_are_throttled_and_lock_nobody_out() {
 #[tokio::test]
 async fn responses_carry_request_ids_and_security_headers() {
     let server = start().await;
-    let response = TestResponse::read(server.request("GET", "/v1/status").header("x-request-id", "ci-42").send().await.unwrap()).await;
+    let response = TestResponse::read(
+        server
+            .request("GET", "/v1/status")
+            .header("x-request-id", "ci-42")
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
     assert_eq!(response.header("x-request-id"), "ci-42");
     assert_eq!(response.header("x-content-type-options"), "nosniff");
     assert_eq!(response.header("cache-control"), "no-store");
-    assert!(response.header("content-security-policy").starts_with("default-src 'none'"));
+    assert!(
+        response
+            .header("content-security-policy")
+            .starts_with("default-src 'none'")
+    );
     assert_eq!(response.header("optimus-leader"), "1");
-    assert_eq!(response.header("optimus-index"), response.json()["index"].to_string());
-    let unsafe_id = TestResponse::read(server.request("GET", "/v1/status").header("x-request-id", "<script>").send().await.unwrap()).await;
-    assert_eq!(unsafe_id.header("x-request-id").len(), 36, "an unsafe request id must be replaced by a generated one");
+    assert_eq!(
+        response.header("optimus-index"),
+        response.json()["index"].to_string()
+    );
+    let unsafe_id = TestResponse::read(
+        server
+            .request("GET", "/v1/status")
+            .header("x-request-id", "<script>")
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
+    assert_eq!(
+        unsafe_id.header("x-request-id").len(),
+        36,
+        "an unsafe request id must be replaced by a generated one"
+    );
     server.stop().await;
 }
 
@@ -76,7 +128,11 @@ async fn foreign_hosts_and_origins_are_refused() {
     // Send raw HTTP/1.1, because the client would not send a foreign Host.
     let send = async |host: &str, origin: &str| {
         let mut stream = server.connect_raw().await;
-        let origin = if origin.is_empty() { String::new() } else { format!("origin: {origin}\r\n") };
+        let origin = if origin.is_empty() {
+            String::new()
+        } else {
+            format!("origin: {origin}\r\n")
+        };
         let request = format!(
             "GET /v1/status HTTP/1.1\r\nhost: {host}\r\nauthorization: Bearer {}\r\n{origin}connection: close\r\n\r\n",
             server.token.expose()
@@ -87,13 +143,30 @@ async fn foreign_hosts_and_origins_are_refused() {
         String::from_utf8(answer).unwrap()
     };
     let port = server.address.port();
-    assert!(send("optimus.example", "").await.starts_with("HTTP/1.1 200"));
-    assert!(send(&format!("localhost:{port}"), &format!("https://localhost:{port}")).await.starts_with("HTTP/1.1 200"));
-    for (host, origin) in
-        [("evil.example", ""), ("localhost", "https://evil.example"), ("localhost", "null"), ("localhost", "http://localhost")]
-    {
+    assert!(
+        send("optimus.example", "")
+            .await
+            .starts_with("HTTP/1.1 200")
+    );
+    assert!(
+        send(
+            &format!("localhost:{port}"),
+            &format!("https://localhost:{port}")
+        )
+        .await
+        .starts_with("HTTP/1.1 200")
+    );
+    for (host, origin) in [
+        ("evil.example", ""),
+        ("localhost", "https://evil.example"),
+        ("localhost", "null"),
+        ("localhost", "http://localhost"),
+    ] {
         let answer = send(host, origin).await;
-        assert!(answer.starts_with("HTTP/1.1 403") && answer.contains("OPT-1112"), "{host} {origin}: {answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 403") && answer.contains("OPT-1112"),
+            "{host} {origin}: {answer}"
+        );
     }
     assert!(send("a b", "").await.starts_with("HTTP/1.1 400"));
     server.stop().await;
@@ -107,7 +180,10 @@ async fn browser_logs_in_with_a_code_and_logs_out() {
     assert_eq!(code.status, 201);
     let code = code.json()["code"].as_str().unwrap().to_owned();
     let log_in = async |code: &str| {
-        let request = server.anonymous("POST", "/v1/sessions").header("origin", &origin).json(&json!({ "code": code }));
+        let request = server
+            .anonymous("POST", "/v1/sessions")
+            .header("origin", &origin)
+            .json(&json!({ "code": code }));
         TestResponse::read(request.send().await.unwrap()).await
     };
     log_in("wrong").await.assert_problem(401, "OPT-1102");
@@ -117,7 +193,10 @@ async fn browser_logs_in_with_a_code_and_logs_out() {
     let cookie = response.header("set-cookie").to_owned();
     let (pair, attributes) = cookie.split_once("; ").unwrap();
     assert!(pair.starts_with("__Host-optimus="));
-    assert_eq!(attributes, "Path=/; Max-Age=43200; Secure; HttpOnly; SameSite=Strict");
+    assert_eq!(
+        attributes,
+        "Path=/; Max-Age=43200; Secure; HttpOnly; SameSite=Strict"
+    );
 
     let with_cookie = async |method: &str, path: &str, from: Option<&str>| {
         let mut request = server.anonymous(method, path).header("cookie", pair);
@@ -129,24 +208,49 @@ async fn browser_logs_in_with_a_code_and_logs_out() {
     assert_eq!(with_cookie("GET", "/v1/status", None).await.status, 200);
     // A change requires an Origin header that names this server.
     let change = "/v1/login-codes";
-    with_cookie("POST", change, None).await.assert_problem(403, "OPT-1103");
-    with_cookie("POST", change, Some("https://evil.example")).await.assert_problem(403, "OPT-1112");
+    with_cookie("POST", change, None)
+        .await
+        .assert_problem(403, "OPT-1103");
+    with_cookie("POST", change, Some("https://evil.example"))
+        .await
+        .assert_problem(403, "OPT-1112");
     assert_eq!(with_cookie("POST", change, Some(&origin)).await.status, 201);
     // An Authorization header takes precedence over the cookie.
-    let with_both = server.anonymous("GET", "/v1/status").header("cookie", pair).bearer_auth("guess");
-    TestResponse::read(with_both.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
-    let forged = server.anonymous("GET", "/v1/status").header("cookie", format!("{pair}A"));
-    TestResponse::read(forged.send().await.unwrap()).await.assert_problem(401, "OPT-1102");
+    let with_both = server
+        .anonymous("GET", "/v1/status")
+        .header("cookie", pair)
+        .bearer_auth("guess");
+    TestResponse::read(with_both.send().await.unwrap())
+        .await
+        .assert_problem(401, "OPT-1102");
+    let forged = server
+        .anonymous("GET", "/v1/status")
+        .header("cookie", format!("{pair}A"));
+    TestResponse::read(forged.send().await.unwrap())
+        .await
+        .assert_problem(401, "OPT-1102");
 
     let logout = with_cookie("DELETE", "/v1/sessions", Some(&origin)).await;
     assert_eq!(logout.status, 204);
-    assert!(logout.header("set-cookie").starts_with("__Host-optimus=; Path=/; Max-Age=0"));
-    with_cookie("GET", "/v1/status", None).await.assert_problem(401, "OPT-1102");
+    assert!(
+        logout
+            .header("set-cookie")
+            .starts_with("__Host-optimus=; Path=/; Max-Age=0")
+    );
+    with_cookie("GET", "/v1/status", None)
+        .await
+        .assert_problem(401, "OPT-1102");
     server.stop().await;
 }
 
 /// Fills the parameters of a route template with sample names.
 fn fill_template(path: &str) -> String {
-    let path = path.replace("{project}", "shop").replace("{env}", "prod").replace("{workload}", "web").replace("{allocation}", "web-0");
-    path.replace("{id}", "018f0000-0000-7000-8000-000000000000").replace("{node}", "host-1").replace("{provider}", "staff")
+    let path = path
+        .replace("{project}", "shop")
+        .replace("{env}", "prod")
+        .replace("{workload}", "web")
+        .replace("{allocation}", "web-0");
+    path.replace("{id}", "018f0000-0000-7000-8000-000000000000")
+        .replace("{node}", "host-1")
+        .replace("{provider}", "staff")
 }

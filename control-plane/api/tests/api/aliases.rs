@@ -6,7 +6,15 @@ use serde_json::{Value, json};
 use crate::support::{TestResponse, TestServer, WEB, project, start};
 
 async fn send(server: &TestServer, method: &str, path: &str, body: Value) -> TestResponse {
-    TestResponse::read(server.request(method, path).json(&body).send().await.unwrap()).await
+    TestResponse::read(
+        server
+            .request(method, path)
+            .json(&body)
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await
 }
 
 #[tokio::test]
@@ -16,22 +24,53 @@ async fn requests_accept_replicas_and_responses_have_both_names() {
     let spec = body["workloads"]["web"].as_object_mut().unwrap();
     spec.remove("copies");
     spec.insert("replicas".into(), json!(2));
-    assert_eq!(server.post("/v1/deploy", &body).await.json()["deployments"][0]["desired"], 2);
+    assert_eq!(
+        server.post("/v1/deploy", &body).await.json()["deployments"][0]["desired"],
+        2
+    );
 
-    assert_eq!(server.post(&format!("{WEB}:scale"), &json!({"replicas": 5})).await.status, 200);
+    assert_eq!(
+        server
+            .post(&format!("{WEB}:scale"), &json!({"replicas": 5}))
+            .await
+            .status,
+        200
+    );
     let web = server.get(WEB).await.json();
-    assert_eq!([&web["replicas_desired"], &web["copies_wanted"], &web["replicas_ready"]], [&json!(5), &json!(5), &json!(0)]);
+    assert_eq!(
+        [
+            &web["replicas_desired"],
+            &web["copies_wanted"],
+            &web["replicas_ready"]
+        ],
+        [&json!(5), &json!(5), &json!(0)]
+    );
 
     // The spec in a response can be edited and sent back.
     body["workloads"]["web"] = web["spec"].clone();
     body["workloads"]["web"]["copies"] = json!(4);
     assert_eq!(server.post("/v1/deploy", &body).await.status, 200);
 
-    let problem = server.post(&format!("{WEB}:scale"), &json!({"replicas": 1, "copies": 1})).await.assert_problem(400, "OPT-1101");
-    assert_eq!(problem["detail"], "`replicas` is set twice: `copies` is its older name");
+    let problem = server
+        .post(
+            &format!("{WEB}:scale"),
+            &json!({"replicas": 1, "copies": 1}),
+        )
+        .await
+        .assert_problem(400, "OPT-1101");
+    assert_eq!(
+        problem["detail"],
+        "`replicas` is set twice: `copies` is its older name"
+    );
     body["workloads"]["web"]["resources"]["colour"] = json!("red");
-    let problem = server.post("/v1/deploy", &body).await.assert_problem(422, "OPT-1001");
-    assert_eq!(problem["errors"][0]["pointer"], "/workloads/web/resources/colour");
+    let problem = server
+        .post("/v1/deploy", &body)
+        .await
+        .assert_problem(422, "OPT-1001");
+    assert_eq!(
+        problem["errors"][0]["pointer"],
+        "/workloads/web/resources/colour"
+    );
     server.stop().await;
 }
 
@@ -39,18 +78,57 @@ async fn requests_accept_replicas_and_responses_have_both_names() {
 async fn merge_patches_accept_replicas() {
     let server = start().await.upgraded().await;
     server.deploy(&["web"]).await;
-    let web = send(&server, "PATCH", WEB, json!({"spec": {"replicas": 4, "labels": {"replicas": "a"}}})).await.json();
-    assert_eq!((&web["replicas_desired"], &web["spec"]["labels"]), (&json!(4), &json!({"replicas": "a"})), "{web}");
-    send(&server, "PATCH", WEB, json!({"spec": {"replicas": 4, "copies": null}})).await.assert_problem(400, "OPT-1101");
+    let web = send(
+        &server,
+        "PATCH",
+        WEB,
+        json!({"spec": {"replicas": 4, "labels": {"replicas": "a"}}}),
+    )
+    .await
+    .json();
+    assert_eq!(
+        (&web["replicas_desired"], &web["spec"]["labels"]),
+        (&json!(4), &json!({"replicas": "a"})),
+        "{web}"
+    );
+    send(
+        &server,
+        "PATCH",
+        WEB,
+        json!({"spec": {"replicas": 4, "copies": null}}),
+    )
+    .await
+    .assert_problem(400, "OPT-1101");
 
     let quota = "/v1/projects/shop/quota";
-    assert_eq!(send(&server, "PUT", quota, json!({"replicas": 9, "cpu": 8})).await.json()["limits"], json!({"copies": 9, "cpu": 8.0}));
-    assert_eq!(send(&server, "PATCH", quota, json!({"replicas": null})).await.json()["limits"], json!({"cpu": 8.0}));
+    assert_eq!(
+        send(&server, "PUT", quota, json!({"replicas": 9, "cpu": 8}))
+            .await
+            .json()["limits"],
+        json!({"copies": 9, "cpu": 8.0})
+    );
+    assert_eq!(
+        send(&server, "PATCH", quota, json!({"replicas": null}))
+            .await
+            .json()["limits"],
+        json!({"cpu": 8.0})
+    );
 
     let environment = "/v1/projects/shop/envs/prod";
     for (method, max) in [("PUT", 8), ("PATCH", 9)] {
-        let changed = send(&server, method, environment, json!({"maximum": {"replicas": max}})).await.json();
-        assert_eq!(changed["rules"]["maximum"], json!({"copies": max}), "{changed}");
+        let changed = send(
+            &server,
+            method,
+            environment,
+            json!({"maximum": {"replicas": max}}),
+        )
+        .await
+        .json();
+        assert_eq!(
+            changed["rules"]["maximum"],
+            json!({"copies": max}),
+            "{changed}"
+        );
     }
     server.stop().await;
 }
@@ -62,12 +140,28 @@ async fn lists_are_filtered_and_sorted_by_standard_names() {
     body["workloads"]["web"]["copies"] = json!(5);
     server.post("/v1/deploy", &body).await;
     for (query, expected) in [
-        ("filter=replicas_desired=5&fields=replicas_desired", json!([{"replicas_desired": 5}])),
-        ("filter=spec.replicas=3&fields=workload", json!([{"workload": "api"}])),
-        ("order_by=replicas_desired+desc&fields=workload", json!([{"workload": "web"}, {"workload": "api"}])),
-        ("order_by=spec.replicas+desc&fields=spec.replicas", json!([{"spec": {"copies": 5}}, {"spec": {"copies": 3}}])),
+        (
+            "filter=replicas_desired=5&fields=replicas_desired",
+            json!([{"replicas_desired": 5}]),
+        ),
+        (
+            "filter=spec.replicas=3&fields=workload",
+            json!([{"workload": "api"}]),
+        ),
+        (
+            "order_by=replicas_desired+desc&fields=workload",
+            json!([{"workload": "web"}, {"workload": "api"}]),
+        ),
+        (
+            "order_by=spec.replicas+desc&fields=spec.replicas",
+            json!([{"spec": {"copies": 5}}, {"spec": {"copies": 3}}]),
+        ),
     ] {
-        assert_eq!(server.get(&format!("/v1/workloads?{query}")).await.json()["items"], expected, "{query}");
+        assert_eq!(
+            server.get(&format!("/v1/workloads?{query}")).await.json()["items"],
+            expected,
+            "{query}"
+        );
     }
     server.stop().await;
 }
@@ -77,12 +171,18 @@ async fn plan_digest_covers_only_the_released_form() {
     let server = start().await.upgraded().await;
     let plan = server.post("/v1/plan", &project(&["web"])).await;
     assert_eq!(plan.json()["workloads"][0]["moves"][0]["replica"], "web-0");
-    let mut plan: optimus_api_types::v1::PlanResponse = serde_json::from_value(plan.json()).unwrap();
+    let mut plan: optimus_api_types::v1::PlanResponse =
+        serde_json::from_value(plan.json()).unwrap();
     for step in &mut plan.workloads[0].moves {
         step.replica = None;
         step.reason = Some("it is new".into());
     }
-    assert_eq!(plan.digest, blake3::hash(&serde_json::to_vec(&(&plan.workloads, false, &plan.spec)).unwrap()).to_hex().as_str());
+    assert_eq!(
+        plan.digest,
+        blake3::hash(&serde_json::to_vec(&(&plan.workloads, false, &plan.spec)).unwrap())
+            .to_hex()
+            .as_str()
+    );
     server.stop().await;
 }
 
@@ -94,9 +194,15 @@ fn every_alias_is_documented() {
         let name = (alias.schema)();
         let released = alias.released;
         let standard = alias.standard;
-        assert!(manual.contains(&format!("| `{standard}` | `{released}` |")), "api.md does not list {standard}");
+        assert!(
+            manual.contains(&format!("| `{standard}` | `{released}` |")),
+            "api.md does not list {standard}"
+        );
         // Only the stream sends a `WorkloadRow`, and the document does not describe its messages.
         let schema = document["components"]["schemas"][&*name].to_string();
-        assert!(name == "WorkloadRow" || schema.contains(&format!("\"{standard}\":")), "{name} has no {standard}");
+        assert!(
+            name == "WorkloadRow" || schema.contains(&format!("\"{standard}\":")),
+            "{name} has no {standard}"
+        );
     }
 }

@@ -12,7 +12,11 @@ async fn raw_exchange(server: &TestServer, bytes: &str) -> String {
     let mut stream = server.connect_raw().await;
     stream.write_all(bytes.as_bytes()).await.unwrap();
     let mut response = Vec::new();
-    let _ = tokio::time::timeout(std::time::Duration::from_secs(5), stream.read_to_end(&mut response)).await;
+    let _ = tokio::time::timeout(
+        std::time::Duration::from_secs(5),
+        stream.read_to_end(&mut response),
+    )
+    .await;
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -22,16 +26,24 @@ async fn request_smuggling_is_rejected() {
     let bearer = format!("authorization: Bearer {}\r\n", server.token.expose());
     let hidden = "POST /v1/login-codes HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
     let outer = |headers: &str, body: &str| {
-        format!("POST /v1/deploy HTTP/1.1\r\nhost: localhost\r\n{bearer}content-type: application/json\r\n{headers}\r\n\r\n{body}{hidden}")
+        format!(
+            "POST /v1/deploy HTTP/1.1\r\nhost: localhost\r\n{bearer}content-type: application/json\r\n{headers}\r\n\r\n{body}{hidden}"
+        )
     };
     let long = hidden.len() + 5;
     for (headers, body) in [
         // Ambiguous framing: one server in a chain would use the first header, and the next server the second.
-        (format!("content-length: {long}\r\ntransfer-encoding: chunked"), "0\r\n\r\n"),
+        (
+            format!("content-length: {long}\r\ntransfer-encoding: chunked"),
+            "0\r\n\r\n",
+        ),
         (format!("content-length: 0\r\ncontent-length: {long}"), ""),
         ("content-length: 0, 5".into(), ""),
         ("content-length: +0".into(), ""),
-        ("transfer-encoding: chunked\r\ntransfer-encoding: identity".into(), "0\r\n\r\n"),
+        (
+            "transfer-encoding: chunked\r\ntransfer-encoding: identity".into(),
+            "0\r\n\r\n",
+        ),
         ("transfer-encoding: xchunked".into(), "0\r\n\r\n"),
         ("transfer-encoding : chunked".into(), "0\r\n\r\n"),
         ("x: a\r\n transfer-encoding: chunked".into(), "0\r\n\r\n"),
@@ -40,7 +52,10 @@ async fn request_smuggling_is_rejected() {
         // Anything parsed as a second request has no credential, because it does not inherit that of the first.
         let responses = response.matches("HTTP/1.1 ").count();
         let rejections = response.matches("HTTP/1.1 4").count();
-        assert!(responses >= 1 && responses == rejections, "{headers}: {response}");
+        assert!(
+            responses >= 1 && responses == rejections,
+            "{headers}: {response}"
+        );
     }
     server.stop().await;
 }
@@ -57,13 +72,31 @@ async fn override_headers_are_ignored() {
         ("x-forwarded-user", "root"),
         ("x-remote-user", "root"),
     ] {
-        let request = server.anonymous("GET", "/v1/me").bearer_auth(&key).header(name, value);
-        assert_eq!(TestResponse::read(request.send().await.unwrap()).await.json()["user"], "ana", "{name}");
+        let request = server
+            .anonymous("GET", "/v1/me")
+            .bearer_auth(&key)
+            .header(name, value);
+        assert_eq!(
+            TestResponse::read(request.send().await.unwrap())
+                .await
+                .json()["user"],
+            "ana",
+            "{name}"
+        );
     }
     // Only a configured trusted proxy can set the client address.
-    let login = server.anonymous("POST", "/v1/tokens").header("x-forwarded-for", "203.0.113.9").header("forwarded", "for=203.0.113.9");
+    let login = server
+        .anonymous("POST", "/v1/tokens")
+        .header("x-forwarded-for", "203.0.113.9")
+        .header("forwarded", "for=203.0.113.9");
     let login = login.json(&json!({"user": "ana", "password": crate::users::PASSWORD}));
-    assert_eq!(TestResponse::read(login.send().await.unwrap()).await.status, 201);
-    assert_eq!(server.get("/v1/sessions").await.json()["items"][0]["address"], "127.0.0.1");
+    assert_eq!(
+        TestResponse::read(login.send().await.unwrap()).await.status,
+        201
+    );
+    assert_eq!(
+        server.get("/v1/sessions").await.json()["items"][0]["address"],
+        "127.0.0.1"
+    );
     server.stop().await;
 }

@@ -21,7 +21,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::support::{
-    DEADLINE, FakeAgents, FakeJoins, ReversingCipher, SingleServerAdmin, TestResponse, WEB, artifacts, env, join_node, project, tls,
+    DEADLINE, FakeAgents, FakeJoins, ReversingCipher, SingleServerAdmin, TestResponse, WEB,
+    artifacts, env, join_node, project, tls,
 };
 
 struct ApiServer {
@@ -37,7 +38,9 @@ struct ApiServer {
 impl ApiServer {
     fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         let url = format!("https://localhost:{}{path}", self.address.port());
-        self.client.request(method.parse().unwrap(), url).bearer_auth(&self.token)
+        self.client
+            .request(method.parse().unwrap(), url)
+            .bearer_auth(&self.token)
     }
 
     async fn get(&self, path: &str) -> TestResponse {
@@ -45,7 +48,10 @@ impl ApiServer {
     }
 
     async fn deploy(&self, key: &str, names: &[&str]) -> TestResponse {
-        let request = self.request("POST", "/v1/deploy").header("idempotency-key", key).json(&project(names));
+        let request = self
+            .request("POST", "/v1/deploy")
+            .header("idempotency-key", key)
+            .json(&project(names));
         TestResponse::read(request.send().await.unwrap()).await
     }
 }
@@ -66,7 +72,13 @@ impl Cluster {
         for id in 1..=3 {
             let (machine, consensus) = RaftConsensus::machine();
             let tuning = Tuning { ..Tuning::fast() };
-            let config = RaftConfig { node_id: id, disk: Arc::new(MemDisk::new()), machine, tuning, network: network.transport(id) };
+            let config = RaftConfig {
+                node_id: id,
+                disk: Arc::new(MemDisk::new()),
+                machine,
+                tuning,
+                network: network.transport(id),
+            };
             let node = RaftNode::start(config).await.unwrap();
             network.connect(&node);
             let store = Store::new(Arc::new(consensus(node.clone())), env());
@@ -98,7 +110,11 @@ impl Cluster {
                 limits: Limits::default(),
             };
             let task = tokio::spawn(crate::support::serve(config, deps, shutdown.clone()));
-            let client = reqwest::Client::builder().tls_backend_preconfigured(client_tls).read_timeout(DEADLINE).build().unwrap();
+            let client = reqwest::Client::builder()
+                .tls_backend_preconfigured(client_tls)
+                .read_timeout(DEADLINE)
+                .build()
+                .unwrap();
             api_servers.push(ApiServer {
                 address,
                 client,
@@ -111,11 +127,22 @@ impl Cluster {
         }
         let members = (1..=3).map(|id| (id, format!("s{id}:1"))).collect();
         api_servers[0].node.initialize(members).await.unwrap();
-        let cluster = Cluster { network, servers: api_servers, shutdown };
+        let cluster = Cluster {
+            network,
+            servers: api_servers,
+            shutdown,
+        };
         cluster.leader().await;
         let store = &cluster.servers[0].store;
         let id = ClusterId(store.env.new_id());
-        store.propose(Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] }).await.unwrap();
+        store
+            .propose(Command::CreateCluster {
+                id,
+                ca_certificate: vec![],
+                ca_key_sealed: vec![],
+            })
+            .await
+            .unwrap();
         join_node(store).await;
         cluster
     }
@@ -128,7 +155,11 @@ impl Cluster {
     async fn leader(&self) -> u64 {
         let started = Instant::now();
         loop {
-            let leaders: Vec<_> = self.servers.iter().map(|f| f.store.status().leader).collect();
+            let leaders: Vec<_> = self
+                .servers
+                .iter()
+                .map(|f| f.store.status().leader)
+                .collect();
             match leaders[0] {
                 Some(leader) if leaders.iter().all(|l| *l == Some(leader)) => return leader,
                 _ => assert!(started.elapsed() < DEADLINE, "{leaders:?}"),
@@ -147,7 +178,11 @@ impl Cluster {
     async fn stop(self) {
         self.shutdown.cancel();
         for server in self.servers {
-            tokio::time::timeout(DEADLINE, server.task).await.expect("the API did not stop").unwrap().unwrap();
+            tokio::time::timeout(DEADLINE, server.task)
+                .await
+                .expect("the API did not stop")
+                .unwrap()
+                .unwrap();
             server.node.shutdown().await;
         }
     }
@@ -165,8 +200,18 @@ async fn retry_on_another_server_has_one_effect_and_the_same_response() {
     let first = cluster.server(a).deploy("k1", &["web"]).await;
     let retry = cluster.server(b).deploy("k1", &["web"]).await;
     assert_eq!(deployment_id(&retry), deployment_id(&first));
-    assert_eq!((first.header("idempotency-replayed"), retry.header("idempotency-replayed")), ("", "true"));
-    cluster.server(leader).deploy("k1", &["other"]).await.assert_problem(422, "OPT-1109");
+    assert_eq!(
+        (
+            first.header("idempotency-replayed"),
+            retry.header("idempotency-replayed")
+        ),
+        ("", "true")
+    );
+    cluster
+        .server(leader)
+        .deploy("k1", &["other"])
+        .await
+        .assert_problem(422, "OPT-1109");
 
     // Send the same request to all three servers concurrently.
     let (x, y, z) = tokio::join!(
@@ -176,13 +221,23 @@ async fn retry_on_another_server_has_one_effect_and_the_same_response() {
     );
     assert_eq!(deployment_id(&x), deployment_id(&y));
     assert_eq!(deployment_id(&y), deployment_id(&z));
-    assert_eq!(cluster.server(a).get("/v1/deployments").await.json()["items"].as_array().unwrap().len(), 2);
+    assert_eq!(
+        cluster.server(a).get("/v1/deployments").await.json()["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
 
     // The leader's reply to the first server is lost. Either that server retries, or its client retries on another.
     cluster.network.cut(leader, a);
     let started = Instant::now();
     let lost = cluster.server(a).deploy("k3", &["late"]).await;
-    assert!(started.elapsed() < Duration::from_secs(16), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(16),
+        "{:?}",
+        started.elapsed()
+    );
     if lost.status != 200 {
         lost.assert_problem(503, "OPT-1110");
         assert_ne!(lost.header("retry-after"), "");
@@ -194,7 +249,13 @@ async fn retry_on_another_server_has_one_effect_and_the_same_response() {
         assert_eq!(deployment_id(&retried), deployment_id(&lost));
     }
     deployment_id(&retried);
-    assert_eq!(cluster.server(a).get("/v1/deployments").await.json()["items"].as_array().unwrap().len(), 3);
+    assert_eq!(
+        cluster.server(a).get("/v1/deployments").await.json()["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
     cluster.stop().await;
 }
 
@@ -209,14 +270,24 @@ async fn a_write_is_seen_on_every_server_and_by_index_without_a_leader() {
         assert_eq!((read.status, read.header("optimus-staleness")), (200, ""));
         assert_eq!(read.header("optimus-leader"), leader.to_string());
     }
-    let at_b = cluster.server(b).get(&format!("{WEB}?consistency=stale&min_index={index}")).await;
+    let at_b = cluster
+        .server(b)
+        .get(&format!("{WEB}?consistency=stale&min_index={index}"))
+        .await;
     assert_eq!(at_b.status, 200);
     assert!(at_b.header("optimus-index").parse::<u64>().unwrap() >= index);
     let started = Instant::now();
-    let ahead = cluster.server(b).get(&format!("{WEB}?min_index={}", index + 1_000_000)).await;
+    let ahead = cluster
+        .server(b)
+        .get(&format!("{WEB}?min_index={}", index + 1_000_000))
+        .await;
     ahead.assert_problem(503, "OPT-1115");
     assert_eq!(ahead.header("retry-after"), "1");
-    assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(7),
+        "{:?}",
+        started.elapsed()
+    );
     cluster.stop().await;
 }
 
@@ -232,7 +303,11 @@ async fn isolated_server_serves_stale_reads_and_fails_others_promptly() {
     let started = Instant::now();
     let isolated = cluster.server(lost);
     let (read, write) = tokio::join!(isolated.get(WEB), isolated.deploy("k2", &["api"]));
-    assert!(started.elapsed() < Duration::from_secs(11), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(11),
+        "{:?}",
+        started.elapsed()
+    );
     for refused in [read, write] {
         refused.assert_problem(503, "OPT-1110");
         assert_ne!(refused.header("retry-after"), "");
@@ -243,8 +318,18 @@ async fn isolated_server_serves_stale_reads_and_fails_others_promptly() {
     assert!(started.elapsed() < Duration::from_secs(1));
     let age = optimus_common::Span::as_duration(stale.header("optimus-staleness").parse().unwrap());
     assert!(age >= Duration::from_secs(2), "{age:?}");
-    isolated.get(&format!("{WEB}?consistency=stale&max_staleness=1s")).await.assert_problem(503, "OPT-1115");
-    assert_eq!(cluster.server(leader).get(&format!("{WEB}?consistency=stale&max_staleness=5s")).await.status, 200);
+    isolated
+        .get(&format!("{WEB}?consistency=stale&max_staleness=1s"))
+        .await
+        .assert_problem(503, "OPT-1115");
+    assert_eq!(
+        cluster
+            .server(leader)
+            .get(&format!("{WEB}?consistency=stale&max_staleness=5s"))
+            .await
+            .status,
+        200
+    );
     cluster.stop().await;
 }
 
@@ -254,10 +339,17 @@ async fn leader_loss_delays_clients_by_one_election() {
     let (leader, [a, b]) = cluster.leader_and_followers().await;
     cluster.network.freeze(leader);
     let started = Instant::now();
-    let (x, y) = tokio::join!(cluster.server(a).deploy("k1", &["web"]), cluster.server(b).deploy("k2", &["api"]));
+    let (x, y) = tokio::join!(
+        cluster.server(a).deploy("k1", &["web"]),
+        cluster.server(b).deploy("k2", &["api"])
+    );
     deployment_id(&x);
     deployment_id(&y);
-    assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(8),
+        "{:?}",
+        started.elapsed()
+    );
     // The frozen server resumes as a follower of the new leader.
     cluster.network.heal();
     assert_ne!(cluster.leader().await, leader);
@@ -270,12 +362,27 @@ async fn streams_and_long_polls_on_a_follower_need_no_leader() {
     let cluster = Cluster::start().await;
     let (leader, [a, b]) = cluster.leader_and_followers().await;
     deployment_id(&cluster.server(a).deploy("k", &["web"]).await);
-    let index = cluster.server(a).get(WEB).await.header("optimus-index").to_owned();
-    let mut events =
-        cluster.server(a).request("GET", &format!("/v1/events?follow=true&since={index}&consistency=stale")).send().await.unwrap();
+    let index = cluster
+        .server(a)
+        .get(WEB)
+        .await
+        .header("optimus-index")
+        .to_owned();
+    let mut events = cluster
+        .server(a)
+        .request(
+            "GET",
+            &format!("/v1/events?follow=true&since={index}&consistency=stale"),
+        )
+        .send()
+        .await
+        .unwrap();
     let poll = format!("{WEB}?index={index}&wait=15s&consistency=stale");
     let change = async {
-        let scaled = cluster.server(b).request("POST", &format!("{WEB}:scale")).json(&serde_json::json!({"copies": 7}));
+        let scaled = cluster
+            .server(b)
+            .request("POST", &format!("{WEB}:scale"))
+            .json(&serde_json::json!({"copies": 7}));
         TestResponse::read(scaled.send().await.unwrap()).await
     };
     let (polled, changed) = tokio::join!(cluster.server(a).get(&poll), change);
@@ -283,7 +390,13 @@ async fn streams_and_long_polls_on_a_follower_need_no_leader() {
     assert_eq!(polled.json()["copies_wanted"], 7);
     let mut received = String::new();
     while !received.contains("shop/prod/web") {
-        received.push_str(&String::from_utf8_lossy(&events.chunk().await.unwrap().expect("the stream must stay open")));
+        received.push_str(&String::from_utf8_lossy(
+            &events
+                .chunk()
+                .await
+                .unwrap()
+                .expect("the stream must stay open"),
+        ));
     }
     // Even on an isolated server, long polls and event lists are served from local state.
     for id in [leader, b] {
@@ -291,10 +404,23 @@ async fn streams_and_long_polls_on_a_follower_need_no_leader() {
         cluster.network.cut(a, id);
     }
     let started = Instant::now();
-    let quiet = cluster.server(a).get(&format!("{WEB}?index={}&wait=1s&consistency=stale", polled.header("optimus-index"))).await;
+    let quiet = cluster
+        .server(a)
+        .get(&format!(
+            "{WEB}?index={}&wait=1s&consistency=stale",
+            polled.header("optimus-index")
+        ))
+        .await;
     assert_eq!(quiet.status, 200);
     assert!(started.elapsed() >= Duration::from_millis(900));
-    assert_eq!(cluster.server(a).get(&format!("/v1/events?since={index}&consistency=stale")).await.status, 200);
+    assert_eq!(
+        cluster
+            .server(a)
+            .get(&format!("/v1/events?since={index}&consistency=stale"))
+            .await
+            .status,
+        200
+    );
     drop(events);
     cluster.stop().await;
 }

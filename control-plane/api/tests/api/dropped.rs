@@ -17,11 +17,32 @@ async fn dropped(server: &TestServer, path: &str, file: &str, names: &[&str]) ->
 async fn only_workloads_of_the_same_file_are_dropped() {
     let server = upgraded().await;
     assert_eq!(server.deploy(&["manual"]).await.status, 200);
-    assert_eq!(dropped(&server, "/v1/deploy", "shop:optimus.toml", &["mailer", "billing", "db"]).await, Value::Null);
+    assert_eq!(
+        dropped(
+            &server,
+            "/v1/deploy",
+            "shop:optimus.toml",
+            &["mailer", "billing", "db"]
+        )
+        .await,
+        Value::Null
+    );
     // The database moves to another file without any change.
-    assert_eq!(dropped(&server, "/v1/deploy", "shop:db.toml", &["db"]).await, Value::Null);
-    for path in ["/v1/plan", "/v1/deploy?dry_run=true", "/v1/deploy", "/v1/deploy"] {
-        assert_eq!(dropped(&server, path, "shop:optimus.toml", &["sender"]).await, json!([key("billing"), key("mailer")]), "{path}");
+    assert_eq!(
+        dropped(&server, "/v1/deploy", "shop:db.toml", &["db"]).await,
+        Value::Null
+    );
+    for path in [
+        "/v1/plan",
+        "/v1/deploy?dry_run=true",
+        "/v1/deploy",
+        "/v1/deploy",
+    ] {
+        assert_eq!(
+            dropped(&server, path, "shop:optimus.toml", &["sender"]).await,
+            json!([key("billing"), key("mailer")]),
+            "{path}"
+        );
     }
     server.stop().await;
 }

@@ -8,7 +8,15 @@ use crate::jobs_and_nodes::upgraded;
 use crate::support::{TestResponse, TestServer, key, project};
 
 async fn put(server: &TestServer, path: &str, body: Value) -> TestResponse {
-    TestResponse::read(server.request("PUT", path).json(&body).send().await.unwrap()).await
+    TestResponse::read(
+        server
+            .request("PUT", path)
+            .json(&body)
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await
 }
 
 const PROD: &str = "/v1/projects/shop/envs/prod";
@@ -34,9 +42,22 @@ fn staging_request(run: &str) -> Value {
 /// Marks the deployment as succeeded, as the leader does once its replicas are ready.
 async fn mark_succeeded(server: &TestServer, environment: &str) {
     let state = server.store.state();
-    let row = state.workloads.values().find(|w| w.key.environment.as_str() == environment).unwrap();
-    let deployments = vec![DeploymentStep::Succeed { id: row.deployment.unwrap() }];
-    server.store.propose(Command::Plan(Plan { deployments, ..Plan::default() })).await.unwrap();
+    let row = state
+        .workloads
+        .values()
+        .find(|w| w.key.environment.as_str() == environment)
+        .unwrap();
+    let deployments = vec![DeploymentStep::Succeed {
+        id: row.deployment.unwrap(),
+    }];
+    server
+        .store
+        .propose(Command::Plan(Plan {
+            deployments,
+            ..Plan::default()
+        }))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -45,28 +66,66 @@ async fn environment_is_created_by_a_deploy_or_by_setting_rules() {
     server.get(PROD).await.assert_problem(404, "OPT-1104");
     server.deploy(&["web"]).await;
     let environment = server.get(PROD).await.json();
-    assert_eq!((environment["workloads"][0]["name"].as_str(), environment["rules"]["protected"].as_bool()), (Some("web"), Some(false)));
-    put(&server, PROD, json!({"protected": true, "if_revision": 0})).await.assert_problem(409, "OPT-1109");
-    for bad in [json!({"windows": [{"cron": "* *", "duration": "1h"}]}), json!({"colour": "red"}), json!({"approve_within": "0s"})] {
+    assert_eq!(
+        (
+            environment["workloads"][0]["name"].as_str(),
+            environment["rules"]["protected"].as_bool()
+        ),
+        (Some("web"), Some(false))
+    );
+    put(&server, PROD, json!({"protected": true, "if_revision": 0}))
+        .await
+        .assert_problem(409, "OPT-1109");
+    for bad in [
+        json!({"windows": [{"cron": "* *", "duration": "1h"}]}),
+        json!({"colour": "red"}),
+        json!({"approve_within": "0s"}),
+    ] {
         assert!(put(&server, PROD, bad).await.status >= 400);
     }
-    let rules =
-        json!({"description": "for customers", "protected": true, "maximum": {"copies": 2}, "if_revision": environment["revision"]});
+    let rules = json!({"description": "for customers", "protected": true, "maximum": {"copies": 2}, "if_revision": environment["revision"]});
     assert_eq!(put(&server, PROD, rules).await.status, 200);
-    assert_eq!(put(&server, "/v1/projects/shop/envs/review", json!({})).await.status, 200);
+    assert_eq!(
+        put(&server, "/v1/projects/shop/envs/review", json!({}))
+            .await
+            .status,
+        200
+    );
     let listed = server.get("/v1/envs?project=shop&page_size=1").await.json();
     assert_eq!(listed["items"][0]["rules"]["description"], "for customers");
     let token = listed["next_page_token"].as_str().unwrap();
-    let next = server.get(&format!("/v1/envs?project=shop&page_size=1&page_token={token}")).await.json();
-    assert_eq!((next["items"][0]["name"].as_str(), next.get("next_page_token")), (Some("review"), None));
+    let next = server
+        .get(&format!(
+            "/v1/envs?project=shop&page_size=1&page_token={token}"
+        ))
+        .await
+        .json();
+    assert_eq!(
+        (
+            next["items"][0]["name"].as_str(),
+            next.get("next_page_token")
+        ),
+        (Some("review"), None)
+    );
     // An environment in use cannot be removed; an unused one can.
-    let delete = |path: &'static str| async { TestResponse::read(server.request("DELETE", path).send().await.unwrap()).await };
+    let delete = |path: &'static str| async {
+        TestResponse::read(server.request("DELETE", path).send().await.unwrap()).await
+    };
     delete(PROD).await.assert_problem(409, "OPT-1109");
-    assert_eq!(delete("/v1/projects/shop/envs/review").await.json()["changed"], true);
+    assert_eq!(
+        delete("/v1/projects/shop/envs/review").await.json()["changed"],
+        true
+    );
     let mut shop = project(&["web"]);
     shop["workloads"]["web"]["copies"] = json!(3);
-    let refused = server.post("/v1/deploy", &shop).await.assert_problem(409, "OPT-1109");
-    assert!(refused["detail"].as_str().unwrap().contains("maximum 2"), "{refused}");
+    let refused = server
+        .post("/v1/deploy", &shop)
+        .await
+        .assert_problem(409, "OPT-1109");
+    assert!(
+        refused["detail"].as_str().unwrap().contains("maximum 2"),
+        "{refused}"
+    );
     server.stop().await;
 }
 
@@ -76,21 +135,49 @@ async fn a_deployment_to_a_protected_environment_waits_for_an_approval() {
     put(&server, PROD, json!({"protected": true})).await;
     // The plan stays valid even though the approval deadline starts only with the deployment.
     let plan = server.post("/v1/plan", &project(&["web"])).await.json();
-    assert!(plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains("approval"), "{plan}");
+    assert!(
+        plan["workloads"][0]["waits"]["message"]
+            .as_str()
+            .unwrap()
+            .contains("approval"),
+        "{plan}"
+    );
     let mut bound = project(&["web"]);
     bound["if_plan"] = plan["digest"].clone();
     let deployed = server.post("/v1/deploy", &bound).await.json();
-    let id = deployed["deployments"][0]["id"].as_str().unwrap().to_owned();
+    let id = deployed["deployments"][0]["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     assert_eq!(deployed["deployments"][0]["phase"], "held");
     let path = format!("{PROD}/workloads/web");
-    server.post(&format!("{path}:promote"), &json!({})).await.assert_problem(409, "OPT-1109");
-    let approved = server.post(&format!("{path}:approve"), &json!({"reason": "looks good"})).await;
+    server
+        .post(&format!("{path}:promote"), &json!({}))
+        .await
+        .assert_problem(409, "OPT-1109");
+    let approved = server
+        .post(&format!("{path}:approve"), &json!({"reason": "looks good"}))
+        .await;
     assert_eq!(approved.status, 200);
     let shown = server.get(&format!("/v1/deployments/{id}")).await.json();
-    assert_eq!((shown["phase"].as_str(), shown["approved_by"].as_str()), (Some("preparing"), Some("admin")), "{shown}");
-    server.post(&format!("{path}:approve"), &json!({})).await.assert_problem(409, "OPT-1109");
+    assert_eq!(
+        (shown["phase"].as_str(), shown["approved_by"].as_str()),
+        (Some("preparing"), Some("admin")),
+        "{shown}"
+    );
+    server
+        .post(&format!("{path}:approve"), &json!({}))
+        .await
+        .assert_problem(409, "OPT-1109");
     let state = server.store.state();
-    assert_eq!(state.deployments.get(&id.parse::<optimus_common::DeploymentId>().unwrap()).unwrap().phase, DeploymentPhase::Preparing);
+    assert_eq!(
+        state
+            .deployments
+            .get(&id.parse::<optimus_common::DeploymentId>().unwrap())
+            .unwrap()
+            .phase,
+        DeploymentPhase::Preparing
+    );
     assert!(!state.workload(&key("web")).unwrap().stopped);
     server.stop().await;
 }
@@ -99,42 +186,104 @@ async fn a_deployment_to_a_protected_environment_waits_for_an_approval() {
 async fn promotion_applies_the_target_environments_overlay() {
     let server = upgraded().await;
     put(&server, PROD, json!({"defaults": {"cpu": 0.5}})).await;
-    assert_eq!(server.post("/v1/deploy", &staging_request("./app one")).await.status, 200);
+    assert_eq!(
+        server
+            .post("/v1/deploy", &staging_request("./app one"))
+            .await
+            .status,
+        200
+    );
     let promote = |body: Value, query: &'static str| {
         let server = &server;
         async move { server.post(&format!("{PROD}:promote{query}"), &body).await }
     };
-    promote(json!({"from": "staging"}), "").await.assert_problem(409, "OPT-1109"); // no successful deployment yet
-    promote(json!({"from": "prod"}), "").await.assert_problem(400, "OPT-1101");
-    promote(json!({"from": "staging", "workloads": ["api"]}), "").await.assert_problem(404, "OPT-1104");
+    promote(json!({"from": "staging"}), "")
+        .await
+        .assert_problem(409, "OPT-1109"); // no successful deployment yet
+    promote(json!({"from": "prod"}), "")
+        .await
+        .assert_problem(400, "OPT-1101");
+    promote(json!({"from": "staging", "workloads": ["api"]}), "")
+        .await
+        .assert_problem(404, "OPT-1104");
     mark_succeeded(&server, "staging").await;
-    let dry_run = promote(json!({"from": "staging"}), "?dry_run=true").await.json();
-    assert_eq!((&dry_run["plan"]["workloads"][0]["action"], &dry_run["releases"]["web"]["release"]), (&json!("create"), &json!(1)));
-    server.get(&format!("{PROD}/workloads/web")).await.assert_problem(404, "OPT-1104");
+    let dry_run = promote(json!({"from": "staging"}), "?dry_run=true")
+        .await
+        .json();
+    assert_eq!(
+        (
+            &dry_run["plan"]["workloads"][0]["action"],
+            &dry_run["releases"]["web"]["release"]
+        ),
+        (&json!("create"), &json!(1))
+    );
+    server
+        .get(&format!("{PROD}/workloads/web"))
+        .await
+        .assert_problem(404, "OPT-1104");
     let digest = dry_run["plan"]["digest"].clone();
-    promote(json!({"from": "staging", "if_plan": "another"}), "").await.assert_problem(409, "OPT-1109");
-    let done = promote(json!({"from": "staging", "workloads": ["web"], "if_plan": digest}), "").await;
+    promote(json!({"from": "staging", "if_plan": "another"}), "")
+        .await
+        .assert_problem(409, "OPT-1109");
+    let done = promote(
+        json!({"from": "staging", "workloads": ["web"], "if_plan": digest}),
+        "",
+    )
+    .await;
     assert_eq!(done.status, 200, "{}", done.json());
-    assert_eq!(done.json()["deployments"][0]["promoted_from"], json!({"environment": "staging", "release": 1}));
+    assert_eq!(
+        done.json()["deployments"][0]["promoted_from"],
+        json!({"environment": "staging", "release": 1})
+    );
     let spec = server.get(&format!("{PROD}/workloads/web")).await.json()["spec"].clone();
-    assert_eq!((&spec["copies"], &spec["env"]["LEVEL"], &spec["dir"]), (&json!(3), &json!("warn"), &json!("/srv/shop")));
-    assert_eq!(spec["resources"]["cpu"], json!(0.5), "the environment's default applies when the file sets no cpu");
-    assert_eq!(promote(json!({"from": "staging"}), "").await.json()["unchanged"][0]["workload"], "web");
+    assert_eq!(
+        (&spec["copies"], &spec["env"]["LEVEL"], &spec["dir"]),
+        (&json!(3), &json!("warn"), &json!("/srv/shop"))
+    );
+    assert_eq!(
+        spec["resources"]["cpu"],
+        json!(0.5),
+        "the environment's default applies when the file sets no cpu"
+    );
+    assert_eq!(
+        promote(json!({"from": "staging"}), "").await.json()["unchanged"][0]["workload"],
+        "web"
+    );
 
-    let diff = server.get("/v1/projects/shop/envs/staging/diff?to=prod").await.json();
+    let diff = server
+        .get("/v1/projects/shop/envs/staging/diff?to=prod")
+        .await
+        .json();
     let web = &diff["workloads"][0];
-    assert_eq!((&web["same_source"], &web["to"]["promoted_from"]["release"]), (&json!(true), &json!(1)));
-    let fields: Vec<&str> = web["changes"].as_array().unwrap().iter().map(|c| c["field"].as_str().unwrap()).collect();
+    assert_eq!(
+        (&web["same_source"], &web["to"]["promoted_from"]["release"]),
+        (&json!(true), &json!(1))
+    );
+    let fields: Vec<&str> = web["changes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|c| c["field"].as_str().unwrap())
+        .collect();
     assert_eq!(fields, ["copies", "env.LEVEL", "resources.cpu"]);
     assert_eq!(diff["rules"][0]["field"], "defaults.cpu");
-    server.get("/v1/projects/shop/envs/staging/diff?to=nowhere").await.assert_problem(404, "OPT-1104");
+    server
+        .get("/v1/projects/shop/envs/staging/diff?to=nowhere")
+        .await
+        .assert_problem(404, "OPT-1104");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn release_reports_drift_from_its_project_file() {
     let server = upgraded().await;
-    assert_eq!(server.post("/v1/deploy", &staging_request("./app")).await.status, 200);
+    assert_eq!(
+        server
+            .post("/v1/deploy", &staging_request("./app"))
+            .await
+            .status,
+        200
+    );
     mark_succeeded(&server, "staging").await;
     let web = "/v1/projects/shop/envs/staging/workloads/web";
     let drift = |number: u64| {
@@ -142,20 +291,61 @@ async fn release_reports_drift_from_its_project_file() {
         async move {
             let release = server.get(&format!("{web}/releases/{number}")).await.json();
             let text = |value: &Value| value.as_str().unwrap_or("unset").to_owned();
-            let describe = |change: &Value| ["field", "from", "to"].map(|part| text(&change[part])).join(" ");
-            release["drift"].as_array().map(|changes| changes.iter().map(describe).collect::<Vec<String>>())
+            let describe = |change: &Value| {
+                ["field", "from", "to"]
+                    .map(|part| text(&change[part]))
+                    .join(" ")
+            };
+            release["drift"]
+                .as_array()
+                .map(|changes| changes.iter().map(describe).collect::<Vec<String>>())
         }
     };
     assert_eq!(drift(1).await, Some(vec![]));
     // Manual changes leave the project file as it was.
-    assert_eq!(server.post(&format!("{web}:scale"), &json!({"copies": 4, "cpu": 0.5})).await.status, 200);
-    assert_eq!(drift(2).await.unwrap(), ["copies 1 4", "resources.cpu 0.25 0.5"]);
-    assert_eq!(drift(1).await, None, "only the current release reports drift");
-    let patched = server.request("PATCH", web).json(&json!({"spec": {"env": {"LEVEL": "warn"}}})).send().await.unwrap();
+    assert_eq!(
+        server
+            .post(&format!("{web}:scale"), &json!({"copies": 4, "cpu": 0.5}))
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        drift(2).await.unwrap(),
+        ["copies 1 4", "resources.cpu 0.25 0.5"]
+    );
+    assert_eq!(
+        drift(1).await,
+        None,
+        "only the current release reports drift"
+    );
+    let patched = server
+        .request("PATCH", web)
+        .json(&json!({"spec": {"env": {"LEVEL": "warn"}}}))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(patched.status(), 200);
-    assert_eq!(drift(3).await.unwrap(), ["copies 1 4", "env.LEVEL \"debug\" \"warn\"", "resources.cpu 0.25 0.5"]);
-    assert_eq!(server.post("/v1/deploy", &staging_request("./app")).await.status, 200);
-    assert_eq!(drift(4).await, Some(vec![]), "redeploying the file clears the drift");
+    assert_eq!(
+        drift(3).await.unwrap(),
+        [
+            "copies 1 4",
+            "env.LEVEL \"debug\" \"warn\"",
+            "resources.cpu 0.25 0.5"
+        ]
+    );
+    assert_eq!(
+        server
+            .post("/v1/deploy", &staging_request("./app"))
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        drift(4).await,
+        Some(vec![]),
+        "redeploying the file clears the drift"
+    );
     server.stop().await;
 }
 
@@ -167,40 +357,124 @@ async fn projects_list_only_visible_environments() {
         assert_eq!(server.put(path, &json!({})).await.status, 200);
     }
     let all = server.get("/v1/projects?page_size=1").await.json();
-    assert_eq!((&all["items"][0]["name"], &all["total_size_estimate"]), (&json!("blog"), &json!(2)), "{all}");
-    let next = server.get(&format!("/v1/projects?page_token={}", all["next_page_token"].as_str().unwrap())).await.json();
+    assert_eq!(
+        (&all["items"][0]["name"], &all["total_size_estimate"]),
+        (&json!("blog"), &json!(2)),
+        "{all}"
+    );
+    let next = server
+        .get(&format!(
+            "/v1/projects?page_token={}",
+            all["next_page_token"].as_str().unwrap()
+        ))
+        .await
+        .json();
     let shop = &next["items"][0];
-    assert_eq!((&shop["environments"], &shop["workloads"], &shop["copies_wanted"]), (&json!(["dev", "prod"]), &json!(2), &json!(6)));
+    assert_eq!(
+        (
+            &shop["environments"],
+            &shop["workloads"],
+            &shop["copies_wanted"]
+        ),
+        (&json!(["dev", "prod"]), &json!(2), &json!(6))
+    );
     assert_eq!(server.get("/v1/projects/shop").await.json(), *shop);
-    server.add_user("ana", &[("viewer", Some("shop"), Some("dev"))]).await;
+    server
+        .add_user("ana", &[("viewer", Some("shop"), Some("dev"))])
+        .await;
     let ana = server.create_api_key("ana", json!({})).await;
     let hers = server.request_as(&ana, "GET", "/v1/projects").await.json();
-    assert_eq!((hers["items"].as_array().unwrap().len(), &hers["items"][0]["environments"]), (1, &json!(["dev"])), "{hers}");
-    assert_eq!(server.request_as(&ana, "GET", "/v1/projects/shop").await.json()["workloads"], 0);
-    server.request_as(&ana, "GET", "/v1/projects/blog").await.assert_problem(404, "OPT-1104");
+    assert_eq!(
+        (
+            hers["items"].as_array().unwrap().len(),
+            &hers["items"][0]["environments"]
+        ),
+        (1, &json!(["dev"])),
+        "{hers}"
+    );
+    assert_eq!(
+        server
+            .request_as(&ana, "GET", "/v1/projects/shop")
+            .await
+            .json()["workloads"],
+        0
+    );
+    server
+        .request_as(&ana, "GET", "/v1/projects/blog")
+        .await
+        .assert_problem(404, "OPT-1104");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn all_secrets_resolves_in_the_workloads_environment() {
     let server = upgraded().await;
-    for path in ["staging/secrets/URL", "staging/secrets/KEY", "staging/secrets/LEVEL", "prod/secrets/URL", "prod/secrets/MORE"] {
-        assert_eq!(put(&server, &format!("/v1/projects/shop/envs/{path}"), json!({"value": "x"})).await.status, 200, "{path}");
+    for path in [
+        "staging/secrets/URL",
+        "staging/secrets/KEY",
+        "staging/secrets/LEVEL",
+        "prod/secrets/URL",
+        "prod/secrets/MORE",
+    ] {
+        assert_eq!(
+            put(
+                &server,
+                &format!("/v1/projects/shop/envs/{path}"),
+                json!({"value": "x"})
+            )
+            .await
+            .status,
+            200,
+            "{path}"
+        );
     }
     let mut request = staging_request("./app");
     request["unsaid"]["web"]["secrets"] = json!(true);
-    request["source"] = json!(request["source"].as_str().unwrap().replace("copies = 1", "copies = 1\nsecrets = \"all\""));
+    request["source"] = json!(
+        request["source"]
+            .as_str()
+            .unwrap()
+            .replace("copies = 1", "copies = 1\nsecrets = \"all\"")
+    );
     assert_eq!(server.post("/v1/deploy", &request).await.status, 200);
-    let staging = server.get("/v1/projects/shop/envs/staging/workloads/web").await.json();
-    assert_eq!(staging["spec"]["secrets"], json!(["KEY", "URL"]), "LEVEL is excluded because the spec sets it as an environment variable");
+    let staging = server
+        .get("/v1/projects/shop/envs/staging/workloads/web")
+        .await
+        .json();
+    assert_eq!(
+        staging["spec"]["secrets"],
+        json!(["KEY", "URL"]),
+        "LEVEL is excluded because the spec sets it as an environment variable"
+    );
     mark_succeeded(&server, "staging").await;
 
     // The release needs its staging secrets in prod too. Without them the promotion fails and names the missing one.
-    let refused = server.post(&format!("{PROD}:promote"), &json!({"from": "staging"})).await.assert_problem(409, "OPT-2518");
+    let refused = server
+        .post(&format!("{PROD}:promote"), &json!({"from": "staging"}))
+        .await
+        .assert_problem(409, "OPT-2518");
     assert_eq!(refused["detail"], "secret KEY not found in shop/prod");
-    server.get(&format!("{PROD}/workloads/web")).await.assert_problem(404, "OPT-1104");
-    assert_eq!(put(&server, "/v1/projects/shop/envs/prod/secrets/KEY", json!({"value": "x"})).await.status, 200);
-    assert_eq!(server.post(&format!("{PROD}:promote"), &json!({"from": "staging"})).await.status, 200);
+    server
+        .get(&format!("{PROD}/workloads/web"))
+        .await
+        .assert_problem(404, "OPT-1104");
+    assert_eq!(
+        put(
+            &server,
+            "/v1/projects/shop/envs/prod/secrets/KEY",
+            json!({"value": "x"})
+        )
+        .await
+        .status,
+        200
+    );
+    assert_eq!(
+        server
+            .post(&format!("{PROD}:promote"), &json!({"from": "staging"}))
+            .await
+            .status,
+        200
+    );
     let prod = server.get(&format!("{PROD}/workloads/web")).await.json();
     assert_eq!(prod["spec"]["secrets"], json!(["KEY", "URL", "MORE"]));
     server.stop().await;
@@ -210,14 +484,41 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
 async fn promotion_of_listed_releases_ignores_later_ones() {
     let server = upgraded().await;
     for run in ["./app one", "./app two"] {
-        assert_eq!(server.post("/v1/deploy", &staging_request(run)).await.status, 200);
+        assert_eq!(
+            server
+                .post("/v1/deploy", &staging_request(run))
+                .await
+                .status,
+            200
+        );
         mark_succeeded(&server, "staging").await;
     }
     let path = format!("{PROD}:promote");
-    server.post(&path, &json!({"from": "staging", "releases": {"web": 1}, "release": 2})).await.assert_problem(400, "OPT-1101");
-    server.post(&path, &json!({"from": "staging", "releases": {"web": 1, "api": 1}})).await.assert_problem(404, "OPT-1104");
-    server.get(&format!("{PROD}/workloads/web")).await.assert_problem(404, "OPT-1104");
-    let done = server.post(&path, &json!({"from": "staging", "releases": {"web": 1}})).await.json();
-    assert_eq!(done["deployments"][0]["promoted_from"], json!({"environment": "staging", "release": 1}));
+    server
+        .post(
+            &path,
+            &json!({"from": "staging", "releases": {"web": 1}, "release": 2}),
+        )
+        .await
+        .assert_problem(400, "OPT-1101");
+    server
+        .post(
+            &path,
+            &json!({"from": "staging", "releases": {"web": 1, "api": 1}}),
+        )
+        .await
+        .assert_problem(404, "OPT-1104");
+    server
+        .get(&format!("{PROD}/workloads/web"))
+        .await
+        .assert_problem(404, "OPT-1104");
+    let done = server
+        .post(&path, &json!({"from": "staging", "releases": {"web": 1}}))
+        .await
+        .json();
+    assert_eq!(
+        done["deployments"][0]["promoted_from"],
+        json!({"environment": "staging", "release": 1})
+    );
     server.stop().await;
 }

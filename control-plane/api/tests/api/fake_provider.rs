@@ -66,18 +66,35 @@ fn merged(mut base: Value, overrides: &Value) -> Value {
 
 impl ProviderState {
     fn token(&self, issuer: &str) -> String {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+        let now = std::time::SystemTime::now()
+            .duration_since(std::time::UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         let (name, pair) = self.keys.last().unwrap();
         let claims = json!({"iss": issuer, "aud": "optimus", "sub": "7", "iat": now, "exp": now + 60, "preferred_username": "olga"});
         let header = merged(json!({"alg": "ES256", "kid": name}), &self.header);
-        let signed = format!("{}.{}", b64(header.to_string()), b64(merged(claims, &self.claims).to_string()));
-        let pair = if self.forged { &self.unpublished_key } else { pair };
+        let signed = format!(
+            "{}.{}",
+            b64(header.to_string()),
+            b64(merged(claims, &self.claims).to_string())
+        );
+        let pair = if self.forged {
+            &self.unpublished_key
+        } else {
+            pair
+        };
         let signature = pair.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
         format!("{signed}.{}", b64(signature))
     }
 }
 
-fn handle_request(issuer: &str, state: &mut ProviderState, path: &str, authorization: String, form: String) -> (u16, Value) {
+fn handle_request(
+    issuer: &str,
+    state: &mut ProviderState,
+    path: &str,
+    authorization: String,
+    form: String,
+) -> (u16, Value) {
     match path {
         "/.well-known/openid-configuration" => (
             200,
@@ -90,7 +107,10 @@ fn handle_request(issuer: &str, state: &mut ProviderState, path: &str, authoriza
         }
         "/token" => {
             state.token_requests.push((authorization, form));
-            (200, json!({"id_token": state.token(issuer), "access_token": "a", "token_type": "Bearer"}))
+            (
+                200,
+                json!({"id_token": state.token(issuer), "access_token": "a", "token_type": "Bearer"}),
+            )
         }
         _ => (404, json!({"error": "not_found"})),
     }
@@ -100,12 +120,19 @@ impl FakeProvider {
     pub async fn start() -> Self {
         // The server's OIDC client needs the crypto provider that `optimus` installs at startup.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+        let rcgen::CertifiedKey { cert, signing_key } =
+            rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
         let key = rustls_pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-        let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![cert.der().clone()], key).unwrap();
+        let tls = rustls::ServerConfig::builder()
+            .with_no_client_auth()
+            .with_single_cert(vec![cert.der().clone()], key)
+            .unwrap();
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let issuer = format!("https://localhost:{}", listener.local_addr().unwrap().port());
+        let issuer = format!(
+            "https://localhost:{}",
+            listener.local_addr().unwrap().port()
+        );
         let provider_state = Arc::new(Mutex::new(ProviderState {
             keys: vec![("k1".into(), generate_key_pair())],
             unpublished_key: generate_key_pair(),
@@ -120,24 +147,51 @@ impl FakeProvider {
                 let acceptor = acceptor.clone();
                 let (issuer, provider_state) = shared.clone();
                 tokio::spawn(async move {
-                    let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-                        let issuer = issuer.clone();
-                        let provider_state = provider_state.clone();
-                        async move {
-                            let (parts, body) = request.into_parts();
-                            let form = String::from_utf8(body.collect().await?.to_bytes().to_vec()).unwrap();
-                            let authorization = parts.headers.get("authorization").map_or("", |value| value.to_str().unwrap()).to_owned();
-                            let (status, body) = handle_request(&issuer, &mut provider_state.lock(), parts.uri.path(), authorization, form);
-                            let body = Full::new(Bytes::from(body.to_string()));
-                            Ok::<_, hyper::Error>(hyper::Response::builder().status(status).body(body).unwrap())
-                        }
-                    });
-                    let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+                    let Ok(stream) = acceptor.accept(stream).await else {
+                        return;
+                    };
+                    let service =
+                        hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+                            let issuer = issuer.clone();
+                            let provider_state = provider_state.clone();
+                            async move {
+                                let (parts, body) = request.into_parts();
+                                let form =
+                                    String::from_utf8(body.collect().await?.to_bytes().to_vec())
+                                        .unwrap();
+                                let authorization = parts
+                                    .headers
+                                    .get("authorization")
+                                    .map_or("", |value| value.to_str().unwrap())
+                                    .to_owned();
+                                let (status, body) = handle_request(
+                                    &issuer,
+                                    &mut provider_state.lock(),
+                                    parts.uri.path(),
+                                    authorization,
+                                    form,
+                                );
+                                let body = Full::new(Bytes::from(body.to_string()));
+                                Ok::<_, hyper::Error>(
+                                    hyper::Response::builder()
+                                        .status(status)
+                                        .body(body)
+                                        .unwrap(),
+                                )
+                            }
+                        });
+                    let _ = hyper::server::conn::http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service)
+                        .await;
                 });
             }
         });
-        FakeProvider { issuer, ca_pem: cert.pem(), state: provider_state, task }
+        FakeProvider {
+            issuer,
+            ca_pem: cert.pem(),
+            state: provider_state,
+            task,
+        }
     }
 
     /// Sets overrides for the next token. The defaults are valid except for the nonce, which only the test knows.
@@ -158,7 +212,10 @@ impl FakeProvider {
     pub fn rotate(&self) {
         let mut state = self.state.lock();
         let name = format!("k{}", state.keys.len() + 1);
-        state.keys = vec![(format!("{name}-{}", state.token_requests.len()), generate_key_pair())];
+        state.keys = vec![(
+            format!("{name}-{}", state.token_requests.len()),
+            generate_key_pair(),
+        )];
     }
 
     pub fn token_requests(&self) -> Vec<(String, String)> {

@@ -8,14 +8,27 @@ use optimus_control_plane::recovery::schedule::RecoveryMetrics;
 
 use crate::support::start;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/reference/metrics.md"
+);
 
 fn table(mut metrics: Vec<MetricDescription>) -> String {
     metrics.sort_by(|a, b| a.name.cmp(&b.name));
     let mut table = "| Metric | Type | Labels | Description |\n|---|---|---|---|\n".to_owned();
-    for MetricDescription { name, kind, labels, help } in metrics {
+    for MetricDescription {
+        name,
+        kind,
+        labels,
+        help,
+    } in metrics
+    {
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
-        table += &format!("| `{name}` | {kind} | {} | {} |\n", labels.join(", "), help.replace('|', "\\|"));
+        table += &format!(
+            "| `{name}` | {kind} | {} | {} |\n",
+            labels.join(", "),
+            help.replace('|', "\\|")
+        );
     }
     table
 }
@@ -41,11 +54,20 @@ async fn reference_page_metrics_is_current() {
         table(server.metrics.registry().describe()),
         table(federation::describe()),
     );
-    for row in ["`optimus_backup_copies_missing` | gauge | `workload`, `to` |", "`optimus_streams_ended_total` | counter | `why` |"] {
-        assert!(page.contains(row), "a metric without samples is missing: {row}");
+    for row in [
+        "`optimus_backup_copies_missing` | gauge | `workload`, `to` |",
+        "`optimus_streams_ended_total` | counter | `why` |",
+    ] {
+        assert!(
+            page.contains(row),
+            "a metric without samples is missing: {row}"
+        );
     }
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         fs::write(PAGE, &page).unwrap();
     }
-    assert!(fs::read_to_string(PAGE).is_ok_and(|stored| stored == page), "docs/reference/metrics.md is out of date; run scripts/fix");
+    assert!(
+        fs::read_to_string(PAGE).is_ok_and(|stored| stored == page),
+        "docs/reference/metrics.md is out of date; run scripts/fix"
+    );
 }

@@ -20,14 +20,26 @@ const PATH: &str = "/v1/notification-receivers";
 
 fn start_task(server: &TestServer) -> tokio::task::JoinHandle<()> {
     let task = NotificationTask::new(WebhookSender::new(Arc::new(ReversingCipher), true));
-    tokio::spawn(driver::run(server.store.clone(), task, server.shutdown.clone()))
+    tokio::spawn(driver::run(
+        server.store.clone(),
+        task,
+        server.shutdown.clone(),
+    ))
 }
 
 async fn add(server: &TestServer, name: &str, settings: Value) -> WebhookReceiver {
     let listener = WebhookReceiver::start().await;
-    let added = server.put(&format!("{PATH}/{name}"), &json!({"url": listener.url, "settings": settings})).await;
+    let added = server
+        .put(
+            &format!("{PATH}/{name}"),
+            &json!({"url": listener.url, "settings": settings}),
+        )
+        .await;
     assert_eq!(added.status, 200, "{}", added.json());
-    assert!(!added.json_or_text().contains("hush"), "the URL is a secret and must not be returned");
+    assert!(
+        !added.json_or_text().contains("hush"),
+        "the URL is a secret and must not be returned"
+    );
     listener
 }
 
@@ -42,15 +54,31 @@ fn fire(server: &TestServer, workload: &str) {
     .unwrap();
     server.memory.edit(|state| {
         let alerts = Arc::make_mut(&mut state.alerts);
-        let key = AlertKey { subject: AlertSubject::Workload(key(workload)), rule: alert.rule.clone() };
-        alerts.active.insert(key, Arc::new(ActiveAlert { alert: alert.clone(), announced: Some((alert.state, alert.severity)) }));
+        let key = AlertKey {
+            subject: AlertSubject::Workload(key(workload)),
+            rule: alert.rule.clone(),
+        };
+        alerts.active.insert(
+            key,
+            Arc::new(ActiveAlert {
+                alert: alert.clone(),
+                announced: Some((alert.state, alert.severity)),
+            }),
+        );
         let number = alerts.last_transition() + 1;
-        alerts.transitions.insert(number, Arc::new(AlertTransition { at, alert }));
+        alerts
+            .transitions
+            .insert(number, Arc::new(AlertTransition { at, alert }));
     });
 }
 
 fn bodies(listener: &WebhookReceiver) -> Vec<Value> {
-    listener.received.lock().iter().map(|(_, _, body)| body.clone()).collect()
+    listener
+        .received
+        .lock()
+        .iter()
+        .map(|(_, _, body)| body.clone())
+        .collect()
 }
 
 async fn status(server: &TestServer, name: &str) -> Value {
@@ -60,7 +88,11 @@ async fn status(server: &TestServer, name: &str) -> Value {
 async fn wait_until(server: &TestServer, what: &str, condition: impl AsyncFn() -> bool) {
     let started = Instant::now();
     while !condition().await {
-        assert!(started.elapsed() < DEADLINE, "timed out waiting for {what}: {:?}", server.store.state().receivers);
+        assert!(
+            started.elapsed() < DEADLINE,
+            "timed out waiting for {what}: {:?}",
+            server.store.state().receivers
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -70,25 +102,63 @@ async fn firing_alerts_reach_each_kind_of_new_receiver_on_their_route() {
     let server = start_upgraded().await;
     fire(&server, "web");
     fire(&server, "api");
-    let other = add(&server, "blog", json!({"kind": "webhook", "route": {"projects": ["blog"]}})).await;
-    let slack = add(&server, "slack", json!({"kind": "slack", "console_url": "https://console.example"})).await;
-    let discord = add(&server, "discord", json!({"kind": "discord", "route": {"environments": ["prod"]}})).await;
+    let other = add(
+        &server,
+        "blog",
+        json!({"kind": "webhook", "route": {"projects": ["blog"]}}),
+    )
+    .await;
+    let slack = add(
+        &server,
+        "slack",
+        json!({"kind": "slack", "console_url": "https://console.example"}),
+    )
+    .await;
+    let discord = add(
+        &server,
+        "discord",
+        json!({"kind": "discord", "route": {"environments": ["prod"]}}),
+    )
+    .await;
     let manager = add(&server, "manager", json!({"kind": "alertmanager"})).await;
     start_task(&server);
-    wait_until(&server, "all receivers", async || server.store.state().receivers.values().all(|row| row.progress.is_synced)).await;
+    wait_until(&server, "all receivers", async || {
+        server
+            .store
+            .state()
+            .receivers
+            .values()
+            .all(|row| row.progress.is_synced)
+    })
+    .await;
 
     assert_eq!(bodies(&other), Vec::<Value>::new());
     let text = bodies(&slack)[0]["text"].as_str().unwrap().to_owned();
-    assert!(text.contains("shop/prod/api") && text.contains("shop/prod/web"), "{text}");
-    assert!(text.ends_with("Next step: Read the logs.\nhttps://console.example/alerts"), "{text}");
+    assert!(
+        text.contains("shop/prod/api") && text.contains("shop/prod/web"),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("Next step: Read the logs.\nhttps://console.example/alerts"),
+        "{text}"
+    );
     let message = bodies(&discord).remove(0);
-    assert!(message["content"].as_str().unwrap().starts_with("[CRITICAL] unavailable on shop/prod/api and 1 more alert\n"), "{message}");
+    assert!(
+        message["content"]
+            .as_str()
+            .unwrap()
+            .starts_with("[CRITICAL] unavailable on shop/prod/api and 1 more alert\n"),
+        "{message}"
+    );
     assert_eq!(message["allowed_mentions"], json!({"parse": []}));
 
     // Alertmanager gets the alerts again, so that they do not expire.
     wait_until(&server, "the repeat", async || bodies(&manager).len() >= 2).await;
     for (path, _, body) in manager.received.lock().iter() {
-        assert_eq!((path.as_str(), &body[1]["labels"]["workload"]), ("/services/T0/hush/api/v2/alerts", &json!("web")));
+        assert_eq!(
+            (path.as_str(), &body[1]["labels"]["workload"]),
+            ("/services/T0/hush/api/v2/alerts", &json!("web"))
+        );
     }
     server.stop().await;
 }
@@ -106,13 +176,25 @@ async fn failing_receiver_delays_no_other_and_a_new_leader_retries_it() {
         status(&server, "failing").await["failure_reason"] == "the endpoint returned 404 Not Found"
     })
     .await;
-    wait_until(&server, "the healthy receiver", async || status(&server, "healthy").await.get("last_delivered_at").is_some()).await;
+    wait_until(&server, "the healthy receiver", async || {
+        status(&server, "healthy")
+            .await
+            .get("last_delivered_at")
+            .is_some()
+    })
+    .await;
     first_leader.abort();
     assert!(first_leader.await.unwrap_err().is_cancelled());
 
     *failing.response_status.lock() = 200;
     start_task(&server);
-    wait_until(&server, "the retry", async || status(&server, "failing").await.get("failing_since").is_none()).await;
+    wait_until(&server, "the retry", async || {
+        status(&server, "failing")
+            .await
+            .get("failing_since")
+            .is_none()
+    })
+    .await;
     assert_eq!(bodies(&failing)[0]["alerts"][0]["subject"], "shop/prod/web");
     assert_eq!(bodies(&healthy).len(), 1);
     server.stop().await;
@@ -121,35 +203,86 @@ async fn failing_receiver_delays_no_other_and_a_new_leader_retries_it() {
 #[tokio::test]
 async fn rejected_alert_is_dropped_and_counted_without_blocking_others() {
     let server = start_upgraded().await;
-    let listener = add(&server, "bot", json!({"kind": "webhook", "group_wait": "0s"})).await;
+    let listener = add(
+        &server,
+        "bot",
+        json!({"kind": "webhook", "group_wait": "0s"}),
+    )
+    .await;
     for workload in ["web", "poison", "api"] {
         fire(&server, workload);
     }
     start_task(&server);
-    wait_until(&server, "the backlog", async || server.store.state().receivers.values().all(|row| row.progress.cursor == 3)).await;
-    let alerts: Vec<Value> = bodies(&listener).iter().flat_map(|body| body["alerts"].as_array().unwrap().clone()).collect();
-    assert_eq!(alerts.iter().map(|alert| alert["id"].as_str().unwrap()).collect::<Vec<_>>(), ["web", "api"]);
+    wait_until(&server, "the backlog", async || {
+        server
+            .store
+            .state()
+            .receivers
+            .values()
+            .all(|row| row.progress.cursor == 3)
+    })
+    .await;
+    let alerts: Vec<Value> = bodies(&listener)
+        .iter()
+        .flat_map(|body| body["alerts"].as_array().unwrap().clone())
+        .collect();
+    assert_eq!(
+        alerts
+            .iter()
+            .map(|alert| alert["id"].as_str().unwrap())
+            .collect::<Vec<_>>(),
+        ["web", "api"]
+    );
     let dropped = status(&server, "bot").await["dropped"].clone();
-    assert_eq!((&dropped["count"], &dropped["last_reason"]), (&json!(1), &json!("the endpoint returned 400 Bad Request")));
+    assert_eq!(
+        (&dropped["count"], &dropped["last_reason"]),
+        (&json!(1), &json!("the endpoint returned 400 Bad Request"))
+    );
     server.stop().await;
 }
 
 #[tokio::test]
 async fn heartbeat_needs_a_quorum_and_writes_nothing() {
     let server = start_upgraded().await;
-    let heartbeat = add(&server, "beat", json!({"kind": "heartbeat", "interval": "1s"})).await;
+    let heartbeat = add(
+        &server,
+        "beat",
+        json!({"kind": "heartbeat", "interval": "1s"}),
+    )
+    .await;
     // A delivery to this receiver shows that the task has run.
-    let witness = add(&server, "witness", json!({"kind": "webhook", "group_wait": "0s"})).await;
+    let witness = add(
+        &server,
+        "witness",
+        json!({"kind": "webhook", "group_wait": "0s"}),
+    )
+    .await;
     fire(&server, "web");
-    *server.memory.fault.lock() = Some(ProposeError::Overloaded { retry_after: Span::secs(1) });
+    *server.memory.fault.lock() = Some(ProposeError::Overloaded {
+        retry_after: Span::secs(1),
+    });
     start_task(&server);
-    wait_until(&server, "the witness", async || !bodies(&witness).is_empty()).await;
+    wait_until(&server, "the witness", async || {
+        !bodies(&witness).is_empty()
+    })
+    .await;
     assert_eq!(bodies(&heartbeat).len(), 0);
 
     *server.memory.fault.lock() = None;
-    wait_until(&server, "the witness's cursor", async || server.store.state().receivers.values().any(|row| row.progress.is_synced)).await;
+    wait_until(&server, "the witness's cursor", async || {
+        server
+            .store
+            .state()
+            .receivers
+            .values()
+            .any(|row| row.progress.is_synced)
+    })
+    .await;
     let index = server.store.state().index;
-    wait_until(&server, "two heartbeats", async || bodies(&heartbeat).len() >= 2).await;
+    wait_until(&server, "two heartbeats", async || {
+        bodies(&heartbeat).len() >= 2
+    })
+    .await;
     assert_eq!(server.store.state().index, index);
     server.stop().await;
 }
@@ -160,35 +293,118 @@ async fn receiver_is_tested_patched_and_removed_and_invalid_ones_are_rejected() 
     let listener = WebhookReceiver::start().await;
     let path = format!("{PATH}/bot");
     let url = listener.url.as_str();
-    assert_eq!(server.put(&path, &json!({"url": url, "secret": "s", "settings": {"kind": "webhook"}})).await.status, 200);
-    let patch = server.request("PATCH", &path).header("content-type", "application/merge-patch+json");
-    let patched = TestResponse::read(patch.json(&json!({"settings": {"group_wait": "5s"}})).send().await.unwrap()).await;
-    assert_eq!(patched.json()["settings"]["group_wait"], "5s", "{}", patched.json());
+    assert_eq!(
+        server
+            .put(
+                &path,
+                &json!({"url": url, "secret": "s", "settings": {"kind": "webhook"}})
+            )
+            .await
+            .status,
+        200
+    );
+    let patch = server
+        .request("PATCH", &path)
+        .header("content-type", "application/merge-patch+json");
+    let patched = TestResponse::read(
+        patch
+            .json(&json!({"settings": {"group_wait": "5s"}}))
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await;
+    assert_eq!(
+        patched.json()["settings"]["group_wait"],
+        "5s",
+        "{}",
+        patched.json()
+    );
 
-    let test = async || TestResponse::read(server.request("POST", &format!("{path}:test")).send().await.unwrap()).await;
+    let test = async || {
+        TestResponse::read(
+            server
+                .request("POST", &format!("{path}:test"))
+                .send()
+                .await
+                .unwrap(),
+        )
+        .await
+    };
     assert_eq!(test().await.json(), json!({"delivered": true}));
     let (_, headers, body) = listener.received.lock()[0].clone();
-    assert!(headers["webhook-signature"].to_str().unwrap().starts_with("v1,"));
+    assert!(
+        headers["webhook-signature"]
+            .to_str()
+            .unwrap()
+            .starts_with("v1,")
+    );
     assert_eq!(body["title"], "[INFO] test on cluster");
     *listener.response_status.lock() = 403;
-    assert_eq!(test().await.json(), json!({"delivered": false, "reason": "the endpoint returned 403 Forbidden"}));
+    assert_eq!(
+        test().await.json(),
+        json!({"delivered": false, "reason": "the endpoint returned 403 Forbidden"})
+    );
 
     let email = |to: &str| json!({"kind": "email", "from": "optimus@example.com", "to": [to]});
-    let smtp = url.split("/services").next().unwrap().replace("http", "smtp");
+    let smtp = url
+        .split("/services")
+        .next()
+        .unwrap()
+        .replace("http", "smtp");
     for (url, settings, expected) in [
-        (smtp.as_str(), json!({"kind": "slack"}), "must start with https:// or http://"),
+        (
+            smtp.as_str(),
+            json!({"kind": "slack"}),
+            "must start with https:// or http://",
+        ),
         (url, email("ops@example.com"), "expected smtp://"),
-        (smtp.as_str(), json!({"kind": "email"}), "needs `from` and `to`"),
-        (smtp.as_str(), email("ops"), "not a valid ASCII e-mail address"),
-        (smtp.as_str(), email("ops@example.com\r\nBcc: other@example.com"), "must be one line"),
-        (url, json!({"kind": "slack", "interval": "1m"}), "`interval` does not apply"),
-        (url, json!({"kind": "slack", "group_wait": "1h"}), "`group_wait` must be at most"),
-        (url, json!({"kind": "slack", "console_url": "console.example"}), "`console_url` must be a URL"),
+        (
+            smtp.as_str(),
+            json!({"kind": "email"}),
+            "needs `from` and `to`",
+        ),
+        (
+            smtp.as_str(),
+            email("ops"),
+            "not a valid ASCII e-mail address",
+        ),
+        (
+            smtp.as_str(),
+            email("ops@example.com\r\nBcc: other@example.com"),
+            "must be one line",
+        ),
+        (
+            url,
+            json!({"kind": "slack", "interval": "1m"}),
+            "`interval` does not apply",
+        ),
+        (
+            url,
+            json!({"kind": "slack", "group_wait": "1h"}),
+            "`group_wait` must be at most",
+        ),
+        (
+            url,
+            json!({"kind": "slack", "console_url": "console.example"}),
+            "`console_url` must be a URL",
+        ),
     ] {
-        let problem = server.put(&path, &json!({"url": url, "settings": settings})).await.assert_problem(400, "OPT-1101");
-        assert!(problem["detail"].as_str().unwrap().contains(expected), "{problem}");
+        let problem = server
+            .put(&path, &json!({"url": url, "settings": settings}))
+            .await
+            .assert_problem(400, "OPT-1101");
+        assert!(
+            problem["detail"].as_str().unwrap().contains(expected),
+            "{problem}"
+        );
     }
-    assert_eq!(TestResponse::read(server.request("DELETE", &path).send().await.unwrap()).await.status, 200);
+    assert_eq!(
+        TestResponse::read(server.request("DELETE", &path).send().await.unwrap())
+            .await
+            .status,
+        200
+    );
     test().await.assert_problem(404, "OPT-1104");
     server.stop().await;
 }

@@ -16,21 +16,26 @@ use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{
-    Attach, BuildLogRequest, BuildRequest, LogChunk, LogLine, LogRequest, NodeFingerprint, VolumeDeleteRequest,
+    Attach, BuildLogRequest, BuildRequest, LogChunk, LogLine, LogRequest, NodeFingerprint,
+    VolumeDeleteRequest,
 };
 use optimus_common::protocol::{Scrape, ScrapeRequest};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;
-use optimus_common::{AllocId, Bytes, ClusterId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
+use optimus_common::{
+    AllocId, Bytes, ClusterId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey,
+};
 use optimus_control_plane::agent_calls::ScrapeCall;
 use optimus_control_plane::agent_calls::{
-    AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, NoAgents, RequestCountersCall,
-    UsagesCall,
+    AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall,
+    NoAgents, RequestCountersCall, UsagesCall,
 };
 use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::breakers::Breakers;
-use optimus_control_plane::cluster::admin::{self, AdminError, ClusterAdmin, ClusterReport, MemberReport};
+use optimus_control_plane::cluster::admin::{
+    self, AdminError, ClusterAdmin, ClusterReport, MemberReport,
+};
 use optimus_control_plane::identity::admin_token::AdminToken;
 use optimus_control_plane::identity::join_tokens::{JoinTokenError, JoinTokens};
 use optimus_control_plane::identity::root_key::RootKeyError;
@@ -40,11 +45,15 @@ use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Sto
 use optimus_control_plane::telemetry::metrics::Metrics;
 use optimus_control_plane::telemetry::requests::RequestHistory;
 use optimus_control_plane::telemetry::{
-    Telemetry, cluster_usage::ClusterUsageHistory, usage::NodeUsage, workload_usage::WorkloadUsageHistory,
+    Telemetry, cluster_usage::ClusterUsageHistory, usage::NodeUsage,
+    workload_usage::WorkloadUsageHistory,
 };
 use optimus_core::state::access::SigningKey;
 use optimus_core::state::command::{Placement, Plan};
-use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, WrappedDataKey};
+use optimus_core::state::{
+    ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State,
+    WrappedDataKey,
+};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
@@ -61,7 +70,12 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 struct RealClock(std::time::Instant);
 impl Clock for RealClock {
     fn now(&self) -> Timestamp {
-        Timestamp(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64)
+        Timestamp(
+            std::time::SystemTime::now()
+                .duration_since(std::time::UNIX_EPOCH)
+                .unwrap()
+                .as_millis() as u64,
+        )
     }
     fn monotonic(&self) -> Duration {
         self.0.elapsed()
@@ -76,7 +90,11 @@ struct CountingEntropy(AtomicU64);
 impl Entropy for CountingEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
-            let n = self.0.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(17);
+            let n = self
+                .0
+                .fetch_add(1, Ordering::Relaxed)
+                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                .rotate_left(17);
             chunk.copy_from_slice(&n.to_le_bytes()[..chunk.len()]);
         }
     }
@@ -123,7 +141,9 @@ impl MemoryConsensus {
     pub fn listeners(&self) -> usize {
         /// The stream hub, the audit head task and the four pipeline tasks.
         const BACKGROUND_TASKS: usize = 6;
-        self.applied.receiver_count().saturating_sub(BACKGROUND_TASKS)
+        self.applied
+            .receiver_count()
+            .saturating_sub(BACKGROUND_TASKS)
     }
     /// Changes the state directly, bypassing the API.
     pub fn edit(&self, edit: impl FnOnce(&mut State)) {
@@ -137,7 +157,10 @@ impl MemoryConsensus {
 }
 
 impl Consensus for MemoryConsensus {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             let fault = self.fault.lock().clone();
             fault.map_or_else(|| Ok(self.apply(proposal)), Err)
@@ -147,7 +170,13 @@ impl Consensus for MemoryConsensus {
         Arc::new(self.state.lock().clone())
     }
     fn states_after(&self, after: u64) -> Vec<Arc<State>> {
-        self.steps.lock().iter().filter(|state| state.index > after).cloned().map(Arc::new).collect()
+        self.steps
+            .lock()
+            .iter()
+            .filter(|state| state.index > after)
+            .cloned()
+            .map(Arc::new)
+            .collect()
     }
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
@@ -199,7 +228,16 @@ pub struct FakeAgents {
 }
 
 pub fn chunk(lines: &[(u64, &str)]) -> LogChunk {
-    LogChunk { lines: lines.iter().map(|(at, text)| LogLine { at: Timestamp(*at), stderr: false, text: (*text).into() }).collect() }
+    LogChunk {
+        lines: lines
+            .iter()
+            .map(|(at, text)| LogLine {
+                at: Timestamp(*at),
+                stderr: false,
+                text: (*text).into(),
+            })
+            .collect(),
+    }
 }
 
 impl AgentCalls for FakeAgents {
@@ -208,7 +246,9 @@ impl AgentCalls for FakeAgents {
     }
     fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         let (sender, receiver) = mpsc::channel(16);
-        sender.try_send(BackupEvent::Chunk(b"the beginning".to_vec())).unwrap();
+        sender
+            .try_send(BackupEvent::Chunk(b"the beginning".to_vec()))
+            .unwrap();
         self.archives.lock().push(sender);
         Box::pin(async move { Ok(receiver) })
     }
@@ -281,7 +321,14 @@ impl JoinTokens for FakeJoins {
         ttl: Span,
         uses: u32,
     ) -> Pin<Box<dyn Future<Output = Result<JoinTokenResponse, JoinTokenError>> + Send + '_>> {
-        Box::pin(async move { Ok(JoinTokenResponse { token: "join".into(), id: "id".into(), expires_at: Timestamp(0) + ttl, uses }) })
+        Box::pin(async move {
+            Ok(JoinTokenResponse {
+                token: "join".into(),
+                id: "id".into(),
+                expires_at: Timestamp(0) + ttl,
+                uses,
+            })
+        })
     }
 }
 
@@ -310,7 +357,8 @@ pub struct TestServer {
 
 pub fn tls() -> (rustls::ServerConfig, rustls::ClientConfig) {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()]).unwrap();
+    let rcgen::CertifiedKey { cert, signing_key } =
+        rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()]).unwrap();
     let key = rustls_pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
     let server = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
@@ -347,7 +395,14 @@ pub async fn start_with(limits: Limits) -> TestServer {
     let token = AdminToken::generate(&*env.entropy);
     let store = Store::new(memory.clone(), env.clone());
     let id = ClusterId(env.new_id());
-    store.propose(Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] }).await.unwrap();
+    store
+        .propose(Command::CreateCluster {
+            id,
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        })
+        .await
+        .unwrap();
     join_node(&store).await;
     let agents = Arc::new(FakeAgents::default());
     let (artifacts_dir, artifacts) = artifacts(&store);
@@ -358,7 +413,8 @@ pub async fn start_with(limits: Limits) -> TestServer {
         store: store.clone(),
         agents: agents.clone(),
         auth: Arc::new(
-            Auth::new(&token, Arc::new(ReversingCipher)).with_join_secrets(JoinSecrets::new(None, Some(agent_secret())).unwrap()),
+            Auth::new(&token, Arc::new(ReversingCipher))
+                .with_join_secrets(JoinSecrets::new(None, Some(agent_secret())).unwrap()),
         ),
         cluster: Arc::new(SingleServerAdmin::default()),
         joins: Arc::new(FakeJoins),
@@ -375,11 +431,25 @@ pub async fn start_with(limits: Limits) -> TestServer {
     let allowed_hosts = vec!["optimus.example".into()];
     let data_dir = tempfile::tempdir().unwrap();
     let root = Some(RootSocket::bind(data_dir.path(), "s1").unwrap());
-    let config = ApiConfig { listeners: vec![listener], root, tls: Arc::new(server_tls), allowed_hosts, trusted_proxies: vec![], limits };
+    let config = ApiConfig {
+        listeners: vec![listener],
+        root,
+        tls: Arc::new(server_tls),
+        allowed_hosts,
+        trusted_proxies: vec![],
+        limits,
+    };
     let task = tokio::spawn(serve(config, deps, shutdown.clone()));
-    let builder = || reqwest::Client::builder().tls_backend_preconfigured(client_tls.clone()).read_timeout(DEADLINE);
+    let builder = || {
+        reqwest::Client::builder()
+            .tls_backend_preconfigured(client_tls.clone())
+            .read_timeout(DEADLINE)
+    };
     let client = builder().build().unwrap();
-    let root = builder().unix_socket(data_dir.path().join(SOCKET_FILE)).build().unwrap();
+    let root = builder()
+        .unix_socket(data_dir.path().join(SOCKET_FILE))
+        .build()
+        .unwrap();
     TestServer {
         address,
         memory,
@@ -410,28 +480,48 @@ impl TestResponse {
     pub async fn read(response: reqwest::Response) -> Self {
         let status = response.status().as_u16();
         let headers = response.headers().clone();
-        TestResponse { status, headers, bytes: response.bytes().await.unwrap().to_vec() }
+        TestResponse {
+            status,
+            headers,
+            bytes: response.bytes().await.unwrap().to_vec(),
+        }
     }
     pub fn header(&self, name: &str) -> &str {
-        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+        self.headers
+            .get(name)
+            .map_or("", |value| value.to_str().unwrap())
     }
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.bytes).unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&self.bytes)))
+        serde_json::from_slice(&self.bytes)
+            .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&self.bytes)))
     }
     /// Returns the start of the body, for assertion messages.
     pub fn json_or_text(&self) -> String {
-        String::from_utf8_lossy(&self.bytes).chars().take(300).collect()
+        String::from_utf8_lossy(&self.bytes)
+            .chars()
+            .take(300)
+            .collect()
     }
     /// Asserts that the response is a complete problem document with this status and code, and returns it.
     #[track_caller]
     pub fn assert_problem(&self, status: u16, code: &str) -> Value {
         let problem = self.json();
-        assert_eq!((self.status, problem["code"].as_str().unwrap_or_default()), (status, code), "{problem}");
+        assert_eq!(
+            (self.status, problem["code"].as_str().unwrap_or_default()),
+            (status, code),
+            "{problem}"
+        );
         assert_eq!(self.header("content-type"), "application/problem+json");
         assert_eq!(problem["status"], status);
-        assert_eq!(problem["request_id"].as_str().unwrap(), self.header("x-request-id"));
+        assert_eq!(
+            problem["request_id"].as_str().unwrap(),
+            self.header("x-request-id")
+        );
         for field in ["type", "title", "detail", "hint", "instance", "docs_url"] {
-            assert!(problem[field].as_str().is_some_and(|text| !text.is_empty()), "{field}: {problem}");
+            assert!(
+                problem[field].as_str().is_some_and(|text| !text.is_empty()),
+                "{field}: {problem}"
+            );
         }
         problem
     }
@@ -443,7 +533,8 @@ impl TestServer {
     }
     /// Builds a request authenticated with the admin token.
     pub fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        self.anonymous(method, path).bearer_auth(self.token.expose())
+        self.anonymous(method, path)
+            .bearer_auth(self.token.expose())
     }
     /// Builds a request without a credential.
     pub fn anonymous(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
@@ -457,8 +548,21 @@ impl TestServer {
     }
     /// Registers the only server and raises the cluster version, so that all commands are supported.
     pub async fn raise_cluster_version(&self) {
-        let server = ServerFacts { name: "s".into(), address: String::new(), api: String::new(), version: String::new(), level: LEVEL };
-        for command in [Command::AdmitServer { token: None, server, key_fingerprint: vec![9] }, Command::RaiseVersion { to: LEVEL }] {
+        let server = ServerFacts {
+            name: "s".into(),
+            address: String::new(),
+            api: String::new(),
+            version: String::new(),
+            level: LEVEL,
+        };
+        for command in [
+            Command::AdmitServer {
+                token: None,
+                server,
+                key_fingerprint: vec![9],
+            },
+            Command::RaiseVersion { to: LEVEL },
+        ] {
             self.store.propose(command).await.unwrap();
         }
     }
@@ -470,17 +574,45 @@ impl TestServer {
     pub async fn place_replica(&self, workload: &str, index: u32) -> AllocId {
         let alloc = AllocId(self.store.env.new_id());
         let port = 20_000 + self.store.state().allocs.len() as u16;
-        let placement = Placement { alloc, key: key(workload), index, release: 1, node: NODE, ports: vec![("http".into(), port)] };
+        let placement = Placement {
+            alloc,
+            key: key(workload),
+            index,
+            release: 1,
+            node: NODE,
+            ports: vec![("http".into(), port)],
+        };
         let place = vec![placement];
-        self.store.propose(Command::Plan(Plan { place, ..Plan::default() })).await.unwrap();
-        assert!(self.store.state().allocs.contains_key(&alloc), "the placement was not applied");
+        self.store
+            .propose(Command::Plan(Plan {
+                place,
+                ..Plan::default()
+            }))
+            .await
+            .unwrap();
+        assert!(
+            self.store.state().allocs.contains_key(&alloc),
+            "the placement was not applied"
+        );
         alloc
     }
     /// Raises the cluster version, as happens once all servers run this build.
     pub async fn upgraded(self) -> Self {
-        let facts = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
-        for command in [Command::AdmitServer { token: None, server: facts, key_fingerprint: vec![9] }, Command::RaiseVersion { to: LEVEL }]
-        {
+        let facts = ServerFacts {
+            name: "s".into(),
+            address: "h:1".into(),
+            api: "h:2".into(),
+            version: "1".into(),
+            level: LEVEL,
+        };
+        for command in [
+            Command::AdmitServer {
+                token: None,
+                server: facts,
+                key_fingerprint: vec![9],
+            },
+            Command::RaiseVersion { to: LEVEL },
+        ] {
             let applied = self.store.propose(command).await.unwrap();
             assert!(!matches!(applied, ApplyResult::Refused(_)), "{applied:?}");
         }
@@ -490,12 +622,19 @@ impl TestServer {
     pub async fn connect_raw(&self) -> tokio_rustls::client::TlsStream<TcpStream> {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
-        tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, stream).await.unwrap()
+        tokio_rustls::TlsConnector::from(self.tls.clone())
+            .connect(name, stream)
+            .await
+            .unwrap()
     }
     /// Stops the server and asserts that it shuts down cleanly.
     pub async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(DEADLINE, self.task).await.expect("the server did not stop").unwrap().unwrap();
+        tokio::time::timeout(DEADLINE, self.task)
+            .await
+            .expect("the server did not stop")
+            .unwrap()
+            .unwrap();
     }
 }
 
@@ -515,8 +654,20 @@ pub async fn join_node(store: &Store) {
         ..NodeFingerprint::default()
     };
     for command in [
-        Command::CreateToken { id: token, secret_hash: vec![1], expires_at, uses: 1, role: Role::Agent },
-        Command::AdmitNode { token, node: NODE, name: "host-1".into(), key_fingerprint: vec![2], certificate_expires_at: expires_at },
+        Command::CreateToken {
+            id: token,
+            secret_hash: vec![1],
+            expires_at,
+            uses: 1,
+            role: Role::Agent,
+        },
+        Command::AdmitNode {
+            token,
+            node: NODE,
+            name: "host-1".into(),
+            key_fingerprint: vec![2],
+            certificate_expires_at: expires_at,
+        },
         Command::NodeUp { node: NODE, facts },
     ] {
         let applied = store.propose(command).await.unwrap();
@@ -526,7 +677,11 @@ pub async fn join_node(store: &Store) {
 
 pub fn key(workload: &str) -> WorkloadKey {
     let name = |text: &str| Name::new(text).unwrap();
-    WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(workload) }
+    WorkloadKey {
+        project: name("shop"),
+        environment: name("prod"),
+        workload: name(workload),
+    }
 }
 
 /// Returns a workload spec as a client would send it, with all defaults resolved.
@@ -543,7 +698,10 @@ pub fn spec() -> Value {
 }
 
 pub fn project(names: &[&str]) -> Value {
-    let workloads: serde_json::Map<String, Value> = names.iter().map(|name| ((*name).to_owned(), spec())).collect();
+    let workloads: serde_json::Map<String, Value> = names
+        .iter()
+        .map(|name| ((*name).to_owned(), spec()))
+        .collect();
     json!({"project": "shop", "environment": "prod", "workloads": workloads})
 }
 
@@ -551,7 +709,10 @@ pub fn project(names: &[&str]) -> Value {
 pub async fn until_waiting(server: &TestServer, count: usize) {
     let started = std::time::Instant::now();
     while server.memory.listeners() < count {
-        assert!(started.elapsed() < DEADLINE, "timed out waiting for the long polls to start");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "timed out waiting for the long polls to start"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -569,18 +730,43 @@ pub struct SingleServerAdmin(AtomicBool);
 
 impl ClusterAdmin for SingleServerAdmin {
     fn report(&self) -> admin::AdminFuture<'_, ClusterReport> {
-        let me = MemberReport { id: 1, voter: true, silent_ms: Some(0), lag: Some(0) };
-        Box::pin(async { Ok(ClusterReport { leader: 1, term: 1, last_log: 1, members: vec![me] }) })
+        let me = MemberReport {
+            id: 1,
+            voter: true,
+            silent_ms: Some(0),
+            lag: Some(0),
+        };
+        Box::pin(async {
+            Ok(ClusterReport {
+                leader: 1,
+                term: 1,
+                last_log: 1,
+                members: vec![me],
+            })
+        })
     }
     fn transfer(&self, to: Option<u64>) -> admin::AdminFuture<'_, u64> {
         Box::pin(async move {
-            Err(AdminError::Refused(to.map_or_else(|| "no other server has a vote".into(), |id| format!("server {id} has no vote"))))
+            Err(AdminError::Refused(to.map_or_else(
+                || "no other server has a vote".into(),
+                |id| format!("server {id} has no vote"),
+            )))
         })
     }
     fn next_root_key(&self) -> admin::AdminFuture<'_, Rewrap> {
         let is_first = !self.0.swap(true, Ordering::Relaxed);
-        let rewrap = Rewrap { revision: 0, root_key: vec![7], ca_key_sealed: vec![8], holders: vec![1], data_keys: vec![] };
-        Box::pin(async move { is_first.then_some(rewrap).ok_or_else(|| AdminError::Refused("a server did not take it".into())) })
+        let rewrap = Rewrap {
+            revision: 0,
+            root_key: vec![7],
+            ca_key_sealed: vec![8],
+            holders: vec![1],
+            data_keys: vec![],
+        };
+        Box::pin(async move {
+            is_first
+                .then_some(rewrap)
+                .ok_or_else(|| AdminError::Refused("a server did not take it".into()))
+        })
     }
 }
 
@@ -588,12 +774,38 @@ impl ClusterAdmin for SingleServerAdmin {
 pub struct ReversingCipher;
 
 impl SecretBox for ReversingCipher {
-    fn seal(&self, _: &State, _: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
-        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
-        Ok((value.reveal().chars().rev().collect::<String>().into_bytes(), data_key))
+    fn seal(
+        &self,
+        _: &State,
+        _: &SecretKey,
+        value: &SecretValue,
+    ) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
+        let data_key = WrappedDataKey {
+            id: vec![1],
+            key_sealed: vec![1],
+            root_key: vec![],
+        };
+        Ok((
+            value
+                .reveal()
+                .chars()
+                .rev()
+                .collect::<String>()
+                .into_bytes(),
+            data_key,
+        ))
     }
-    fn open(&self, _: &State, _: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
-        let text: String = std::str::from_utf8(&version.sealed).unwrap().chars().rev().collect();
+    fn open(
+        &self,
+        _: &State,
+        _: &SecretKey,
+        version: &SecretVersion,
+    ) -> Result<SecretValue, RootKeyError> {
+        let text: String = std::str::from_utf8(&version.sealed)
+            .unwrap()
+            .chars()
+            .rev()
+            .collect();
         Ok(SecretValue::new(text).unwrap())
     }
     fn keyed_digest(&self, body: &[u8]) -> Vec<u8> {
@@ -602,8 +814,20 @@ impl SecretBox for ReversingCipher {
 }
 
 impl IngressKeys for ReversingCipher {
-    fn seal_key(&self, _: &State, _: &str, key: &[u8]) -> Result<(Vec<u8>, WrappedDataKey), String> {
-        Ok((key.iter().rev().copied().collect(), WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] }))
+    fn seal_key(
+        &self,
+        _: &State,
+        _: &str,
+        key: &[u8],
+    ) -> Result<(Vec<u8>, WrappedDataKey), String> {
+        Ok((
+            key.iter().rev().copied().collect(),
+            WrappedDataKey {
+                id: vec![1],
+                key_sealed: vec![1],
+                root_key: vec![],
+            },
+        ))
     }
     fn proxy_token(&self) -> String {
         PROXY_TOKEN.into()
@@ -615,7 +839,9 @@ impl TokenBox for ReversingCipher {
         seed.iter().rev().copied().collect()
     }
     fn open_seed(&self, key: &SigningKey) -> Option<zeroize::Zeroizing<Vec<u8>>> {
-        Some(zeroize::Zeroizing::new(key.seed_sealed.iter().rev().copied().collect()))
+        Some(zeroize::Zeroizing::new(
+            key.seed_sealed.iter().rev().copied().collect(),
+        ))
     }
     fn next_secret(&self, presented: &[u8]) -> [u8; 32] {
         *blake3::hash(presented).as_bytes()
@@ -626,7 +852,11 @@ impl TokenBox for ReversingCipher {
 }
 
 /// Runs the API and the pipeline tasks until `shutdown`, as a server does.
-pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> std::io::Result<()> {
+pub async fn serve(
+    config: ApiConfig,
+    deps: ApiDeps,
+    shutdown: CancellationToken,
+) -> std::io::Result<()> {
     let api = Api::new(config, deps, shutdown.clone())?;
     let mut pipelines = tokio::task::JoinSet::new();
     for task in optimus_pipelines::loops(&api.pipeline_deps()) {

@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
 use optimus_common::spec::{ParseContext, parse_toml};
-use optimus_common::{AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
+use optimus_common::{
+    AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Span, Timestamp, TokenId,
+    WorkloadKey,
+};
 use optimus_core::reconciler::{desired_allocs, reconcile};
 use optimus_core::state::{Command, DeployItem, LEVEL, Proposal, ServerFacts, State};
 use uuid::Uuid;
@@ -20,19 +23,64 @@ pub fn build(node_count: u128, workloads: u32, replicas: u32) -> (State, Timesta
     let mut index = 0;
     let mut apply = |state: &mut State, now: Timestamp, command| {
         index += 1;
-        state.apply(index, Proposal { at: now, request: None, command })
+        state.apply(
+            index,
+            Proposal {
+                at: now,
+                request: None,
+                command,
+            },
+        )
     };
-    apply(&mut state, now, Command::CreateCluster { id: ClusterId(Uuid::from_u128(1)), ca_certificate: vec![], ca_key_sealed: vec![] });
-    let server = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
-    apply(&mut state, now, Command::AdmitServer { token: None, server, key_fingerprint: vec![1] });
+    apply(
+        &mut state,
+        now,
+        Command::CreateCluster {
+            id: ClusterId(Uuid::from_u128(1)),
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        },
+    );
+    let server = ServerFacts {
+        name: "s".into(),
+        address: "h:1".into(),
+        api: "h:2".into(),
+        version: "1".into(),
+        level: LEVEL,
+    };
+    apply(
+        &mut state,
+        now,
+        Command::AdmitServer {
+            token: None,
+            server,
+            key_fingerprint: vec![1],
+        },
+    );
     apply(&mut state, now, Command::RaiseVersion { to: LEVEL });
     let token = TokenId(Uuid::from_u128(2));
     let expires_at = now + Span::secs(60);
-    apply(&mut state, now, Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: node_count as u32, role: Role::Agent });
+    apply(
+        &mut state,
+        now,
+        Command::CreateToken {
+            id: token,
+            secret_hash: vec![],
+            expires_at,
+            uses: node_count as u32,
+            role: Role::Agent,
+        },
+    );
     for n in 0..node_count {
         let node = NodeId(Uuid::from_u128(100 + n));
         let name = format!("host-{n}");
-        let admit = Command::AdmitNode { token, node, name: name.clone(), key_fingerprint: vec![], certificate_expires_at: expires_at };
+        let admit = Command::AdmitNode {
+            token,
+            node,
+            name: name.clone(),
+            key_fingerprint: vec![],
+            certificate_expires_at: expires_at,
+        };
         apply(&mut state, now, admit);
         let facts = NodeFingerprint {
             name,
@@ -44,17 +92,41 @@ pub fn build(node_count: u128, workloads: u32, replicas: u32) -> (State, Timesta
         };
         apply(&mut state, now, Command::NodeUp { node, facts });
     }
-    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv".into(), environment: None };
+    let context = ParseContext {
+        default_project: Name::new("shop").ok(),
+        base_dir: "/srv".into(),
+        environment: None,
+    };
     let text = format!("name = \"web\"\nrun = \"x\"\nport = \"auto\"\ncopies = {replicas}\n");
-    let spec = Arc::new(parse_toml("optimus.toml", &text, &context).unwrap().spec.workloads.into_values().next().unwrap());
+    let spec = Arc::new(
+        parse_toml("optimus.toml", &text, &context)
+            .unwrap()
+            .spec
+            .workloads
+            .into_values()
+            .next()
+            .unwrap(),
+    );
     let name = |n: &str| Name::new(n).unwrap();
     for n in 0..workloads {
-        let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name(&format!("w{n}")) };
+        let key = WorkloadKey {
+            project: name("shop"),
+            environment: name("prod"),
+            workload: name(&format!("w{n}")),
+        };
         let deployment = DeploymentId(Uuid::from_u128(1_000_000 + u128::from(n)));
         apply(
             &mut state,
             now,
-            Command::Deploy { items: vec![DeployItem { key, spec: spec.clone(), source: None, file: None, deployment }] },
+            Command::Deploy {
+                items: vec![DeployItem {
+                    key,
+                    spec: spec.clone(),
+                    source: None,
+                    file: None,
+                    deployment,
+                }],
+            },
         );
     }
     let mut ids = 1u128 << 64;
@@ -72,10 +144,24 @@ pub fn build(node_count: u128, workloads: u32, replicas: u32) -> (State, Timesta
             seq += 1;
             let fresh = desired_allocs(&state, node).filter(|a| a.status.is_none());
             let statuses: Vec<AllocStatus> = fresh
-                .map(|a| AllocStatus { seq, phase: Phase::Running, ready: true, ready_since: Some(now), ..AllocStatus::unknown(a.id) })
+                .map(|a| AllocStatus {
+                    seq,
+                    phase: Phase::Running,
+                    ready: true,
+                    ready_since: Some(now),
+                    ..AllocStatus::unknown(a.id)
+                })
                 .collect();
             has_reports |= !statuses.is_empty();
-            apply(&mut state, now, Command::Report { node, statuses, gone: vec![] });
+            apply(
+                &mut state,
+                now,
+                Command::Report {
+                    node,
+                    statuses,
+                    gone: vec![],
+                },
+            );
         }
         now = now + Span::secs(2);
         if is_idle && !has_reports {

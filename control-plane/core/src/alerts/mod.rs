@@ -25,7 +25,9 @@ pub use self::rules::{all_rules, rule_error};
 use crate::future_timestamps::wait_ends_at;
 use crate::observation::Observation;
 use crate::state::audit::truncate_utf8;
-use crate::state::{ACTIVE_ALERTS_MAX, AlertChange, AlertKey, AlertStep, AlertSubject, Feature, State};
+use crate::state::{
+    ACTIVE_ALERTS_MAX, AlertChange, AlertKey, AlertStep, AlertSubject, Feature, State,
+};
 
 /// Maximum number of steps in one command. The next evaluation finds the rest again.
 pub const STEPS_MAX: usize = 500;
@@ -48,32 +50,78 @@ pub struct AlertEvaluator {
 
 impl AlertEvaluator {
     /// Checks every rule. Returns the change to commit, if there is any.
-    pub fn evaluate(&mut self, state: &State, observation: Option<&Observation>, now: Timestamp) -> Option<AlertChange> {
+    pub fn evaluate(
+        &mut self,
+        state: &State,
+        observation: Option<&Observation>,
+        now: Timestamp,
+    ) -> Option<AlertChange> {
         if !state.supports(Feature::Alerts) {
             return None;
         }
         let checker = Checker::new(state, observation, now);
-        let mut pass = Pass { state, now, before: self, after: AlertEvaluator::default(), steps: vec![], started: 0, due: BTreeSet::new() };
+        let mut pass = Pass {
+            state,
+            now,
+            before: self,
+            after: AlertEvaluator::default(),
+            steps: vec![],
+            started: 0,
+            due: BTreeSet::new(),
+        };
         // Nodes come first, because other alerts wait for theirs.
         let node_rules = rules::cluster_rules(state, &AlertScope::NODES);
         for node in state.nodes.values() {
-            pass.check(&AlertSubject::Node(node.id), &node_rules, |spec| checker.node(node, spec));
+            pass.check(&AlertSubject::Node(node.id), &node_rules, |spec| {
+                checker.node(node, spec)
+            });
         }
-        pass.check(&AlertSubject::Cluster, &node_rules, |spec| checker.cluster(spec));
+        pass.check(&AlertSubject::Cluster, &node_rules, |spec| {
+            checker.cluster(spec)
+        });
         let common_rules = rules::cluster_rules(state, &AlertScope::WORKLOADS);
         for row in state.workloads.values().filter(|row| !row.removing) {
-            let Some(release) = state.release(&row.key, row.release) else { continue };
-            let allocs = state.allocs_of(&row.key).filter(|alloc| !alloc.has_ended() && !alloc.is_release_step()).collect();
-            let facts = WorkloadFacts { row, release, allocs };
-            let rules = rules::workload_rules(state, &common_rules, &row.key, &release.spec.monitoring.alerts);
-            pass.check(&AlertSubject::Workload(row.key.clone()), &rules, |spec| checker.workload(&facts, spec));
+            let Some(release) = state.release(&row.key, row.release) else {
+                continue;
+            };
+            let allocs = state
+                .allocs_of(&row.key)
+                .filter(|alloc| !alloc.has_ended() && !alloc.is_release_step())
+                .collect();
+            let facts = WorkloadFacts {
+                row,
+                release,
+                allocs,
+            };
+            let rules = rules::workload_rules(
+                state,
+                &common_rules,
+                &row.key,
+                &release.spec.monitoring.alerts,
+            );
+            pass.check(&AlertSubject::Workload(row.key.clone()), &rules, |spec| {
+                checker.workload(&facts, spec)
+            });
         }
-        let Pass { after, mut steps, .. } = pass;
+        let Pass {
+            after, mut steps, ..
+        } = pass;
         // An active alert without a streak has lost its subject or its rule.
-        steps.extend(state.alerts.active.keys().filter(|key| !after.streaks.contains_key(key)).cloned().map(AlertStep::End));
+        steps.extend(
+            state
+                .alerts
+                .active
+                .keys()
+                .filter(|key| !after.streaks.contains_key(key))
+                .cloned()
+                .map(AlertStep::End),
+        );
         steps.truncate(STEPS_MAX);
         *self = after;
-        (!steps.is_empty()).then_some(AlertChange::Evaluated { after: state.alerts.evaluations, steps })
+        (!steps.is_empty()).then_some(AlertChange::Evaluated {
+            after: state.alerts.evaluations,
+            steps,
+        })
     }
 }
 
@@ -91,13 +139,31 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    fn check<'r>(&mut self, subject: &AlertSubject, rules: &rules::RuleSet<'_>, read: impl Fn(&AlertRuleSpec) -> Reading<'r>) {
+    fn check<'r>(
+        &mut self,
+        subject: &AlertSubject,
+        rules: &rules::RuleSet<'_>,
+        read: impl Fn(&AlertRuleSpec) -> Reading<'r>,
+    ) {
         // Conditions come first, because a node's metric alerts wait for the alert about its failure.
-        let enabled = |on_metric| rules.iter().filter(move |(_, spec)| !spec.disabled && spec.metric.is_some() == on_metric);
+        let enabled = |on_metric| {
+            rules
+                .iter()
+                .filter(move |(_, spec)| !spec.disabled && spec.metric.is_some() == on_metric)
+        };
         for (rule, spec) in enabled(false).chain(enabled(true)) {
             let reading = read(spec);
-            if !matches!(reading, Reading::Inapplicable) && (reading.may_start(rule) || !self.state.alerts.active.is_empty()) {
-                self.advance(AlertKey { subject: subject.clone(), rule: Name::clone(rule) }, spec, reading);
+            if !matches!(reading, Reading::Inapplicable)
+                && (reading.may_start(rule) || !self.state.alerts.active.is_empty())
+            {
+                self.advance(
+                    AlertKey {
+                        subject: subject.clone(),
+                        rule: Name::clone(rule),
+                    },
+                    spec,
+                    reading,
+                );
             }
         }
     }
@@ -118,7 +184,11 @@ impl Pass<'_> {
             other => other,
         };
         let trend = reading.trend();
-        let streak = self.before.streaks.get(&key).filter(|(before, since)| *before == trend && *since <= now);
+        let streak = self
+            .before
+            .streaks
+            .get(&key)
+            .filter(|(before, since)| *before == trend && *since <= now);
         let since = streak.map_or(now, |(_, since)| *since);
         self.after.streaks.insert(key.clone(), (trend, since));
         let lasted = now.since(since);
@@ -127,11 +197,18 @@ impl Pass<'_> {
         let (next, finding) = match (reading, state) {
             (Reading::Unknown, _) => return,
             // The data is back. If the condition holds, a new alert starts and waits for the rule's duration.
-            (Reading::Breach(_) | Reading::Clear, Some(NoData)) if !has_fired => return self.steps.push(AlertStep::End(key)),
+            (Reading::Breach(_) | Reading::Clear, Some(NoData)) if !has_fired => {
+                return self.steps.push(AlertStep::End(key));
+            }
             (Reading::Breach(finding), _) => {
-                let fires_at = wait_ends_at(stored.map_or(since, |alert| alert.started_at), spec.duration, now);
+                let fires_at = wait_ends_at(
+                    stored.map_or(since, |alert| alert.started_at),
+                    spec.duration,
+                    now,
+                );
                 let is_due = has_fired || fires_at <= now;
-                let is_node_down = spec.condition.is_some() && matches!(key.subject, AlertSubject::Node(_));
+                let is_node_down =
+                    spec.condition.is_some() && matches!(key.subject, AlertSubject::Node(_));
                 if is_node_down && !is_due && fires_at <= now + GROUP_WAIT_MAX {
                     self.due.extend(finding.dead_node.map(|node| node.id));
                 }
@@ -141,8 +218,12 @@ impl Pass<'_> {
                     false => return,
                 }
             }
-            (_, Some(Pending)) if lasted.0 >= spec.duration.0 / GAP_DIVISOR => return self.steps.push(AlertStep::End(key)),
-            (Reading::Clear, Some(Firing | NoData)) if lasted >= spec.duration.min(RESOLVE_AFTER_MAX) => {
+            (_, Some(Pending)) if lasted.0 >= spec.duration.0 / GAP_DIVISOR => {
+                return self.steps.push(AlertStep::End(key));
+            }
+            (Reading::Clear, Some(Firing | NoData))
+                if lasted >= spec.duration.min(RESOLVE_AFTER_MAX) =>
+            {
                 return self.steps.push(AlertStep::End(key));
             }
             (Reading::Missing { finding, .. }, None | Some(Firing | NoData))
@@ -158,11 +239,18 @@ impl Pass<'_> {
         if row.is_some_and(|row| is_current(&row.alert) && !alerts.needs_announcement(row, now)) {
             return;
         }
-        let Some(mut alert) = stored.cloned().or_else(|| self.start(&key, since)) else { return };
+        let Some(mut alert) = stored.cloned().or_else(|| self.start(&key, since)) else {
+            return;
+        };
         alert.state = next;
         alert.severity = spec.severity;
         alert.fired_at = alert.fired_at.or((next == Firing).then_some(now));
-        if let Some(Finding { mut summary, next_step, dead_node }) = finding {
+        if let Some(Finding {
+            mut summary,
+            next_step,
+            dead_node,
+        }) = finding
+        {
             truncate_utf8(&mut summary, SUMMARY_MAX);
             alert.summary = summary;
             alert.next_step = spec.next_step.clone().unwrap_or(next_step);
@@ -175,26 +263,45 @@ impl Pass<'_> {
     }
 
     fn waits_for_node(&self, finding: &Finding<'_>) -> bool {
-        finding.dead_node.is_some_and(|node| self.due.contains(&node.id))
+        finding
+            .dead_node
+            .is_some_and(|node| self.due.contains(&node.id))
     }
 
     /// Creates an alert without a description. Returns `None` if there are too many.
     fn start(&mut self, key: &AlertKey, started_at: Timestamp) -> Option<Alert> {
         let (subject, scope, node, identity) = match &key.subject {
-            AlertSubject::Workload(workload) => (workload.to_string(), AlertScope::of_workload(workload), None, String::new()),
+            AlertSubject::Workload(workload) => (
+                workload.to_string(),
+                AlertScope::of_workload(workload),
+                None,
+                String::new(),
+            ),
             AlertSubject::Cluster => ("cluster".to_owned(), AlertScope::NODES, None, String::new()),
             AlertSubject::Node(id) => {
                 let name = &self.state.nodes.get(id)?.facts.name;
                 // Two nodes can have the same name.
-                (format!("node/{name}"), AlertScope::NODES, Some(name.clone()), id.to_string())
+                (
+                    format!("node/{name}"),
+                    AlertScope::NODES,
+                    Some(name.clone()),
+                    id.to_string(),
+                )
             }
         };
-        let limit = if scope.nodes { 2 * ACTIVE_ALERTS_MAX } else { ACTIVE_ALERTS_MAX };
+        let limit = if scope.nodes {
+            2 * ACTIVE_ALERTS_MAX
+        } else {
+            ACTIVE_ALERTS_MAX
+        };
         if self.state.alerts.active.len() + self.started >= limit || self.steps.len() >= STEPS_MAX {
             return None;
         }
         self.started += 1;
-        let id = blake3::hash(format!("{subject}\0{identity}\0{}\0{}", key.rule, self.now.0).as_bytes()).to_hex()[..12].to_owned();
+        let id =
+            blake3::hash(format!("{subject}\0{identity}\0{}\0{}", key.rule, self.now.0).as_bytes())
+                .to_hex()[..12]
+                .to_owned();
         Some(Alert {
             console_path: format!("/alerts?id={id}"),
             id,

@@ -53,7 +53,11 @@ pub(super) struct Finding<'a> {
 
 impl<'a> Reading<'a> {
     pub fn breach(summary: String, next_step: String) -> Self {
-        Reading::Breach(Finding { summary, next_step, dead_node: None })
+        Reading::Breach(Finding {
+            summary,
+            next_step,
+            dead_node: None,
+        })
     }
 
     pub fn trend(&self) -> Trend {
@@ -70,7 +74,9 @@ impl<'a> Reading<'a> {
     pub fn may_start(&self, rule: &Name) -> bool {
         match self {
             Reading::Breach(_) => true,
-            Reading::Missing { is_explained, .. } => !is_explained && !super::rules::has_default(rule),
+            Reading::Missing { is_explained, .. } => {
+                !is_explained && !super::rules::has_default(rule)
+            }
             _ => false,
         }
     }
@@ -86,8 +92,14 @@ pub(super) fn compare<'a>(
 ) -> Option<Reading<'a>> {
     let gauges = gauges?;
     // Some metrics do not always exist: there is no latency without requests, for example. Memory usage does.
-    let Some(value) = gauges.get(metric) else { return gauges.get(Gauge::Memory).map(|_| Reading::Clear) };
-    if metric == Gauge::ErrorPercent && gauges.get(Gauge::RequestRate).is_none_or(|rate| rate < ERROR_RATE_MIN_REQUESTS) {
+    let Some(value) = gauges.get(metric) else {
+        return gauges.get(Gauge::Memory).map(|_| Reading::Clear);
+    };
+    if metric == Gauge::ErrorPercent
+        && gauges
+            .get(Gauge::RequestRate)
+            .is_none_or(|rate| rate < ERROR_RATE_MIN_REQUESTS)
+    {
         return Some(Reading::Clear);
     }
     let (side, threshold, excess) = match (spec.above, spec.below) {
@@ -96,9 +108,20 @@ pub(super) fn compare<'a>(
         (None, None) => return Some(Reading::Inapplicable),
     };
     // A margin on a count would keep `ready_replicas` below 3 firing with 3 replicas.
-    let margin = if metric.unit() == GaugeUnit::Count { 0.0 } else { threshold * HYSTERESIS };
+    let margin = if metric.unit() == GaugeUnit::Count {
+        0.0
+    } else {
+        threshold * HYSTERESIS
+    };
     Some(if excess > 0.0 {
-        Reading::breach(format!("{metric} is {}, {side} {}", metric.format(value), metric.format(threshold)), next_step())
+        Reading::breach(
+            format!(
+                "{metric} is {}, {side} {}",
+                metric.format(value),
+                metric.format(threshold)
+            ),
+            next_step(),
+        )
     } else if excess > -margin {
         Reading::Borderline
     } else {

@@ -17,28 +17,123 @@ pub(super) type RuleSet<'a> = BTreeMap<&'a Name, &'a AlertRuleSpec>;
 /// The rules that apply without configuration. Those that a dead node triggers wait equally long, so they fire together.
 static DEFAULT_RULES: LazyLock<Vec<AlertRule>> = LazyLock::new(|| {
     use Severity::{Critical, Warning};
-    let when = |condition| AlertRuleSpec { condition: Some(condition), ..AlertRuleSpec::default() };
-    let above = |metric, limit| AlertRuleSpec { metric: Some(metric), above: Some(Finite::new(limit)), ..AlertRuleSpec::default() };
+    let when = |condition| AlertRuleSpec {
+        condition: Some(condition),
+        ..AlertRuleSpec::default()
+    };
+    let above = |metric, limit| AlertRuleSpec {
+        metric: Some(metric),
+        above: Some(Finite::new(limit)),
+        ..AlertRuleSpec::default()
+    };
     let rules = [
-        (AlertScope::NODES, "certificate-expiring", when(Condition::CertificateExpiring), 5, Warning),
-        (AlertScope::NODES, "disk-nearly-full", above(Gauge::DiskPercent, 90.0), 5, Warning),
-        (AlertScope::NODES, "node-down", when(Condition::NodeDown), 1, Critical),
-        (AlertScope::NODES, "quorum-at-risk", when(Condition::QuorumAtRisk), 1, Critical),
-        (AlertScope::WORKLOADS, "backup-overdue", when(Condition::BackupOverdue), 15, Warning),
-        (AlertScope::WORKLOADS, "certificate-expiring", when(Condition::CertificateExpiring), 5, Warning),
-        (AlertScope::WORKLOADS, "cpu-throttled", above(Gauge::ThrottledPercent, 25.0), 15, Warning),
-        (AlertScope::WORKLOADS, "crash-loop", when(Condition::CrashLoop), 2, Warning),
-        (AlertScope::WORKLOADS, "disk-nearly-full", above(Gauge::DiskPercent, 90.0), 5, Warning),
-        (AlertScope::WORKLOADS, "high-5xx-rate", above(Gauge::ErrorPercent, 5.0), 5, Critical),
-        (AlertScope::WORKLOADS, "out-of-memory", when(Condition::OutOfMemory), 0, Warning),
-        (AlertScope::WORKLOADS, "restore-test-failed", when(Condition::RestoreTestFailed), 0, Warning),
-        (AlertScope::WORKLOADS, "workload-unavailable", when(Condition::Unavailable), 1, Critical),
+        (
+            AlertScope::NODES,
+            "certificate-expiring",
+            when(Condition::CertificateExpiring),
+            5,
+            Warning,
+        ),
+        (
+            AlertScope::NODES,
+            "disk-nearly-full",
+            above(Gauge::DiskPercent, 90.0),
+            5,
+            Warning,
+        ),
+        (
+            AlertScope::NODES,
+            "node-down",
+            when(Condition::NodeDown),
+            1,
+            Critical,
+        ),
+        (
+            AlertScope::NODES,
+            "quorum-at-risk",
+            when(Condition::QuorumAtRisk),
+            1,
+            Critical,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "backup-overdue",
+            when(Condition::BackupOverdue),
+            15,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "certificate-expiring",
+            when(Condition::CertificateExpiring),
+            5,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "cpu-throttled",
+            above(Gauge::ThrottledPercent, 25.0),
+            15,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "crash-loop",
+            when(Condition::CrashLoop),
+            2,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "disk-nearly-full",
+            above(Gauge::DiskPercent, 90.0),
+            5,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "high-5xx-rate",
+            above(Gauge::ErrorPercent, 5.0),
+            5,
+            Critical,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "out-of-memory",
+            when(Condition::OutOfMemory),
+            0,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "restore-test-failed",
+            when(Condition::RestoreTestFailed),
+            0,
+            Warning,
+        ),
+        (
+            AlertScope::WORKLOADS,
+            "workload-unavailable",
+            when(Condition::Unavailable),
+            1,
+            Critical,
+        ),
     ];
-    let rule = |(scope, name, spec, minutes, severity): (AlertScope, &str, AlertRuleSpec, u64, Severity)| AlertRule {
+    let rule = |(scope, name, spec, minutes, severity): (
+        AlertScope,
+        &str,
+        AlertRuleSpec,
+        u64,
+        Severity,
+    )| AlertRule {
         name: Name::new(name).expect("the name of a default rule is valid"),
         scope,
         source: AlertRuleSource::Default,
-        spec: AlertRuleSpec { duration: Span::secs(minutes * 60), severity, ..spec },
+        spec: AlertRuleSpec {
+            duration: Span::secs(minutes * 60),
+            severity,
+            ..spec
+        },
     };
     rules.into_iter().map(rule).collect()
 });
@@ -49,14 +144,23 @@ pub(super) fn has_default(name: &Name) -> bool {
 
 /// Returns every rule from every source, including those that another rule replaces.
 pub fn all_rules(state: &State) -> impl Iterator<Item = AlertRule> + '_ {
-    let from_files = state.workloads.values().filter_map(|row| state.release(&row.key, row.release)).flat_map(|release| {
-        release.spec.monitoring.alerts.iter().map(move |(name, spec)| AlertRule {
-            name: name.clone(),
-            scope: AlertScope::of_workload(&release.key),
-            source: AlertRuleSource::ProjectFile,
-            spec: spec.clone(),
-        })
-    });
+    let from_files = state
+        .workloads
+        .values()
+        .filter_map(|row| state.release(&row.key, row.release))
+        .flat_map(|release| {
+            release
+                .spec
+                .monitoring
+                .alerts
+                .iter()
+                .map(move |(name, spec)| AlertRule {
+                    name: name.clone(),
+                    scope: AlertScope::of_workload(&release.key),
+                    source: AlertRuleSource::ProjectFile,
+                    spec: spec.clone(),
+                })
+        });
     let from_api = state.alerts.rules.iter().flat_map(|(scope, rules)| {
         rules.iter().map(move |(name, spec)| AlertRule {
             name: name.clone(),
@@ -65,17 +169,29 @@ pub fn all_rules(state: &State) -> impl Iterator<Item = AlertRule> + '_ {
             spec: AlertRuleSpec::clone(spec),
         })
     });
-    DEFAULT_RULES.iter().cloned().chain(from_files).chain(from_api)
+    DEFAULT_RULES
+        .iter()
+        .cloned()
+        .chain(from_files)
+        .chain(from_api)
 }
 
 /// Returns why a rule cannot be set in a scope.
 pub fn rule_error(scope: &AlertScope, spec: &AlertRuleSpec) -> Option<String> {
-    let what = spec.metric.map(Gauge::as_str).or(spec.condition.map(Condition::as_str)).unwrap_or_default();
+    let what = spec
+        .metric
+        .map(Gauge::as_str)
+        .or(spec.condition.map(Condition::as_str))
+        .unwrap_or_default();
     let applies_to_nodes = spec.metric.is_none_or(Gauge::applies_to_nodes)
-        && spec.condition.is_none_or(|condition| !condition.applies_to_workloads() || condition == Condition::CertificateExpiring);
+        && spec.condition.is_none_or(|condition| {
+            !condition.applies_to_workloads() || condition == Condition::CertificateExpiring
+        });
     spec.error().or_else(|| match scope.nodes {
         true if !applies_to_nodes => Some(format!("`{what}` applies to workloads, not to nodes")),
-        false if !spec.applies_to_workloads() => Some(format!("`{what}` applies to nodes, not to workloads")),
+        false if !spec.applies_to_workloads() => {
+            Some(format!("`{what}` applies to nodes, not to workloads"))
+        }
         _ => None,
     })
 }
@@ -96,7 +212,10 @@ pub(super) fn workload_rules<'a>(
     from_file: &'a BTreeMap<Name, AlertRuleSpec>,
 ) -> RuleSet<'a> {
     let mut rules = cluster.clone();
-    let mut scope = AlertScope { project: Some(key.project.clone()), ..AlertScope::WORKLOADS };
+    let mut scope = AlertScope {
+        project: Some(key.project.clone()),
+        ..AlertScope::WORKLOADS
+    };
     add_stored(state, &scope, &mut rules);
     scope.environment = Some(key.environment.clone());
     add_stored(state, &scope, &mut rules);
@@ -107,7 +226,15 @@ pub(super) fn workload_rules<'a>(
 }
 
 fn add_stored<'a>(state: &'a State, scope: &AlertScope, rules: &mut RuleSet<'a>) {
-    rules.extend(state.alerts.rules.get(scope).into_iter().flatten().map(|(name, spec)| (name, &**spec)));
+    rules.extend(
+        state
+            .alerts
+            .rules
+            .get(scope)
+            .into_iter()
+            .flatten()
+            .map(|(name, spec)| (name, &**spec)),
+    );
 }
 
 #[cfg(test)]
@@ -118,7 +245,12 @@ mod tests {
 
     #[test]
     fn project_file_knows_the_names_of_all_default_workload_rules() {
-        let rules = DEFAULT_RULES.iter().filter(|rule| rule.scope == AlertScope::WORKLOADS);
-        assert_eq!(rules.map(|rule| rule.name.as_str()).collect::<Vec<_>>(), DEFAULT_WORKLOAD_RULES);
+        let rules = DEFAULT_RULES
+            .iter()
+            .filter(|rule| rule.scope == AlertScope::WORKLOADS);
+        assert_eq!(
+            rules.map(|rule| rule.name.as_str()).collect::<Vec<_>>(),
+            DEFAULT_WORKLOAD_RULES
+        );
     }
 }

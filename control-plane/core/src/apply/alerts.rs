@@ -11,7 +11,14 @@ impl Applier<'_> {
         match change {
             AlertChange::SetRule { scope, name, spec } => self.set_alert_rule(scope, name, spec),
             AlertChange::RemoveRule { scope, name } => {
-                let Some(rest) = self.state.alerts.rules.get(&scope).and_then(|rules| rules.extract(&name)).map(|(_, rest)| rest) else {
+                let Some(rest) = self
+                    .state
+                    .alerts
+                    .rules
+                    .get(&scope)
+                    .and_then(|rules| rules.extract(&name))
+                    .map(|(_, rest)| rest)
+                else {
                     return self.unchanged();
                 };
                 if rest.is_empty() {
@@ -22,12 +29,25 @@ impl Applier<'_> {
                 self.done()
             }
             AlertChange::Silence(silence) => {
-                if self.state.alerts.silences.values().filter(|silence| silence.ends_at > self.at).count() >= SILENCES_MAX {
+                if self
+                    .state
+                    .alerts
+                    .silences
+                    .values()
+                    .filter(|silence| silence.ends_at > self.at)
+                    .count()
+                    >= SILENCES_MAX
+                {
                     return too_many("silences", SILENCES_MAX as u64);
                 }
                 self.remove_ended_silences();
-                let silence = Silence { created_by: self.actor.clone().unwrap_or_default(), ..*silence };
-                self.alerts_mut().silences.insert(silence.id.clone(), Arc::new(silence));
+                let silence = Silence {
+                    created_by: self.actor.clone().unwrap_or_default(),
+                    ..*silence
+                };
+                self.alerts_mut()
+                    .silences
+                    .insert(silence.id.clone(), Arc::new(silence));
                 self.done()
             }
             AlertChange::Unsilence { id } => match self.alerts_mut().silences.remove(&id) {
@@ -35,13 +55,27 @@ impl Applier<'_> {
                 None => self.unchanged(),
             },
             AlertChange::Acknowledge { id } => {
-                let found = self.state.alerts.active.iter().find(|(_, row)| row.alert.id == id && row.alert.acknowledged.is_none());
-                let Some((key, mut row)) = found.map(|(key, row)| (key.clone(), ActiveAlert::clone(row))) else { return self.unchanged() };
-                row.alert.acknowledged = Some(AlertAcknowledgement { by: self.actor.clone().unwrap_or_default(), at: self.at });
+                let found = self
+                    .state
+                    .alerts
+                    .active
+                    .iter()
+                    .find(|(_, row)| row.alert.id == id && row.alert.acknowledged.is_none());
+                let Some((key, mut row)) =
+                    found.map(|(key, row)| (key.clone(), ActiveAlert::clone(row)))
+                else {
+                    return self.unchanged();
+                };
+                row.alert.acknowledged = Some(AlertAcknowledgement {
+                    by: self.actor.clone().unwrap_or_default(),
+                    at: self.at,
+                });
                 self.alerts_mut().active.insert(key, Arc::new(row));
                 self.done()
             }
-            AlertChange::Evaluated { after, .. } if after != self.state.alerts.evaluations => self.unchanged(),
+            AlertChange::Evaluated { after, .. } if after != self.state.alerts.evaluations => {
+                self.unchanged()
+            }
             AlertChange::Evaluated { steps, .. } => {
                 self.alerts_mut().evaluations += 1;
                 self.remove_ended_silences();
@@ -67,8 +101,16 @@ impl Applier<'_> {
         Arc::make_mut(&mut self.state.alerts)
     }
 
-    fn set_alert_rule(&mut self, scope: AlertScope, name: Name, spec: AlertRuleSpec) -> ApplyResult {
-        if let Some(key) = scope.workload_key().filter(|key| self.state.workload(key).is_none()) {
+    fn set_alert_rule(
+        &mut self,
+        scope: AlertScope,
+        name: Name,
+        spec: AlertRuleSpec,
+    ) -> ApplyResult {
+        if let Some(key) = scope
+            .workload_key()
+            .filter(|key| self.state.workload(key).is_none())
+        {
             return ApplyResult::Refused(CommandError::NoSuchWorkload(key));
         }
         let rules = &self.state.alerts.rules;
@@ -83,20 +125,30 @@ impl Applier<'_> {
             }
             _ => {}
         }
-        self.alerts_mut().rules.insert(scope, in_scope.update(name, Arc::new(spec)));
+        self.alerts_mut()
+            .rules
+            .insert(scope, in_scope.update(name, Arc::new(spec)));
         self.done()
     }
 
     fn remove_ended_silences(&mut self) {
         let at = self.at;
-        retain(&mut self.alerts_mut().silences, |_, silence| silence.ends_at > at);
+        retain(&mut self.alerts_mut().silences, |_, silence| {
+            silence.ends_at > at
+        });
     }
 
     fn set_alert(&mut self, key: AlertKey, alert: Alert) {
         // A user may have acknowledged the alert since the leader read the state.
         let stored = self.state.alerts.active.get(&key);
-        let alert = Alert { acknowledged: stored.and_then(|row| row.alert.acknowledged.clone()), ..alert };
-        let mut row = ActiveAlert { alert, announced: stored.and_then(|row| row.announced) };
+        let alert = Alert {
+            acknowledged: stored.and_then(|row| row.alert.acknowledged.clone()),
+            ..alert
+        };
+        let mut row = ActiveAlert {
+            alert,
+            announced: stored.and_then(|row| row.announced),
+        };
         if self.state.alerts.needs_announcement(&row, self.at) {
             row.announced = Some((row.alert.state, row.alert.severity));
             self.announce_alert(row.alert.clone());
@@ -105,8 +157,19 @@ impl Applier<'_> {
     }
 
     fn end_alert(&mut self, key: &AlertKey) {
-        let Some(row) = self.alerts_mut().active.remove(key).filter(|row| row.alert.state != AlertState::Pending) else { return };
-        let alert = Alert { state: AlertState::Resolved, ended_at: Some(self.at), ..row.alert.clone() };
+        let Some(row) = self
+            .alerts_mut()
+            .active
+            .remove(key)
+            .filter(|row| row.alert.state != AlertState::Pending)
+        else {
+            return;
+        };
+        let alert = Alert {
+            state: AlertState::Resolved,
+            ended_at: Some(self.at),
+            ..row.alert.clone()
+        };
         if row.announced.is_some() {
             self.announce_alert(alert.clone());
         }
@@ -120,11 +183,21 @@ impl Applier<'_> {
             _ => None,
         };
         if let Some(kind) = kind {
-            let message = format!("alert {} is {} ({}): {}", alert.rule, alert.state.as_str(), alert.severity, alert.summary);
+            let message = format!(
+                "alert {} is {} ({}): {}",
+                alert.rule,
+                alert.state.as_str(),
+                alert.severity,
+                alert.summary
+            );
             self.event(kind, &alert.subject, EventDetail::Text(message), None);
         }
         let transition = AlertTransition { at: self.at, alert };
-        append_bounded(&mut self.alerts_mut().transitions, transition, ALERT_TRANSITIONS_KEPT);
+        append_bounded(
+            &mut self.alerts_mut().transitions,
+            transition,
+            ALERT_TRANSITIONS_KEPT,
+        );
     }
 }
 

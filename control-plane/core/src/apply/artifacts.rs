@@ -8,16 +8,34 @@ use crate::state::{ARTIFACTS_MAX, Artifact, ArtifactChange, collectable_artifact
 impl Applier<'_> {
     pub(super) fn change_artifact(&mut self, change: ArtifactChange) -> ApplyResult {
         match change {
-            ArtifactChange::Stored { digest, size, server, provenance } => {
-                let existing = self.state.artifacts.get(&digest).map(|row| Artifact::clone(row));
+            ArtifactChange::Stored {
+                digest,
+                size,
+                server,
+                provenance,
+            } => {
+                let existing = self
+                    .state
+                    .artifacts
+                    .get(&digest)
+                    .map(|row| Artifact::clone(row));
                 if existing.is_none() && self.state.artifacts.len() >= ARTIFACTS_MAX {
                     return too_many("artifacts", ARTIFACTS_MAX as u64);
                 }
-                let fresh = Artifact { size, holders: Default::default(), created_at: self.at, used_at: self.at, provenance: None };
+                let fresh = Artifact {
+                    size,
+                    holders: Default::default(),
+                    created_at: self.at,
+                    used_at: self.at,
+                    provenance: None,
+                };
                 let mut row = existing.clone().unwrap_or(fresh);
                 row.holders.insert(server);
                 // A repeated upload means that the artifact is about to be used.
-                if existing.as_ref().is_some_and(|row| row.holders.contains(&server)) {
+                if existing
+                    .as_ref()
+                    .is_some_and(|row| row.holders.contains(&server))
+                {
                     row.used_at = row.used_at.max(self.at);
                 }
                 row.provenance = provenance.or(row.provenance);
@@ -27,14 +45,22 @@ impl Applier<'_> {
                 self.state.artifacts.insert(digest, Arc::new(row));
             }
             ArtifactChange::Lost { digest, server } => {
-                let Some(row) = self.state.artifacts.get_mut(&digest).filter(|row| row.holders.contains(&server)) else {
+                let Some(row) = self
+                    .state
+                    .artifacts
+                    .get_mut(&digest)
+                    .filter(|row| row.holders.contains(&server))
+                else {
                     return self.unchanged();
                 };
                 Arc::make_mut(row).holders.remove(&server);
             }
             ArtifactChange::Drop { digests } => {
                 let collectable = collectable_artifacts(self.state, self.at);
-                let dropped: Vec<Digest> = digests.into_iter().filter(|digest| collectable.contains(digest)).collect();
+                let dropped: Vec<Digest> = digests
+                    .into_iter()
+                    .filter(|digest| collectable.contains(digest))
+                    .collect();
                 if dropped.is_empty() {
                     return self.unchanged();
                 }
@@ -51,7 +77,13 @@ impl Applier<'_> {
     pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<CommandError> {
         let referenced = items.iter().flat_map(|item| item.spec.artifacts());
         referenced
-            .filter(|digest| !self.state.artifacts.get(digest).is_some_and(|row| self.state.is_stored(row)))
+            .filter(|digest| {
+                !self
+                    .state
+                    .artifacts
+                    .get(digest)
+                    .is_some_and(|row| self.state.is_stored(row))
+            })
             .map(CommandError::ArtifactNotStored)
             .next()
     }
@@ -64,7 +96,13 @@ impl Applier<'_> {
 
     /// Removes a server that left the cluster from the holders of all artifacts.
     pub(super) fn forget_holder(&mut self, server: u64) {
-        let held: Vec<Digest> = self.state.artifacts.iter().filter(|(_, row)| row.holders.contains(&server)).map(|(d, _)| *d).collect();
+        let held: Vec<Digest> = self
+            .state
+            .artifacts
+            .iter()
+            .filter(|(_, row)| row.holders.contains(&server))
+            .map(|(d, _)| *d)
+            .collect();
         for digest in held {
             if let Some(row) = self.state.artifacts.get_mut(&digest) {
                 Arc::make_mut(row).holders.remove(&server);

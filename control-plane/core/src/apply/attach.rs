@@ -4,9 +4,16 @@ use super::*;
 
 impl Applier<'_> {
     pub(super) fn record_attach(&mut self, alloc: AllocId, by: &str, action: &str) -> ApplyResult {
-        let Some(alloc) = self.state.allocs.get(&alloc) else { return self.unchanged() };
+        let Some(alloc) = self.state.allocs.get(&alloc) else {
+            return self.unchanged();
+        };
         let subject = alloc.subject();
-        self.event(EventKind::ReplicaAttached, &subject, &attach_message(by, action), None);
+        self.event(
+            EventKind::ReplicaAttached,
+            &subject,
+            &attach_message(by, action),
+            None,
+        );
         self.done()
     }
 }

@@ -11,9 +11,10 @@ use super::*;
 use crate::backups::{CHECK_PARTS, point_of, policy, restore_start_result, snapshots_to_copy};
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask,
-    DeletedBackup, DrillRecord, FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, Rewind, SecretScope, VerificationRecord,
-    Volume, VolumeKey, WrappedDataKey,
+    BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase,
+    BackupRow, BackupRun, BackupStep, BackupTask, DeletedBackup, DrillRecord, FORMER_KEYS_MAX,
+    POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, Rewind, SecretScope, VerificationRecord, Volume,
+    VolumeKey, WrappedDataKey,
 };
 
 /// Maximum number of queued runs per workload.
@@ -34,7 +35,9 @@ fn record_verification(all: &mut Vec<VerificationRecord>, new: VerificationRecor
 impl Applier<'_> {
     /// Drops the row of a removed workload that has no backups left.
     pub(super) fn forget_backups(&mut self, key: &WorkloadKey) {
-        let is_empty = |row: &Arc<BackupRow>| row.points.is_empty() && row.deleted.is_empty() && row.live().next().is_none();
+        let is_empty = |row: &Arc<BackupRow>| {
+            row.points.is_empty() && row.deleted.is_empty() && row.live().next().is_none()
+        };
         if self.state.backups.get(key).is_some_and(is_empty) {
             self.state.backups.remove(key);
         }
@@ -43,25 +46,44 @@ impl Applier<'_> {
     pub(super) fn backup_step(&mut self, key: WorkloadKey, step: BackupStep) -> ApplyResult {
         let mut row = match self.state.backups.get(&key) {
             Some(row) => BackupRow::clone(row),
-            None if self.state.backups.len() >= BACKUPS_MAX => return too_many("workloads with backups", BACKUPS_MAX as u64),
-            None => BackupRow { created_index: self.index, ..BackupRow::default() },
+            None if self.state.backups.len() >= BACKUPS_MAX => {
+                return too_many("workloads with backups", BACKUPS_MAX as u64);
+            }
+            None => BackupRow {
+                created_index: self.index,
+                ..BackupRow::default()
+            },
         };
         let had_deleted_backups = !row.deleted.is_empty();
         let done = match step {
-            BackupStep::Arm { release, decided, next } => {
+            BackupStep::Arm {
+                release,
+                decided,
+                next,
+            } => {
                 row.armed_release = release;
                 row.decided = row.decided.max(decided);
                 row.next = next;
                 Some(())
             }
-            BackupStep::Due { at, id, start, next } if at > row.decided => {
+            BackupStep::Due {
+                at,
+                id,
+                start,
+                next,
+            } if at > row.decided => {
                 row.decided = at;
                 row.next = next;
                 if start {
                     self.new_backup_run(&mut row, id, BackupTask::Backup, Trigger::Schedule);
                 } else {
                     let another = row.live().any(|run| run.task == BackupTask::Backup);
-                    self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupSkipped { another }, None);
+                    self.event(
+                        EventKind::Backup,
+                        &key.to_string(),
+                        EventDetail::BackupSkipped { another },
+                        None,
+                    );
                 }
                 Some(())
             }
@@ -69,8 +91,14 @@ impl Applier<'_> {
             BackupStep::Request { id, .. } if row.runs.iter().any(|run| run.id == id) => None,
             BackupStep::Request { id, task, trigger } => {
                 // The restored data would stay on the old node.
-                if matches!(task, BackupTask::Restore { in_place: true, on: None, .. })
-                    && let Some(volume) = self.moving_volume_of(&key)
+                if matches!(
+                    task,
+                    BackupTask::Restore {
+                        in_place: true,
+                        on: None,
+                        ..
+                    }
+                ) && let Some(volume) = self.moving_volume_of(&key)
                 {
                     return ApplyResult::Refused(CommandError::VolumeMoving(volume));
                 }
@@ -81,7 +109,11 @@ impl Applier<'_> {
                 self.new_backup_run(&mut row, id, task, trigger);
                 Some(())
             }
-            BackupStep::EnterPhase { number, phase, node } => {
+            BackupStep::EnterPhase {
+                number,
+                phase,
+                node,
+            } => {
                 let started = row
                     .run(number)
                     .filter(|run| run.phase == BackupPhase::Starting)
@@ -100,9 +132,19 @@ impl Applier<'_> {
                     }),
                 }
             }
-            BackupStep::End { number, outcome, start } => self.end_backup_run(&key, &mut row, number, outcome, start),
-            BackupStep::Cancel { number, start } => self.cancel_backup_run(&key, &mut row, number, start),
-            BackupStep::SetUnarchived { unarchived } if unarchived.is_some() == row.unarchived.is_some() => None,
+            BackupStep::End {
+                number,
+                outcome,
+                start,
+            } => self.end_backup_run(&key, &mut row, number, outcome, start),
+            BackupStep::Cancel { number, start } => {
+                self.cancel_backup_run(&key, &mut row, number, start)
+            }
+            BackupStep::SetUnarchived { unarchived }
+                if unarchived.is_some() == row.unarchived.is_some() =>
+            {
+                None
+            }
             BackupStep::SetUnarchived { unarchived } => {
                 let truncated = |unarchived: &UnarchivedChanges| UnarchivedChanges {
                     why: unarchived.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
@@ -121,8 +163,14 @@ impl Applier<'_> {
             BackupStep::SetOverdue { overdue } if overdue == row.overdue => None,
             BackupStep::SetOverdue { overdue } => {
                 row.overdue = overdue;
-                let target = policy(self.state, &key).and_then(|(_, policy)| policy.rpo).unwrap_or_default();
-                let detail = if overdue { EventDetail::BackupOverdue(target) } else { EventDetail::BackupUpToDate };
+                let target = policy(self.state, &key)
+                    .and_then(|(_, policy)| policy.rpo)
+                    .unwrap_or_default();
+                let detail = if overdue {
+                    EventDetail::BackupOverdue(target)
+                } else {
+                    EventDetail::BackupUpToDate
+                };
                 self.event(EventKind::Backup, &key.to_string(), detail, None);
                 Some(())
             }
@@ -150,12 +198,20 @@ impl Applier<'_> {
 
     /// Marks backups and their copies for deletion. `named` holds the IDs of the originals. Returns `None` if no backup
     /// matches.
-    fn delete_backups(&mut self, key: &WorkloadKey, row: &mut BackupRow, named: &BTreeSet<String>) -> Result<Option<()>, CommandError> {
+    fn delete_backups(
+        &mut self,
+        key: &WorkloadKey,
+        row: &mut BackupRow,
+        named: &BTreeSet<String>,
+    ) -> Result<Option<()>, CommandError> {
         // Runs that read these backups must end first. A running replication could otherwise create an untracked copy.
         let before: &BackupRow = row;
         let needs_them = |run: &&Arc<BackupRun>| match &run.task {
             BackupTask::Copy { to } => {
-                run.phase != BackupPhase::Waiting && snapshots_to_copy(before, to).iter().any(|id| named.contains(id))
+                run.phase != BackupPhase::Waiting
+                    && snapshots_to_copy(before, to)
+                        .iter()
+                        .any(|id| named.contains(id))
             }
             BackupTask::Restore { .. } | BackupTask::Drill { .. } => {
                 point_of(before, &run.task).is_some_and(|point| named.contains(point.original()))
@@ -163,24 +219,58 @@ impl Applier<'_> {
             _ => false,
         };
         if let Some(run) = before.live().find(needs_them) {
-            return Err(CommandError::BackupInProgress { key: key.clone(), run: run.number });
+            return Err(CommandError::BackupInProgress {
+                key: key.clone(),
+                run: run.number,
+            });
         }
-        let (deleted, remaining): (Vec<_>, Vec<_>) = row.points.drain(..).partition(|point| named.contains(point.original()));
+        let (deleted, remaining): (Vec<_>, Vec<_>) = row
+            .points
+            .drain(..)
+            .partition(|point| named.contains(point.original()));
         row.points = remaining;
-        let Some(newest) = deleted.iter().map(|point| point.at).max() else { return Ok(None) };
+        let Some(newest) = deleted.iter().map(|point| point.at).max() else {
+            return Ok(None);
+        };
         if row.deleted.len() + deleted.len() > POINTS_MAX {
-            return Err(CommandError::TooMany { what: "backups that are being removed".into(), limit: POINTS_MAX as u64 });
+            return Err(CommandError::TooMany {
+                what: "backups that are being removed".into(),
+                limit: POINTS_MAX as u64,
+            });
         }
-        if row.last_successful_drill.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
+        if row
+            .last_successful_drill
+            .as_ref()
+            .is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot))
+        {
             row.last_successful_drill = None;
         }
-        let backups = deleted.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // Bounded by `POINTS_MAX`.
-        row.deleted.extend(deleted.into_iter().map(|point| DeletedBackup { point, removed_at: None }));
-        self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupsDeleted { backups, newest }, None);
+        let backups = deleted
+            .iter()
+            .map(|point| point.original())
+            .collect::<BTreeSet<_>>()
+            .len() as u32; // Bounded by `POINTS_MAX`.
+        row.deleted
+            .extend(deleted.into_iter().map(|point| DeletedBackup {
+                point,
+                removed_at: None,
+            }));
+        self.event(
+            EventKind::Backup,
+            &key.to_string(),
+            EventDetail::BackupsDeleted { backups, newest },
+            None,
+        );
         Ok(Some(()))
     }
 
-    fn new_backup_run(&mut self, row: &mut BackupRow, id: RunId, task: BackupTask, trigger: Trigger) {
+    fn new_backup_run(
+        &mut self,
+        row: &mut BackupRow,
+        id: RunId,
+        task: BackupTask,
+        trigger: Trigger,
+    ) {
         row.newest += 1;
         let number = row.newest;
         let phase = BackupPhase::Waiting;
@@ -204,8 +294,16 @@ impl Applier<'_> {
     }
 
     /// Modifies an unfinished run. Returns `None` if the run has ended or does not exist.
-    fn change_run(&self, row: &mut BackupRow, number: u64, change: impl FnOnce(&mut BackupRun, Timestamp)) -> Option<()> {
-        let run = row.runs.iter_mut().find(|run| run.number == number && !run.phase.is_final())?;
+    fn change_run(
+        &self,
+        row: &mut BackupRow,
+        number: u64,
+        change: impl FnOnce(&mut BackupRun, Timestamp),
+    ) -> Option<()> {
+        let run = row
+            .runs
+            .iter_mut()
+            .find(|run| run.number == number && !run.phase.is_final())?;
         change(Arc::make_mut(run), self.at);
         Some(())
     }
@@ -241,10 +339,13 @@ impl Applier<'_> {
         let previous_phase = run.phase;
         let since = run.since;
         let cancelled = run.cancelled;
-        if outcome.is_ok() && (run.undo.is_some() || (previous_phase == BackupPhase::Starting && start.is_some())) {
+        if outcome.is_ok()
+            && (run.undo.is_some() || (previous_phase == BackupPhase::Starting && start.is_some()))
+        {
             return None; // A repeated report from a sender that missed the acknowledgement.
         }
-        if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) = (&outcome, start, previous_phase, &task)
+        if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) =
+            (&outcome, start, previous_phase, &task)
         {
             // The workload must now start successfully on the restored data.
             self.change_run(row, number, |run, at| {
@@ -260,11 +361,27 @@ impl Applier<'_> {
         let (phase, outcome) = match outcome {
             Ok(outcome) => (BackupPhase::Succeeded, outcome),
             Err(message) => {
-                let phase = if cancelled { BackupPhase::Cancelled } else { BackupPhase::Failed };
-                (phase, BackupOutcome { message, ..BackupOutcome::default() })
+                let phase = if cancelled {
+                    BackupPhase::Cancelled
+                } else {
+                    BackupPhase::Failed
+                };
+                (
+                    phase,
+                    BackupOutcome {
+                        message,
+                        ..BackupOutcome::default()
+                    },
+                )
             }
         };
-        let BackupOutcome { message, point, copies, repository, drill } = outcome;
+        let BackupOutcome {
+            message,
+            point,
+            copies,
+            repository,
+            drill,
+        } = outcome;
         let message: String = message.chars().take(BACKUP_MESSAGE_MAX).collect();
         self.change_run(row, number, |run, at| {
             run.phase = phase;
@@ -272,14 +389,24 @@ impl Applier<'_> {
             run.ended_at = Some(at);
             run.message = message.clone();
         })?;
-        if let Some(mut point) = point.filter(|point| row.points.iter().all(|existing| existing.snapshot != point.snapshot)) {
+        if let Some(mut point) = point.filter(|point| {
+            row.points
+                .iter()
+                .all(|existing| existing.snapshot != point.snapshot)
+        }) {
             point.reported_at = self.at;
             row.points.push(Arc::new(point));
         }
         for copy in copies {
-            if row.points.iter().all(|existing| existing.snapshot != copy.snapshot) {
+            if row
+                .points
+                .iter()
+                .all(|existing| existing.snapshot != copy.snapshot)
+            {
                 // Insert the copy just before its original, so that the original is the newest point with that time.
-                let at = row.points.partition_point(|point| point.reported_at < copy.reported_at);
+                let at = row
+                    .points
+                    .partition_point(|point| point.reported_at < copy.reported_at);
                 row.points.insert(at, Arc::new(copy));
             }
         }
@@ -287,7 +414,8 @@ impl Applier<'_> {
         row.points.drain(..excess);
         if let Some(mut usage) = repository {
             usage.at = self.at;
-            row.repositories.retain(|existing| existing.to != usage.to || existing.node != usage.node);
+            row.repositories
+                .retain(|existing| existing.to != usage.to || existing.node != usage.node);
             row.repositories.push(Arc::new(usage));
             let excess = row.repositories.len().saturating_sub(REPOSITORIES_MAX);
             row.repositories.drain(..excess);
@@ -295,49 +423,96 @@ impl Applier<'_> {
         let mut rto_exceeded = None;
         match &task {
             BackupTask::Forget { snapshots, .. } if phase == BackupPhase::Succeeded => {
-                row.points.retain(|point| !snapshots.contains(&point.snapshot));
+                row.points
+                    .retain(|point| !snapshots.contains(&point.snapshot));
                 // The second removal also frees the data.
-                row.deleted.retain(|deleted| deleted.removed_at.is_none() || !snapshots.contains(&deleted.point.snapshot));
-                for deleted in row.deleted.iter_mut().filter(|deleted| snapshots.contains(&deleted.point.snapshot)) {
+                row.deleted.retain(|deleted| {
+                    deleted.removed_at.is_none() || !snapshots.contains(&deleted.point.snapshot)
+                });
+                for deleted in row
+                    .deleted
+                    .iter_mut()
+                    .filter(|deleted| snapshots.contains(&deleted.point.snapshot))
+                {
                     deleted.removed_at = Some(self.at);
                 }
             }
             // The data was rewound, whether or not the workload starts on it.
-            BackupTask::Restore { snapshot, in_place: true, until, .. }
-                if phase == BackupPhase::Succeeded || previous_phase == BackupPhase::Starting =>
-            {
+            BackupTask::Restore {
+                snapshot,
+                in_place: true,
+                until,
+                ..
+            } if phase == BackupPhase::Succeeded || previous_phase == BackupPhase::Starting => {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
                 let to = point.map(|point| until.filter(|_| point.continuous).unwrap_or(point.at));
                 // The workload may have written data since the start phase began.
-                let at = if previous_phase == BackupPhase::Starting { since } else { self.at };
+                let at = if previous_phase == BackupPhase::Starting {
+                    since
+                } else {
+                    self.at
+                };
                 row.rewinds.extend(to.map(|to| Rewind { to, at }));
                 let excess = row.rewinds.len().saturating_sub(REWINDS_MAX);
                 row.rewinds.drain(..excess);
             }
-            BackupTask::Restore { snapshot, paths, into, .. } if phase == BackupPhase::Succeeded => {
+            BackupTask::Restore {
+                snapshot,
+                paths,
+                into,
+                ..
+            } if phase == BackupPhase::Succeeded => {
                 let node = row.run(number).and_then(|run| run.node);
-                let point = row.points.iter().find(|point| point.snapshot == *snapshot).cloned();
+                let point = row
+                    .points
+                    .iter()
+                    .find(|point| point.snapshot == *snapshot)
+                    .cloned();
                 if let Some((point, node)) = point.zip(node) {
                     self.register_restored_volumes(key, &point, paths, into.as_ref(), node, number);
                 }
             }
-            BackupTask::Check { part: Some((part, CHECK_PARTS)), secondary_destination } => {
+            BackupTask::Check {
+                part: Some((part, CHECK_PARTS)),
+                secondary_destination,
+            } => {
                 record_verification(
                     &mut row.checked,
-                    VerificationRecord { secondary_destination: secondary_destination.clone(), at: self.at, part: *part },
+                    VerificationRecord {
+                        secondary_destination: secondary_destination.clone(),
+                        at: self.at,
+                        part: *part,
+                    },
                 );
             }
             BackupTask::Drill { snapshot } => {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
-                let secondary_destination = point.and_then(|point| point.copy_destination()).map(str::to_owned);
-                record_verification(&mut row.drilled, VerificationRecord { secondary_destination, at: self.at, part: 0 });
+                let secondary_destination = point
+                    .and_then(|point| point.copy_destination())
+                    .map(str::to_owned);
+                record_verification(
+                    &mut row.drilled,
+                    VerificationRecord {
+                        secondary_destination,
+                        at: self.at,
+                        part: 0,
+                    },
+                );
                 if let Some(mut drill) = drill {
                     drill.at = self.at;
                     let target = policy(self.state, key).and_then(|(_, policy)| policy.rto);
-                    rto_exceeded = target.filter(|target| drill.took > *target).map(|target| (drill.took, target));
+                    rto_exceeded = target
+                        .filter(|target| drill.took > *target)
+                        .map(|target| (drill.took, target));
                     // A backup cannot be newer than its drill, regardless of its node's clock.
-                    let of = |drill: &DrillRecord| drill.backup_at.min(zero_if_future(drill.at, self.at));
-                    if row.last_successful_drill.as_ref().is_none_or(|before| of(before) <= of(&drill)) {
+                    let of = |drill: &DrillRecord| {
+                        drill.backup_at.min(zero_if_future(drill.at, self.at))
+                    };
+                    if row
+                        .last_successful_drill
+                        .as_ref()
+                        .is_none_or(|before| of(before) <= of(&drill))
+                    {
                         row.last_successful_drill = Some(drill);
                     }
                 }
@@ -356,11 +531,20 @@ impl Applier<'_> {
         }
         let detail = match phase {
             BackupPhase::Cancelled => EventDetail::BackupCancelled { message },
-            _ => EventDetail::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, message },
+            _ => EventDetail::BackupEnded {
+                task: task.kind(),
+                failed: phase == BackupPhase::Failed,
+                message,
+            },
         };
         self.event(EventKind::Backup, &key.to_string(), detail, None);
         if let Some((took, target)) = rto_exceeded {
-            self.event(EventKind::Backup, &key.to_string(), EventDetail::RestoreSlow { took, target }, None);
+            self.event(
+                EventKind::Backup,
+                &key.to_string(),
+                EventDetail::RestoreSlow { took, target },
+                None,
+            );
         }
         Some(())
     }
@@ -376,16 +560,38 @@ impl Applier<'_> {
         number: u64,
     ) {
         let is_selected = |(name, _): &(String, Name)| {
-            let is_in = |path: &String| path.trim_start_matches('/').split('/').next().is_none_or(|top| top.is_empty() || top == name);
+            let is_in = |path: &String| {
+                path.trim_start_matches('/')
+                    .split('/')
+                    .next()
+                    .is_none_or(|top| top.is_empty() || top == name)
+            };
             paths.is_empty() || paths.iter().any(is_in)
         };
-        let volumes = point.volumes.iter().map(|name| (name.to_string(), name.clone()));
-        let directories = point.directories.iter().map(|path| (directory::to_entry_name(path), directory::to_volume_name(path)));
+        let volumes = point
+            .volumes
+            .iter()
+            .map(|name| (name.to_string(), name.clone()));
+        let directories = point.directories.iter().map(|path| {
+            (
+                directory::to_entry_name(path),
+                directory::to_volume_name(path),
+            )
+        });
         for (_, name) in volumes.chain(directories).filter(is_selected) {
-            let Ok(name) = Name::new(format!("{name}-restored-{number}")) else { continue }; // The name is too long.
+            let Ok(name) = Name::new(format!("{name}-restored-{number}")) else {
+                continue;
+            }; // The name is too long.
             let project = key.project.clone();
             let environment = into.unwrap_or(&key.environment).clone();
-            self.set_volume(Volume { key: VolumeKey { project, environment, name }, node }); // Rejected if there are too many volumes.
+            self.set_volume(Volume {
+                key: VolumeKey {
+                    project,
+                    environment,
+                    name,
+                },
+                node,
+            }); // Rejected if there are too many volumes.
         }
     }
 
@@ -405,16 +611,28 @@ impl Applier<'_> {
         if let Err(refused) = self.ensure_data_key(&scope, data_key) {
             return refused;
         }
-        let mut key = BackupKey { sealed, created_at: self.at, previous_passwords: vec![] };
+        let mut key = BackupKey {
+            sealed,
+            created_at: self.at,
+            previous_passwords: vec![],
+        };
         match environment {
             Some(environment) => {
                 if let Some(previous) = self.state.backup_keys.get(&environment) {
                     if !replace {
                         return self.unchanged();
                     }
-                    key.previous_passwords =
-                        std::iter::once(&previous.sealed).chain(&previous.previous_passwords).take(FORMER_KEYS_MAX).cloned().collect();
-                    self.event(EventKind::Backup, &environment.to_string(), EventDetail::BackupPassword, None);
+                    key.previous_passwords = std::iter::once(&previous.sealed)
+                        .chain(&previous.previous_passwords)
+                        .take(FORMER_KEYS_MAX)
+                        .cloned()
+                        .collect();
+                    self.event(
+                        EventKind::Backup,
+                        &environment.to_string(),
+                        EventDetail::BackupPassword,
+                        None,
+                    );
                 }
                 self.state.backup_keys.insert(environment, Arc::new(key));
             }

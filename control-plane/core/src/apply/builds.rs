@@ -5,22 +5,35 @@ use optimus_common::model::builds::BuildPhase;
 use optimus_common::spec::WorkloadSpec;
 
 use super::*;
-use crate::state::{BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildOutputRecord, BuildStep, is_unbuilt, plan_digest};
+use crate::state::{
+    BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildOutputRecord, BuildStep, is_unbuilt, plan_digest,
+};
 
 /// Maximum number of workloads that get an event about one build.
 const EVENT_WORKLOADS_MAX: usize = 10;
 
 impl Applier<'_> {
     /// Returns the spec with the output of an earlier identical build, if that output is still stored.
-    pub(super) fn with_cached_build(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<Arc<WorkloadSpec>> {
+    pub(super) fn with_cached_build(
+        &self,
+        key: &WorkloadKey,
+        spec: &WorkloadSpec,
+    ) -> Option<Arc<WorkloadSpec>> {
         let source = spec.artifact.filter(|_| is_unbuilt(spec))?;
         let plan = spec.build.as_ref()?;
-        let build = self.state.cached_build(source, plan_digest(&key.project, source_dir(spec), plan))?;
+        let build = self
+            .state
+            .cached_build(source, plan_digest(&key.project, source_dir(spec), plan))?;
         build.applied_to(spec).map(Arc::new)
     }
 
     /// Returns the build that a held release must wait for, or `None` if it needs none or can reuse an earlier one.
-    pub(super) fn build_for(&mut self, key: &WorkloadKey, release: u64, id: BuildId) -> Option<BuildId> {
+    pub(super) fn build_for(
+        &mut self,
+        key: &WorkloadKey,
+        release: u64,
+        id: BuildId,
+    ) -> Option<BuildId> {
         let spec = self.state.release(key, release)?.spec.clone();
         match self.with_cached_build(key, &spec) {
             None => self.request_build(key, &spec, id),
@@ -35,17 +48,36 @@ impl Applier<'_> {
 
     pub(super) fn too_many_builds(&self, items: &[DeployItem]) -> Option<ApplyResult> {
         let needed = items.iter().filter(|item| is_unbuilt(&item.spec)).count();
-        let live = || self.state.builds.values().filter(|build| !build.phase.is_final()).count();
-        (needed > 0 && live() + needed > BUILDS_LIVE_MAX).then(|| too_many("builds that wait", BUILDS_LIVE_MAX as u64))
+        let live = || {
+            self.state
+                .builds
+                .values()
+                .filter(|build| !build.phase.is_final())
+                .count()
+        };
+        (needed > 0 && live() + needed > BUILDS_LIVE_MAX)
+            .then(|| too_many("builds that wait", BUILDS_LIVE_MAX as u64))
     }
 
     /// Subscribes the workload to an identical unfinished build, or creates a new build with this ID.
-    fn request_build(&mut self, key: &WorkloadKey, spec: &WorkloadSpec, id: BuildId) -> Option<BuildId> {
+    fn request_build(
+        &mut self,
+        key: &WorkloadKey,
+        spec: &WorkloadSpec,
+        id: BuildId,
+    ) -> Option<BuildId> {
         let source = spec.artifact.filter(|_| is_unbuilt(spec))?;
         let plan = spec.build.as_ref()?;
         let digest = plan_digest(&key.project, source_dir(spec), plan);
-        let same = |build: &Build| !build.phase.is_final() && build.source == source && build.digest == digest;
-        let existing = self.state.builds.values().find(|build| same(build)).map(|build| build.id);
+        let same = |build: &Build| {
+            !build.phase.is_final() && build.source == source && build.digest == digest
+        };
+        let existing = self
+            .state
+            .builds
+            .values()
+            .find(|build| same(build))
+            .map(|build| build.id);
         if let Some(build) = existing.and_then(|id| self.state.builds.get_mut(&id)) {
             Arc::make_mut(build).wanted_by.insert(key.clone());
             return existing;
@@ -71,7 +103,12 @@ impl Applier<'_> {
             wanted_by: [key.clone()].into(),
         };
         self.state.builds.insert(id, Arc::new(build));
-        let finished = self.state.builds.values().filter(|build| build.phase.is_final()).map(|build| build.id);
+        let finished = self
+            .state
+            .builds
+            .values()
+            .filter(|build| build.phase.is_final())
+            .map(|build| build.id);
         let surplus = self.state.builds.len().saturating_sub(BUILDS_KEPT);
         for oldest in finished.take(surplus).collect::<Vec<_>>() {
             self.state.builds.remove(&oldest);
@@ -80,27 +117,49 @@ impl Applier<'_> {
     }
 
     pub(super) fn build_step(&mut self, id: BuildId, step: BuildStep) -> ApplyResult {
-        let Some(row) = self.state.builds.get(&id).filter(|row| !row.phase.is_final()) else { return self.unchanged() };
+        let Some(row) = self
+            .state
+            .builds
+            .get(&id)
+            .filter(|row| !row.phase.is_final())
+        else {
+            return self.unchanged();
+        };
         let mut build = Build::clone(row);
-        let is_running_on = |build: &Build, node: NodeId| build.phase == BuildPhase::Working && build.node == Some(node);
+        let is_running_on = |build: &Build, node: NodeId| {
+            build.phase == BuildPhase::Working && build.node == Some(node)
+        };
         let mut phase = build.phase;
         match step {
-            BuildStep::Wait { reason } if phase == BuildPhase::Waiting => build.reason = Some(reason),
-            BuildStep::Begin { node } if phase == BuildPhase::Waiting && self.state.nodes.contains_key(&node) => {
+            BuildStep::Wait { reason } if phase == BuildPhase::Waiting => {
+                build.reason = Some(reason)
+            }
+            BuildStep::Begin { node }
+                if phase == BuildPhase::Waiting && self.state.nodes.contains_key(&node) =>
+            {
                 phase = BuildPhase::Working;
                 build.node = Some(node);
                 build.started_at = build.started_at.or(Some(self.at));
                 build.step = 0;
                 build.reason = None;
             }
-            BuildStep::Progress { node, step } if is_running_on(&build, node) && step > build.step => build.step = step,
+            BuildStep::Progress { node, step }
+                if is_running_on(&build, node) && step > build.step =>
+            {
+                build.step = step
+            }
             BuildStep::Requeue { node, why } if is_running_on(&build, node) => {
                 phase = BuildPhase::Waiting;
                 build.lost_on.push(node);
                 build.step = 0;
                 build.reason = Some(Reason::Missing { what: why });
             }
-            BuildStep::Succeed { node, artifact, image, tools: used } if is_running_on(&build, node) => {
+            BuildStep::Succeed {
+                node,
+                artifact,
+                image,
+                tools: used,
+            } if is_running_on(&build, node) => {
                 let Some(row) = self.state.artifacts.get(&artifact) else {
                     return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
                 };
@@ -109,7 +168,8 @@ impl Applier<'_> {
                 }
                 let facts = self.state.nodes.get(&node).map(|node| &node.facts);
                 let version = |tool: &optimus_common::spec::build::Tool| {
-                    let version = match used.is_empty() || !self.state.supports(Feature::Toolchains) {
+                    let version = match used.is_empty() || !self.state.supports(Feature::Toolchains)
+                    {
                         true => facts?.attributes.get(&format!("toolchain.{}", tool.name))?,
                         false => used.get(&tool.name)?,
                     };
@@ -117,7 +177,12 @@ impl Applier<'_> {
                 };
                 let tools = build.plan.tools.iter().filter_map(version).collect();
                 let arch = facts.map(|facts| facts.arch.clone()).unwrap_or_default();
-                build.output = Some(BuildOutputRecord { artifact, image, tools, arch });
+                build.output = Some(BuildOutputRecord {
+                    artifact,
+                    image,
+                    tools,
+                    arch,
+                });
                 phase = BuildPhase::Succeeded;
                 self.touch_artifact(artifact);
                 self.apply_build_output(&build);
@@ -139,14 +204,25 @@ impl Applier<'_> {
         // Clients that watch a deployment are woken by its workload's events.
         let notification = match build.phase {
             BuildPhase::Waiting => None,
-            BuildPhase::Succeeded => Some((EventDetail::Built(self.at.since(build.started_at.unwrap_or(self.at))), None)),
-            BuildPhase::Working => self.state.build_reason(&build).map(|why| (EventDetail::Building(Box::new(why)), None)),
+            BuildPhase::Succeeded => Some((
+                EventDetail::Built(self.at.since(build.started_at.unwrap_or(self.at))),
+                None,
+            )),
+            BuildPhase::Working => self
+                .state
+                .build_reason(&build)
+                .map(|why| (EventDetail::Building(Box::new(why)), None)),
             BuildPhase::Failed => Some((EventDetail::BuildFailed, build.reason.clone())),
             BuildPhase::Cancelled => Some((EventDetail::BuildCancelled, build.reason.clone())),
         };
         if let Some((detail, reason)) = notification {
             for key in build.wanted_by.iter().take(EVENT_WORKLOADS_MAX) {
-                self.event(EventKind::Build, &key.to_string(), detail.clone(), reason.clone());
+                self.event(
+                    EventKind::Build,
+                    &key.to_string(),
+                    detail.clone(),
+                    reason.clone(),
+                );
             }
         }
         self.state.builds.insert(id, Arc::new(build));
@@ -156,9 +232,19 @@ impl Applier<'_> {
     /// Applies the build's output to the releases that wait for it.
     fn apply_build_output(&mut self, build: &Build) {
         for key in &build.wanted_by {
-            let held = self.state.workload(key).and_then(|row| self.state.held_deployment(row));
-            let Some(number) = held.filter(|held| held.build == Some(build.id)).map(|held| held.release) else { continue };
-            let Some(release) = self.state.releases.get_mut(&(key.clone(), number)) else { continue };
+            let held = self
+                .state
+                .workload(key)
+                .and_then(|row| self.state.held_deployment(row));
+            let Some(number) = held
+                .filter(|held| held.build == Some(build.id))
+                .map(|held| held.release)
+            else {
+                continue;
+            };
+            let Some(release) = self.state.releases.get_mut(&(key.clone(), number)) else {
+                continue;
+            };
             if let Some(spec) = build.applied_to(&release.spec) {
                 Arc::make_mut(release).spec = Arc::new(spec);
             }
@@ -169,5 +255,7 @@ impl Applier<'_> {
 /// Returns the source directory within the artifact. For containers there is none, because `dir` is a path inside the
 /// container.
 fn source_dir(spec: &WorkloadSpec) -> Option<&str> {
-    spec.dir.as_deref().filter(|_| spec.driver == optimus_common::spec::Driver::Process)
+    spec.dir
+        .as_deref()
+        .filter(|_| spec.driver == optimus_common::spec::Driver::Process)
 }

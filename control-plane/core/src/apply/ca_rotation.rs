@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::ca_rotation;
 use crate::ca_rotation::RotationDecision;
-use crate::state::ca_rotation::{ANNOUNCE_TIMEOUT, CaRotationState, ClusterMember, Rewrap, Rotation, RotationPhase};
+use crate::state::ca_rotation::{
+    ANNOUNCE_TIMEOUT, CaRotationState, ClusterMember, Rewrap, Rotation, RotationPhase,
+};
 use crate::state::{SecretScope, WrappedDataKey};
 
 impl Applier<'_> {
@@ -22,13 +24,25 @@ impl Applier<'_> {
         overlap: Span,
     ) -> ApplyResult {
         let at = self.at;
-        let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
-        let CaRotationState { signing, newest, revision, rotation, .. } = &mut cluster.authorities;
+        let Some(cluster) = &mut self.state.cluster else {
+            return ApplyResult::Refused(CommandError::NoCluster);
+        };
+        let CaRotationState {
+            signing,
+            newest,
+            revision,
+            rotation,
+            ..
+        } = &mut cluster.authorities;
         match rotation {
-            Some(active) if active.number == number && active.certificate == certificate => return self.unchanged(), // Duplicate proposal.
+            Some(active) if active.number == number && active.certificate == certificate => {
+                return self.unchanged();
+            } // Duplicate proposal.
             Some(_) => return ApplyResult::Refused(CommandError::RotationInProgress),
             // The proposal comes from a stale view, so its cross certificate may be from a CA that no longer signs.
-            None if number != newest.saturating_add(1) => return ApplyResult::Refused(CommandError::RotationInProgress),
+            None if number != newest.saturating_add(1) => {
+                return ApplyResult::Refused(CommandError::RotationInProgress);
+            }
             None => {}
         }
         let (shortest, longest) = OVERLAP_BOUNDS;
@@ -50,13 +64,32 @@ impl Applier<'_> {
             force: false,
         };
         *rotation = Some(fresh);
-        self.event(EventKind::CaRotation, "cluster", EventDetail::CaAnnounced { number, signing: from }, None);
+        self.event(
+            EventKind::CaRotation,
+            "cluster",
+            EventDetail::CaAnnounced {
+                number,
+                signing: from,
+            },
+            None,
+        );
         self.done()
     }
 
     /// Replaces the root key, storing the CA key and the data keys encrypted with the new one.
-    pub(super) fn rewrap(&mut self, Rewrap { revision, root_key, ca_key_sealed, holders, data_keys }: Rewrap) -> ApplyResult {
-        let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
+    pub(super) fn rewrap(
+        &mut self,
+        Rewrap {
+            revision,
+            root_key,
+            ca_key_sealed,
+            holders,
+            data_keys,
+        }: Rewrap,
+    ) -> ApplyResult {
+        let Some(cluster) = &mut self.state.cluster else {
+            return ApplyResult::Refused(CommandError::NoCluster);
+        };
         if cluster.authorities.root_key == root_key {
             return self.unchanged(); // Duplicate proposal.
         }
@@ -68,12 +101,25 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::RootKeyNotHeld(*missing_server));
         }
         // An environment got its first secret in the meantime. Its data key would be lost with the old root key.
-        let rewrapped: BTreeMap<&SecretScope, &Vec<u8>> = data_keys.iter().map(|(key, id, _)| (key, id)).collect();
-        if let Some((key, _)) = self.state.data_keys.iter().find(|(key, data_key)| rewrapped.get(key) != Some(&&data_key.id)) {
+        let rewrapped: BTreeMap<&SecretScope, &Vec<u8>> =
+            data_keys.iter().map(|(key, id, _)| (key, id)).collect();
+        if let Some((key, _)) = self
+            .state
+            .data_keys
+            .iter()
+            .find(|(key, data_key)| rewrapped.get(key) != Some(&&data_key.id))
+        {
             return ApplyResult::Refused(CommandError::DataKeyChanged(key.clone()));
         }
         for (key, id, key_sealed) in data_keys {
-            self.state.data_keys.insert(key, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+            self.state.data_keys.insert(
+                key,
+                Arc::new(WrappedDataKey {
+                    id,
+                    key_sealed,
+                    root_key: vec![],
+                }),
+            );
         }
         // The keys that sign access tokens (`signing`) and workload identity tokens (`vouching`) are also encrypted with the
         // old root key. New ones are created when they are next needed.
@@ -88,7 +134,12 @@ impl Applier<'_> {
         if cluster.version >= Feature::RootKeyChecks.level() {
             cluster.authorities.newest = cluster.authorities.newest.saturating_add(1);
         }
-        self.event(EventKind::CaRotation, "cluster", EventDetail::RootKeyReplaced, None);
+        self.event(
+            EventKind::CaRotation,
+            "cluster",
+            EventDetail::RootKeyReplaced,
+            None,
+        );
         self.done()
     }
 
@@ -99,10 +150,16 @@ impl Applier<'_> {
         };
         match &authorities.rotation {
             // This also covers a duplicate proposal.
-            None if number <= authorities.newest && number != authorities.signing => return self.unchanged(),
+            None if number <= authorities.newest && number != authorities.signing => {
+                return self.unchanged();
+            }
             None => return ApplyResult::Refused(CommandError::NoRotation),
-            Some(rotation) if rotation.number != number => return ApplyResult::Refused(CommandError::NoRotation),
-            Some(rotation) if rotation.phase != RotationPhase::Announce => return ApplyResult::Refused(CommandError::RotationPastAbort),
+            Some(rotation) if rotation.number != number => {
+                return ApplyResult::Refused(CommandError::NoRotation);
+            }
+            Some(rotation) if rotation.phase != RotationPhase::Announce => {
+                return ApplyResult::Refused(CommandError::RotationPastAbort);
+            }
             Some(_) => {}
         }
         self.drop_announced(number, "by a user");
@@ -110,27 +167,50 @@ impl Applier<'_> {
     }
 
     fn drop_announced(&mut self, number: u32, reason: &str) {
-        let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else { return };
+        let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else {
+            return;
+        };
         authorities.rotation = None;
         authorities.revision += 1;
-        let message = format!("the rotation to CA {number} was aborted {reason}; CA {} is still signing", authorities.signing);
+        let message = format!(
+            "the rotation to CA {number} was aborted {reason}; CA {} is still signing",
+            authorities.signing
+        );
         self.event(EventKind::CaRotation, "cluster", &message, None);
     }
 
     pub(super) fn force_rotation(&mut self) -> ApplyResult {
-        let rotation = self.state.cluster.as_mut().and_then(|c| c.authorities.rotation.as_mut());
+        let rotation = self
+            .state
+            .cluster
+            .as_mut()
+            .and_then(|c| c.authorities.rotation.as_mut());
         match rotation {
             None => return ApplyResult::Refused(CommandError::NoRotation),
             Some(rotation) if rotation.force => return self.unchanged(),
             Some(rotation) => rotation.force = true,
         }
-        self.event(EventKind::CaRotation, "cluster", EventDetail::CaForced, None);
+        self.event(
+            EventKind::CaRotation,
+            "cluster",
+            EventDetail::CaForced,
+            None,
+        );
         self.done()
     }
 
     /// Records how long the phase has lasted, as measured by the leader. The value never decreases.
-    pub(super) fn rotation_waited(&mut self, number: u32, phase: RotationPhase, waited: Span) -> ApplyResult {
-        let rotation = self.state.cluster.as_mut().and_then(|c| c.authorities.rotation.as_mut());
+    pub(super) fn rotation_waited(
+        &mut self,
+        number: u32,
+        phase: RotationPhase,
+        waited: Span,
+    ) -> ApplyResult {
+        let rotation = self
+            .state
+            .cluster
+            .as_mut()
+            .and_then(|c| c.authorities.rotation.as_mut());
         match rotation.filter(|r| r.number == number && r.phase == phase && r.waited < waited) {
             None => return self.unchanged(),
             Some(rotation) => rotation.waited = waited,
@@ -142,22 +222,42 @@ impl Applier<'_> {
     pub(super) fn step_rotation(&mut self, number: u32, from: RotationPhase) -> ApplyResult {
         let at = self.at;
         let is_current = |r: &Rotation| r.number == number && r.phase == from;
-        if !self.state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()).is_some_and(is_current) {
+        if !self
+            .state
+            .cluster
+            .as_ref()
+            .and_then(|c| c.authorities.rotation.as_ref())
+            .is_some_and(is_current)
+        {
             return self.unchanged();
         }
         let lagging = match ca_rotation::evaluate_rotation(self.state) {
             RotationDecision::Advance(lagging) => lagging,
             RotationDecision::Abort(lagging) => {
-                let reason = format!("after {}: {}", ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &lagging));
+                let reason = format!(
+                    "after {}: {}",
+                    ANNOUNCE_TIMEOUT,
+                    ca_rotation::explain_abort(self.state, &lagging)
+                );
                 self.drop_announced(number, &reason);
                 return self.done();
             }
             RotationDecision::Idle | RotationDecision::Wait(_) => return self.unchanged(),
         };
         let lagging_nodes = ca_rotation::node_names(self.state, &lagging.nodes);
-        let Some(cluster) = &mut self.state.cluster else { return self.unchanged() };
-        let CaRotationState { signing, revision, cross, rotation: active, .. } = &mut cluster.authorities;
-        let Some(rotation) = active else { return self.unchanged() };
+        let Some(cluster) = &mut self.state.cluster else {
+            return self.unchanged();
+        };
+        let CaRotationState {
+            signing,
+            revision,
+            cross,
+            rotation: active,
+            ..
+        } = &mut cluster.authorities;
+        let Some(rotation) = active else {
+            return self.unchanged();
+        };
         let old_ca = rotation.from;
         *revision += 1;
         let mut message = match from {
@@ -180,20 +280,31 @@ impl Applier<'_> {
         };
         if !lagging_nodes.is_empty() {
             let wording = match from {
-                RotationPhase::Announce => ("does not trust the new one yet", "do not trust the new one yet"),
+                RotationPhase::Announce => (
+                    "does not trust the new one yet",
+                    "do not trust the new one yet",
+                ),
                 RotationPhase::Sign => (
                     "was skipped and must renew its certificate when it reconnects",
                     "were skipped and must renew their certificates when they reconnect",
                 ),
             };
-            message = format!("{message}; {}", ca_rotation::describe_members("node", wording, lagging_nodes));
+            message = format!(
+                "{message}; {}",
+                ca_rotation::describe_members("node", wording, lagging_nodes)
+            );
         }
         self.event(EventKind::CaRotation, "cluster", &message, None);
         self.done()
     }
 
     /// Records the newest CA that a member trusts, and the CA that signed its certificate.
-    pub(super) fn record_member_ca(&mut self, member: ClusterMember, trusted: u32, signer: u32) -> ApplyResult {
+    pub(super) fn record_member_ca(
+        &mut self,
+        member: ClusterMember,
+        trusted: u32,
+        signer: u32,
+    ) -> ApplyResult {
         let newest = self.state.cluster.as_ref().map_or(0, |c| c.trusted().1);
         // A member cannot trust a CA that does not exist.
         let trusted = trusted.min(newest);
@@ -201,7 +312,9 @@ impl Applier<'_> {
         match member {
             ClusterMember::Server(id) => match self.state.servers.get_mut(&id) {
                 None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),
-                Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => return self.unchanged(),
+                Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => {
+                    return self.unchanged();
+                }
                 Some(row) => {
                     let row = Arc::make_mut(row);
                     row.ca_trusted = trusted;
@@ -210,7 +323,9 @@ impl Applier<'_> {
             },
             ClusterMember::Node(id) => match self.state.nodes.get_mut(&id) {
                 None => return ApplyResult::Refused(CommandError::NoSuchNode(id)),
-                Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => return self.unchanged(),
+                Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => {
+                    return self.unchanged();
+                }
                 Some(row) => {
                     let row = Arc::make_mut(row);
                     row.ca_trusted = trusted;
@@ -221,22 +336,37 @@ impl Applier<'_> {
         self.done()
     }
 
-    pub(super) fn record_clock_skew(&mut self, member: ClusterMember, skew_ms: Option<i64>) -> ApplyResult {
+    pub(super) fn record_clock_skew(
+        &mut self,
+        member: ClusterMember,
+        skew_ms: Option<i64>,
+    ) -> ApplyResult {
         let (subject, recorded) = match member {
             ClusterMember::Server(id) => match self.state.servers.get_mut(&id) {
                 None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),
-                Some(row) => (format!("server/{id}"), &mut Arc::make_mut(row).clock_skew_ms),
+                Some(row) => (
+                    format!("server/{id}"),
+                    &mut Arc::make_mut(row).clock_skew_ms,
+                ),
             },
             ClusterMember::Node(id) => match self.state.nodes.get_mut(&id) {
                 None => return ApplyResult::Refused(CommandError::NoSuchNode(id)),
-                Some(row) => (format!("node/{}", row.facts.name), &mut Arc::make_mut(row).clock_skew_ms),
+                Some(row) => (
+                    format!("node/{}", row.facts.name),
+                    &mut Arc::make_mut(row).clock_skew_ms,
+                ),
             },
         };
         if *recorded == skew_ms {
             return self.unchanged();
         }
         *recorded = skew_ms;
-        self.event(EventKind::ClockSkew, &subject, EventDetail::ClockSkew(skew_ms), None);
+        self.event(
+            EventKind::ClockSkew,
+            &subject,
+            EventDetail::ClockSkew(skew_ms),
+            None,
+        );
         self.done()
     }
 }

@@ -2,8 +2,8 @@
 
 use optimus_common::DeploymentId;
 use optimus_common::model::council::{
-    AppliedAction, CouncilAction, CouncilSnapshot, CouncilSubject, Deliberation, HealingPolicy, HealingPolicyRequest, RecommendationStatus,
-    ReplicaLimits,
+    AppliedAction, CouncilAction, CouncilSnapshot, CouncilSubject, Deliberation, HealingPolicy,
+    HealingPolicyRequest, RecommendationStatus, ReplicaLimits,
 };
 
 use super::deployments::DeploymentParams;
@@ -17,19 +17,46 @@ fn refused(error: CouncilError) -> ApplyResult {
 impl Applier<'_> {
     pub(super) fn change_council(&mut self, change: CouncilChange) -> ApplyResult {
         match change {
-            CouncilChange::Record { found, withdrawn } => self.record_deliberations(found, &withdrawn),
-            CouncilChange::Apply { key, revision, by, deployment } => self.apply_recommendation(&key, revision, by, deployment),
-            CouncilChange::Snooze { key, until } => self.set_aside(&key, RecommendationStatus::Open, Some(until), None),
-            CouncilChange::Dismiss { key, reason } => self.set_aside(&key, RecommendationStatus::Dismissed, None, reason),
-            CouncilChange::Conclude { key, outcome, detail, deployment } => self.conclude_action(&key, outcome, detail, deployment),
-            CouncilChange::SetPolicy { environment, change } => self.set_healing_policy(environment, change),
-            CouncilChange::SetPaused(paused) if paused == self.state.council.paused_since.is_some() => self.unchanged(),
+            CouncilChange::Record { found, withdrawn } => {
+                self.record_deliberations(found, &withdrawn)
+            }
+            CouncilChange::Apply {
+                key,
+                revision,
+                by,
+                deployment,
+            } => self.apply_recommendation(&key, revision, by, deployment),
+            CouncilChange::Snooze { key, until } => {
+                self.set_aside(&key, RecommendationStatus::Open, Some(until), None)
+            }
+            CouncilChange::Dismiss { key, reason } => {
+                self.set_aside(&key, RecommendationStatus::Dismissed, None, reason)
+            }
+            CouncilChange::Conclude {
+                key,
+                outcome,
+                detail,
+                deployment,
+            } => self.conclude_action(&key, outcome, detail, deployment),
+            CouncilChange::SetPolicy {
+                environment,
+                change,
+            } => self.set_healing_policy(environment, change),
+            CouncilChange::SetPaused(paused)
+                if paused == self.state.council.paused_since.is_some() =>
+            {
+                self.unchanged()
+            }
             CouncilChange::SetPaused(paused) => {
                 self.council().paused_since = paused.then_some(self.at);
                 self.event(
                     EventKind::Council,
                     "cluster",
-                    if paused { "automatic actions paused" } else { "automatic actions resumed" },
+                    if paused {
+                        "automatic actions paused"
+                    } else {
+                        "automatic actions resumed"
+                    },
                     None,
                 );
                 self.done()
@@ -42,7 +69,11 @@ impl Applier<'_> {
     }
 
     /// Sets the status of a recommendation, and returns its row for further changes.
-    fn set_recommendation_status(&mut self, key: &RecommendationKey, status: RecommendationStatus) -> Option<&mut RecommendationRow> {
+    fn set_recommendation_status(
+        &mut self,
+        key: &RecommendationKey,
+        status: RecommendationStatus,
+    ) -> Option<&mut RecommendationRow> {
         let at = self.at;
         let row = Arc::make_mut(self.council().recommendations.get_mut(key)?);
         row.status = status;
@@ -50,9 +81,19 @@ impl Applier<'_> {
         Some(row)
     }
 
-    fn record_deliberations(&mut self, found: Vec<(Arc<CouncilSnapshot>, Deliberation)>, withdrawn: &[RecommendationKey]) -> ApplyResult {
+    fn record_deliberations(
+        &mut self,
+        found: Vec<(Arc<CouncilSnapshot>, Deliberation)>,
+        withdrawn: &[RecommendationKey],
+    ) -> ApplyResult {
         for key in withdrawn {
-            if self.state.council.recommendations.get(key).is_some_and(|row| row.is_pending()) {
+            if self
+                .state
+                .council
+                .recommendations
+                .get(key)
+                .is_some_and(|row| row.is_pending())
+            {
                 self.set_recommendation_status(key, RecommendationStatus::Withdrawn);
             }
         }
@@ -65,8 +106,18 @@ impl Applier<'_> {
             }
             let council = self.council();
             let (key, row) = match council.live(&snapshot.subject, deliberation.topic) {
-                Some((_, row)) if !row.is_pending() || row.snapshot.index > snapshot.index => continue,
-                Some((key, row)) => (key.clone(), RecommendationRow { snapshot, deliberation, revision, ..RecommendationRow::clone(row) }),
+                Some((_, row)) if !row.is_pending() || row.snapshot.index > snapshot.index => {
+                    continue;
+                }
+                Some((key, row)) => (
+                    key.clone(),
+                    RecommendationRow {
+                        snapshot,
+                        deliberation,
+                        revision,
+                        ..RecommendationRow::clone(row)
+                    },
+                ),
                 None if !has_room_for(deliberation.topic, live) => continue,
                 None => {
                     live += 1;
@@ -95,9 +146,11 @@ impl Applier<'_> {
     /// Returns whether the snapshot's subject still exists, and still has the same release.
     fn is_current_snapshot(&self, snapshot: &CouncilSnapshot) -> bool {
         match &snapshot.subject {
-            CouncilSubject::Workload(key) => {
-                self.state.workload(key).zip(snapshot.workload.as_ref()).is_some_and(|(row, facts)| row.release == facts.release)
-            }
+            CouncilSubject::Workload(key) => self
+                .state
+                .workload(key)
+                .zip(snapshot.workload.as_ref())
+                .is_some_and(|(row, facts)| row.release == facts.release),
             CouncilSubject::Node(node) => self.state.nodes.contains_key(node),
             CouncilSubject::Cluster => true,
         }
@@ -107,7 +160,9 @@ impl Applier<'_> {
     fn trim_recommendations(&mut self) {
         let rows = &mut self.council().recommendations;
         let closed = rows.iter().filter(|(_, row)| !row.is_live());
-        let mut closed: Vec<_> = closed.map(|(key, row)| (row.applied.is_some(), row.changed_at, key.clone())).collect();
+        let mut closed: Vec<_> = closed
+            .map(|(key, row)| (row.applied.is_some(), row.changed_at, key.clone()))
+            .collect();
         closed.sort();
         for (_, _, key) in closed.iter().rev().skip(CLOSED_RECOMMENDATIONS_KEPT) {
             rows.remove(key);
@@ -121,7 +176,13 @@ impl Applier<'_> {
         until: Option<Timestamp>,
         reason: Option<String>,
     ) -> ApplyResult {
-        if !self.state.council.recommendations.get(key).is_some_and(|row| row.is_pending()) {
+        if !self
+            .state
+            .council
+            .recommendations
+            .get(key)
+            .is_some_and(|row| row.is_pending())
+        {
             return refused(CouncilError::NotOpen);
         }
         if let Some(row) = self.set_recommendation_status(key, status) {
@@ -131,37 +192,90 @@ impl Applier<'_> {
         self.done()
     }
 
-    fn apply_recommendation(&mut self, key: &RecommendationKey, revision: u64, by: Applicant, deployment: DeploymentId) -> ApplyResult {
-        let Some(row) = self.state.council.recommendations.get(key).cloned() else { return refused(CouncilError::NotOpen) };
+    fn apply_recommendation(
+        &mut self,
+        key: &RecommendationKey,
+        revision: u64,
+        by: Applicant,
+        deployment: DeploymentId,
+    ) -> ApplyResult {
+        let Some(row) = self.state.council.recommendations.get(key).cloned() else {
+            return refused(CouncilError::NotOpen);
+        };
         let (workload, action) = match healing::check(self.state, &row, &by, self.at) {
             Ok(_) if row.revision != revision => return refused(CouncilError::Revised),
             Ok((workload, action)) => (workload.clone(), action),
             Err(error) => return refused(error),
         };
         let result = match action {
-            CouncilAction::Resize { to: ReplicaLimits { cpu, memory_request, memory_limit }, .. } => {
-                let limits = NewLimits { cpu: Some(cpu), memory_request: Some(memory_request), memory_limit: Some(memory_limit) };
+            CouncilAction::Resize {
+                to:
+                    ReplicaLimits {
+                        cpu,
+                        memory_request,
+                        memory_limit,
+                    },
+                ..
+            } => {
+                let limits = NewLimits {
+                    cpu: Some(cpu),
+                    memory_request: Some(memory_request),
+                    memory_limit: Some(memory_limit),
+                };
                 self.resize(workload.clone(), limits, None, deployment)
             }
-            CouncilAction::RollBack { to, .. } => {
-                self.deployment_action(workload.clone(), DeploymentAction::RollBack { to: Some(to) }, None, deployment)
-            }
+            CouncilAction::RollBack { to, .. } => self.deployment_action(
+                workload.clone(),
+                DeploymentAction::RollBack { to: Some(to) },
+                None,
+                deployment,
+            ),
         };
         if !matches!(result, ApplyResult::Done { .. }) {
             return result;
         }
         let (automatic, override_reason) = match by {
             Applicant::Council => (true, None),
-            Applicant::User { override_reason } => (false, override_reason.filter(|_| row.is_vetoed())),
+            Applicant::User { override_reason } => {
+                (false, override_reason.filter(|_| row.is_vetoed()))
+            }
         };
         self.remember_action(&workload, action, automatic);
-        let by = if automatic { COUNCIL_NAME.to_owned() } else { self.actor.clone().unwrap_or_default() };
-        let overriding = override_reason.as_ref().map(|reason| format!("; veto overridden: {reason}")).unwrap_or_default();
-        let message = format!("recommendation {} applied by {by}: {action}{overriding}", key.1);
-        self.event(EventKind::Council, &workload.to_string(), EventDetail::Text(message), None);
+        let by = if automatic {
+            COUNCIL_NAME.to_owned()
+        } else {
+            self.actor.clone().unwrap_or_default()
+        };
+        let overriding = override_reason
+            .as_ref()
+            .map(|reason| format!("; veto overridden: {reason}"))
+            .unwrap_or_default();
+        let message = format!(
+            "recommendation {} applied by {by}: {action}{overriding}",
+            key.1
+        );
+        self.event(
+            EventKind::Council,
+            &workload.to_string(),
+            EventDetail::Text(message),
+            None,
+        );
         let release = self.state.workload(&workload).map_or(0, |row| row.release);
-        let watch = self.state.council.policy(&EnvironmentKey::for_workload(&workload)).watch;
-        let applied = AppliedAction { at: self.at, by, automatic, override_reason, deployment, release, watch, outcome: None };
+        let watch = self
+            .state
+            .council
+            .policy(&EnvironmentKey::for_workload(&workload))
+            .watch;
+        let applied = AppliedAction {
+            at: self.at,
+            by,
+            automatic,
+            override_reason,
+            deployment,
+            release,
+            watch,
+            outcome: None,
+        };
         if let Some(row) = self.set_recommendation_status(key, RecommendationStatus::Watching) {
             row.applied = Some(applied);
             row.snoozed_until = None;
@@ -173,8 +287,12 @@ impl Applier<'_> {
     fn remember_action(&mut self, workload: &WorkloadKey, action: CouncilAction, automatic: bool) {
         let at = self.at;
         let council = self.council();
-        council.recent.retain(|(then, _)| at.since(*then) < RATE_WINDOW);
-        council.recent.extend(automatic.then(|| (at, workload.clone())));
+        council
+            .recent
+            .retain(|(then, _)| at.since(*then) < RATE_WINDOW);
+        council
+            .recent
+            .extend(automatic.then(|| (at, workload.clone())));
         if let CouncilAction::Resize { from, to } = action {
             let record = council.healing.entry(workload.clone()).or_default();
             record.resized = automatic.then_some((healing::chosen_limits(record, from), to));
@@ -184,33 +302,78 @@ impl Applier<'_> {
         }
     }
 
-    fn conclude_action(&mut self, key: &RecommendationKey, outcome: Outcome, detail: String, deployment: DeploymentId) -> ApplyResult {
-        let row = self.state.council.recommendations.get(key).filter(|row| row.status == RecommendationStatus::Watching).cloned();
-        let Some((row, workload)) = row.zip(key.0.workload()) else { return self.unchanged() };
+    fn conclude_action(
+        &mut self,
+        key: &RecommendationKey,
+        outcome: Outcome,
+        detail: String,
+        deployment: DeploymentId,
+    ) -> ApplyResult {
+        let row = self
+            .state
+            .council
+            .recommendations
+            .get(key)
+            .filter(|row| row.status == RecommendationStatus::Watching)
+            .cloned();
+        let Some((row, workload)) = row.zip(key.0.workload()) else {
+            return self.unchanged();
+        };
         let status = match outcome {
             Outcome::Succeeded => RecommendationStatus::Succeeded,
             Outcome::Inconclusive => RecommendationStatus::Inconclusive,
             Outcome::Failed => {
-                if row.applied.as_ref().is_some_and(|applied| applied.automatic) && self.state.council.paused_since.is_none() {
+                if row
+                    .applied
+                    .as_ref()
+                    .is_some_and(|applied| applied.automatic)
+                    && self.state.council.paused_since.is_none()
+                {
                     self.undo_action(workload, &row, deployment);
                 }
-                let is_reverted = self.state.workload(workload).map(|current| current.release) != row.applied.as_ref().map(|a| a.release);
-                if is_reverted { RecommendationStatus::Undone } else { RecommendationStatus::Failed }
+                let is_reverted = self.state.workload(workload).map(|current| current.release)
+                    != row.applied.as_ref().map(|a| a.release);
+                if is_reverted {
+                    RecommendationStatus::Undone
+                } else {
+                    RecommendationStatus::Failed
+                }
             }
         };
-        if let Some(kind) = row.deliberation.topic.action().filter(|_| outcome != Outcome::Inconclusive) {
+        if let Some(kind) = row
+            .deliberation
+            .topic
+            .action()
+            .filter(|_| outcome != Outcome::Inconclusive)
+        {
             let council = self.council();
-            healing::adjust_weights(&mut council.weights, &row.deliberation.votes, outcome == Outcome::Succeeded);
+            healing::adjust_weights(
+                &mut council.weights,
+                &row.deliberation.votes,
+                outcome == Outcome::Succeeded,
+            );
             let record = council.healing.entry(workload.clone()).or_default();
             record.failed.remove(&kind);
-            record.failed.extend((outcome == Outcome::Failed).then_some(kind));
-            if let (RecommendationStatus::Undone, Some(CouncilAction::Resize { from, .. })) = (status, row.deliberation.action) {
+            record
+                .failed
+                .extend((outcome == Outcome::Failed).then_some(kind));
+            if let (RecommendationStatus::Undone, Some(CouncilAction::Resize { from, .. })) =
+                (status, row.deliberation.action)
+            {
                 record.resized = record.resized.map(|(chosen, _)| (chosen, from));
             }
         }
         let message = format!("recommendation {} {status}: {detail}", key.1);
-        self.event(EventKind::Council, &workload.to_string(), EventDetail::Text(message), None);
-        if let Some(applied) = self.set_recommendation_status(key, status).and_then(|row| row.applied.as_mut()) {
+        self.event(
+            EventKind::Council,
+            &workload.to_string(),
+            EventDetail::Text(message),
+            None,
+        );
+        if let Some(applied) = self
+            .set_recommendation_status(key, status)
+            .and_then(|row| row.applied.as_mut())
+        {
             applied.outcome = Some(detail);
         }
         self.trim_recommendations();
@@ -219,30 +382,71 @@ impl Applier<'_> {
 
     /// Restores the release from before an action, unless the workload has changed since.
     fn undo_action(&mut self, key: &WorkloadKey, row: &RecommendationRow, id: DeploymentId) {
-        let is_unchanged = |workload: &Workload| !workload.stopped && row.applied.as_ref().is_some_and(|a| a.release == workload.release);
-        let Some(mut workload) = self.workload_for_update(key).ok().filter(is_unchanged) else { return };
-        let Some(previous) = row.release().and_then(|number| self.state.release(key, number)).cloned() else { return };
+        let is_unchanged = |workload: &Workload| {
+            !workload.stopped
+                && row
+                    .applied
+                    .as_ref()
+                    .is_some_and(|a| a.release == workload.release)
+        };
+        let Some(mut workload) = self.workload_for_update(key).ok().filter(is_unchanged) else {
+            return;
+        };
+        let Some(previous) = row
+            .release()
+            .and_then(|number| self.state.release(key, number))
+            .cloned()
+        else {
+            return;
+        };
         let Some(CouncilAction::Resize { from, to }) = row.deliberation.action else {
-            self.deployment_action(key.clone(), DeploymentAction::RollBack { to: Some(previous.number) }, None, id);
+            self.deployment_action(
+                key.clone(),
+                DeploymentAction::RollBack {
+                    to: Some(previous.number),
+                },
+                None,
+                id,
+            );
             return;
         };
         // A memory limit cannot be lowered below the current usage in place, so those replicas restart.
         let number = workload.newest + 1;
         let force_restart = from.memory_limit < to.memory_limit;
-        let release = Release { number, created_at: self.at, force_restart, ..Release::clone(&previous) };
-        self.state.releases.insert((key.clone(), number), Arc::new(release));
+        let release = Release {
+            number,
+            created_at: self.at,
+            force_restart,
+            ..Release::clone(&previous)
+        };
+        self.state
+            .releases
+            .insert((key.clone(), number), Arc::new(release));
         // Without a release to return to, a failure of this deployment cannot bring the undone change back.
-        let params = DeploymentParams { id, release: number, from: None, from_copies: workload.replicas, trigger: "rollback" };
+        let params = DeploymentParams {
+            id,
+            release: number,
+            from: None,
+            from_copies: workload.replicas,
+            trigger: "rollback",
+        };
         self.start_deployment(&mut workload, params);
         self.put_workload(workload);
     }
 
-    fn set_healing_policy(&mut self, environment: EnvironmentKey, change: HealingPolicyRequest) -> ApplyResult {
+    fn set_healing_policy(
+        &mut self,
+        environment: EnvironmentKey,
+        change: HealingPolicyRequest,
+    ) -> ApplyResult {
         if !self.state.environments.contains_key(&environment) {
             return ApplyResult::Refused(CommandError::NoSuchEnvironment(environment));
         }
         let current = self.state.council.policy(&environment);
-        let mut policy = HealingPolicy { watch: change.watch.unwrap_or(current.watch), ..current.clone() };
+        let mut policy = HealingPolicy {
+            watch: change.watch.unwrap_or(current.watch),
+            ..current.clone()
+        };
         policy.modes.extend(change.modes);
         if policy == current {
             return self.unchanged();
@@ -261,7 +465,10 @@ impl Applier<'_> {
     /// Drops everything about a removed workload or node.
     pub(super) fn forget_recommendations(&mut self, subject: &CouncilSubject) {
         let council = self.council();
-        let keys: Vec<RecommendationKey> = council.rows_of(subject).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<RecommendationKey> = council
+            .rows_of(subject)
+            .map(|(key, _)| key.clone())
+            .collect();
         for key in keys {
             council.recommendations.remove(&key);
         }

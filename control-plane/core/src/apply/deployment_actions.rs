@@ -21,13 +21,30 @@ impl Applier<'_> {
         };
         match (&action, self.state.held_deployment(&workload).cloned()) {
             // Users cannot approve their own deployments. The admin token can, because there may be nobody else.
-            (DeploymentAction::Approve { .. }, Some(held)) if held.triggered_by == self.actor && self.actor_is_user() => {
-                return ApplyResult::Refused(CommandError::InvalidDeploymentAction { key, why: DeploymentActionError::OwnApproval });
+            (DeploymentAction::Approve { .. }, Some(held))
+                if held.triggered_by == self.actor && self.actor_is_user() =>
+            {
+                return ApplyResult::Refused(CommandError::InvalidDeploymentAction {
+                    key,
+                    why: DeploymentActionError::OwnApproval,
+                });
             }
             (DeploymentAction::Approve { by }, Some(held)) => {
-                let approval = Approval { by: by.clone(), at: self.at, why };
-                let detail = EventDetail::DeploymentApproved { by: by.clone(), release: held.release };
-                self.event(EventKind::DeploymentApproved, &key.to_string(), detail, None);
+                let approval = Approval {
+                    by: by.clone(),
+                    at: self.at,
+                    why,
+                };
+                let detail = EventDetail::DeploymentApproved {
+                    by: by.clone(),
+                    release: held.release,
+                };
+                self.event(
+                    EventKind::DeploymentApproved,
+                    &key.to_string(),
+                    detail,
+                    None,
+                );
                 match self.state.awaited_build(&held) {
                     Some(_) => self.wait_for_build(&held, Some(approval)),
                     None => self.admit_held(&held, workload, Some(approval)),
@@ -36,18 +53,38 @@ impl Applier<'_> {
             }
             // An abort applies to the most recent request, which is the held deployment.
             (DeploymentAction::Abort, Some(_)) => {
-                self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Aborted { why });
-                self.put_workload(Workload { updated_at: self.at, revision: self.index, ..workload });
+                self.drop_held(
+                    &mut workload,
+                    DeploymentPhase::Cancelled,
+                    Reason::Aborted { why },
+                );
+                self.put_workload(Workload {
+                    updated_at: self.at,
+                    revision: self.index,
+                    ..workload
+                });
                 return self.done();
             }
             _ => {}
         }
-        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).cloned();
-        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::InvalidDeploymentAction { key: key.clone(), why });
-        let Some(newest) = newest else { return reject(DeploymentActionError::NeverDeployed) };
+        let newest = workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id))
+            .cloned();
+        let reject = |why: DeploymentActionError| {
+            ApplyResult::Refused(CommandError::InvalidDeploymentAction {
+                key: key.clone(),
+                why,
+            })
+        };
+        let Some(newest) = newest else {
+            return reject(DeploymentActionError::NeverDeployed);
+        };
         let forward = newest.phase.is_forward();
         match action {
-            DeploymentAction::Approve { .. } => return reject(DeploymentActionError::NotAwaitingApproval),
+            DeploymentAction::Approve { .. } => {
+                return reject(DeploymentActionError::NotAwaitingApproval);
+            }
             DeploymentAction::Promote => match self.check_promotable(&newest) {
                 Ok(()) => {
                     self.deployment_step(DeploymentStep::Promote { id: newest.id });
@@ -55,18 +92,31 @@ impl Applier<'_> {
                 Err(_) if newest.promoted => return self.unchanged(),
                 Err(why) => return reject(why),
             },
-            DeploymentAction::Pause if !forward => return reject(DeploymentActionError::NotRollingOut),
+            DeploymentAction::Pause if !forward => {
+                return reject(DeploymentActionError::NotRollingOut);
+            }
             DeploymentAction::Pause if newest.paused.is_some() => return self.unchanged(),
             DeploymentAction::Pause => {
-                let pause = Pause { since: self.at, why };
+                let pause = Pause {
+                    since: self.at,
+                    why,
+                };
                 self.set_pause(newest.id, Some(pause));
             }
-            DeploymentAction::Resume if !forward => return reject(DeploymentActionError::NotRollingOut),
+            DeploymentAction::Resume if !forward => {
+                return reject(DeploymentActionError::NotRollingOut);
+            }
             DeploymentAction::Resume if newest.paused.is_none() => return self.unchanged(),
             DeploymentAction::Resume => self.set_pause(newest.id, None),
-            DeploymentAction::Abort if newest.phase == DeploymentPhase::RollingBack => return self.unchanged(),
-            DeploymentAction::Abort if !forward => return reject(DeploymentActionError::NotInProgress),
-            DeploymentAction::Abort => self.abort_deployment(&newest, workload, Reason::Aborted { why }, true),
+            DeploymentAction::Abort if newest.phase == DeploymentPhase::RollingBack => {
+                return self.unchanged();
+            }
+            DeploymentAction::Abort if !forward => {
+                return reject(DeploymentActionError::NotInProgress);
+            }
+            DeploymentAction::Abort => {
+                self.abort_deployment(&newest, workload, Reason::Aborted { why }, true)
+            }
             DeploymentAction::Retry => {
                 use DeploymentPhase::*;
                 if !matches!(newest.phase, Failed | RolledBack | Cancelled) {
@@ -82,9 +132,13 @@ impl Applier<'_> {
                 if forward && newest.from_release.is_some() && to_previous {
                     self.abort_deployment(&newest, workload, Reason::Aborted { why }, false);
                 } else {
-                    let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
+                    let held = newest.phase == DeploymentPhase::Failed
+                        && workload.release == newest.release;
                     let before = if held { newest.from_release } else { None };
-                    let Some(to) = to.or(before).or_else(|| self.previous_good_release(&workload)) else {
+                    let Some(to) = to
+                        .or(before)
+                        .or_else(|| self.previous_good_release(&workload))
+                    else {
                         return reject(DeploymentActionError::NoOtherRelease);
                     };
                     return self.redeploy_release(workload, id, to, "rollback", false);
@@ -96,7 +150,9 @@ impl Applier<'_> {
 
     fn set_pause(&mut self, id: DeploymentId, pause: Option<Pause>) {
         let at = self.at;
-        let Some(row) = self.state.deployments.get_mut(&id) else { return };
+        let Some(row) = self.state.deployments.get_mut(&id) else {
+            return;
+        };
         let row = Arc::make_mut(row);
         // On resume, the deadline restarts and the remaining bake time is preserved.
         if let (Some(previous), None) = (&row.paused, &pause) {
@@ -107,16 +163,35 @@ impl Applier<'_> {
         row.paused = pause.clone();
         let subject = row.key.to_string();
         let release = row.release;
-        let detail = if pause.is_some() { EventDetail::DeploymentPaused(release) } else { EventDetail::DeploymentResumed(release) };
-        self.event(EventKind::DeploymentPaused, &subject, detail, pause.map(|p| Reason::Paused { since: p.since, why: p.why }));
+        let detail = if pause.is_some() {
+            EventDetail::DeploymentPaused(release)
+        } else {
+            EventDetail::DeploymentResumed(release)
+        };
+        self.event(
+            EventKind::DeploymentPaused,
+            &subject,
+            detail,
+            pause.map(|p| Reason::Paused {
+                since: p.since,
+                why: p.why,
+            }),
+        );
     }
 
     /// Checks that the deployment can be promoted, which requires all canaries to be ready now.
     fn check_promotable(&self, deployment: &Deployment) -> Result<(), DeploymentActionError> {
         use DeploymentPhase::*;
-        let wanted = match (deployment.strategy, self.state.workloads.get(&deployment.key)) {
-            (Strategy::Rolling, _) | (_, None) => return Err(DeploymentActionError::NothingToPromote),
-            (_, Some(workload)) => crate::reconciler::replicas_for_step(self.state, workload, deployment),
+        let wanted = match (
+            deployment.strategy,
+            self.state.workloads.get(&deployment.key),
+        ) {
+            (Strategy::Rolling, _) | (_, None) => {
+                return Err(DeploymentActionError::NothingToPromote);
+            }
+            (_, Some(workload)) => {
+                crate::reconciler::replicas_for_step(self.state, workload, deployment)
+            }
         };
         if deployment.promoted {
             return Err(DeploymentActionError::AlreadyPromoted);
@@ -124,13 +199,27 @@ impl Applier<'_> {
         if !matches!(deployment.phase, Shifting | Baking | Promoting) {
             return Err(DeploymentActionError::ChecksPending(deployment.phase));
         }
-        let ready =
-            |a: &&Arc<Alloc>| a.run && a.release == deployment.release && a.is_ready() && crate::state::is_node_reachable(self.state, a);
+        let ready = |a: &&Arc<Alloc>| {
+            a.run
+                && a.release == deployment.release
+                && a.is_ready()
+                && crate::state::is_node_reachable(self.state, a)
+        };
         let ready = self.state.allocs_of(&deployment.key).filter(ready).count() as u32;
-        if ready < wanted { Err(DeploymentActionError::NotReady { ready, wanted }) } else { Ok(()) }
+        if ready < wanted {
+            Err(DeploymentActionError::NotReady { ready, wanted })
+        } else {
+            Ok(())
+        }
     }
 
-    fn abort_deployment(&mut self, deployment: &Deployment, workload: Workload, reason: Reason, cancel: bool) {
+    fn abort_deployment(
+        &mut self,
+        deployment: &Deployment,
+        workload: Workload,
+        reason: Reason,
+        cancel: bool,
+    ) {
         if cancel && let Some(row) = self.state.deployments.get_mut(&deployment.id) {
             Arc::make_mut(row).aborted = true;
         }
@@ -140,7 +229,12 @@ impl Applier<'_> {
                 self.end_deployment(deployment.id, DeploymentPhase::Cancelled, Some(reason));
                 // Aborting a first release stops the workload. Aborting a scale keeps the release running.
                 if workload.stable.is_none() {
-                    self.put_workload(Workload { stopped: true, updated_at: self.at, revision: self.index, ..workload });
+                    self.put_workload(Workload {
+                        stopped: true,
+                        updated_at: self.at,
+                        revision: self.index,
+                        ..workload
+                    });
                 }
             }
         }
@@ -149,10 +243,20 @@ impl Applier<'_> {
     /// Returns the newest different release that was deployed successfully and is still stored.
     fn previous_good_release(&self, workload: &Workload) -> Option<u64> {
         let current = self.state.release(&workload.key, workload.release)?;
-        let succeeded = |d: &&Arc<Deployment>| d.phase == DeploymentPhase::Succeeded && d.release != workload.release;
-        let retained_release =
-            |d: &Arc<Deployment>| self.state.release(&workload.key, d.release).filter(|r| !r.is_equivalent_to(current)).map(|r| r.number);
-        self.state.deployments_of(&workload.key).rev().filter(succeeded).find_map(retained_release)
+        let succeeded = |d: &&Arc<Deployment>| {
+            d.phase == DeploymentPhase::Succeeded && d.release != workload.release
+        };
+        let retained_release = |d: &Arc<Deployment>| {
+            self.state
+                .release(&workload.key, d.release)
+                .filter(|r| !r.is_equivalent_to(current))
+                .map(|r| r.number)
+        };
+        self.state
+            .deployments_of(&workload.key)
+            .rev()
+            .filter(succeeded)
+            .find_map(retained_release)
     }
 
     fn redeploy_release(
@@ -168,7 +272,10 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::NoSuchRelease { key, release });
         };
         let current = self.state.release(&key, workload.release);
-        if !retry && current.is_some_and(|current| current.number == release || current.is_equivalent_to(&row)) {
+        if !retry
+            && current
+                .is_some_and(|current| current.number == release || current.is_equivalent_to(&row))
+        {
             return ApplyResult::Refused(CommandError::InvalidDeploymentAction {
                 key,
                 why: DeploymentActionError::AlreadyCurrent(release),
@@ -184,12 +291,30 @@ impl Applier<'_> {
         let from_copies = self.rollback_replicas(&workload);
         // Rolling back to a release that was never admitted must not bypass the environment's gates.
         if row.held || retry && self.may_hold(&key) {
-            self.hold(workload, DeploymentParams { id, release, from, from_copies, trigger });
+            self.hold(
+                workload,
+                DeploymentParams {
+                    id,
+                    release,
+                    from,
+                    from_copies,
+                    trigger,
+                },
+            );
             return self.done();
         }
         // A replica count that came with an unfinished release is reverted with it.
         workload.replicas = row.spec.replicas.filter(|_| retry).unwrap_or(from_copies);
-        self.start_deployment(&mut workload, DeploymentParams { id, release, from, from_copies, trigger });
+        self.start_deployment(
+            &mut workload,
+            DeploymentParams {
+                id,
+                release,
+                from,
+                from_copies,
+                trigger,
+            },
+        );
         self.put_workload(workload);
         self.done()
     }

@@ -22,29 +22,67 @@ impl Applier<'_> {
     /// Returns the release to roll back to: the stable release or, if there is none yet, the serving one. A stopped
     /// workload has none. After several unfinished deployments in a row, the release before the first of them counts.
     pub(super) fn rollback_release(&self, workload: &Workload) -> Option<u64> {
-        let serves = |release: &u64| self.state.allocs_of(&workload.key).any(|a| a.run && a.release == *release && a.is_ready());
-        let before = || self.running_deployment(workload).and_then(|d| d.from_release);
+        let serves = |release: &u64| {
+            self.state
+                .allocs_of(&workload.key)
+                .any(|a| a.run && a.release == *release && a.is_ready())
+        };
+        let before = || {
+            self.running_deployment(workload)
+                .and_then(|d| d.from_release)
+        };
         let unproven = || before().into_iter().chain([workload.release]).find(serves);
-        workload.stable.or_else(unproven).filter(|_| !workload.stopped)
+        workload
+            .stable
+            .or_else(unproven)
+            .filter(|_| !workload.stopped)
     }
 
     /// Builds a deployment row in `phase`. A plain scale has nothing to prepare and starts in `Placing`.
-    pub(super) fn new_deployment(&self, workload: &Workload, params: DeploymentParams, phase: DeploymentPhase) -> Deployment {
-        let DeploymentParams { id, release, from, from_copies, trigger } = params;
+    pub(super) fn new_deployment(
+        &self,
+        workload: &Workload,
+        params: DeploymentParams,
+        phase: DeploymentPhase,
+    ) -> Deployment {
+        let DeploymentParams {
+            id,
+            release,
+            from,
+            from_copies,
+            trigger,
+        } = params;
         let from_release = from.filter(|&from| from != release);
         let row = self.state.release(&workload.key, release).cloned();
-        let old = from_release.and_then(|from| self.state.release(&workload.key, from)).map(|r| r.spec.clone());
+        let old = from_release
+            .and_then(|from| self.state.release(&workload.key, from))
+            .map(|r| r.spec.clone());
         // A retry after promotion continues from there, because no complete old set is left to keep.
-        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
-        let resumed =
-            newest.filter(|d| trigger == "retry" && d.phase == DeploymentPhase::Failed && workload.release == release && !d.keeps_old());
+        let newest = workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id));
+        let resumed = newest.filter(|d| {
+            trigger == "retry"
+                && d.phase == DeploymentPhase::Failed
+                && workload.release == release
+                && !d.keeps_old()
+        });
         let strategy = match (&row, trigger) {
-            (Some(row), "deploy" | "retry") if resumed.is_none() => strategy_of(old.as_deref(), &row.spec, row.force_restart),
+            (Some(row), "deploy" | "retry") if resumed.is_none() => {
+                strategy_of(old.as_deref(), &row.spec, row.force_restart)
+            }
             _ => Strategy::Rolling,
         };
         // Replicas of the release exist only if its release command has succeeded.
-        let has_replicas = || self.state.allocs_of(&workload.key).any(|a| a.release == release && !a.is_release_step());
-        let awaits_release_command = row.as_ref().is_some_and(|row| needs_release_command(workload, row, trigger)) && !has_replicas();
+        let has_replicas = || {
+            self.state
+                .allocs_of(&workload.key)
+                .any(|a| a.release == release && !a.is_release_step())
+        };
+        let awaits_release_command = row
+            .as_ref()
+            .is_some_and(|row| needs_release_command(workload, row, trigger))
+            && !has_replicas();
         let scale = trigger == "scale" && !awaits_release_command;
         let mut deployment = Deployment {
             id,
@@ -52,7 +90,11 @@ impl Applier<'_> {
             release,
             from_release,
             trigger: trigger.into(),
-            phase: if scale { DeploymentPhase::Placing } else { phase },
+            phase: if scale {
+                DeploymentPhase::Placing
+            } else {
+                phase
+            },
             created_at: self.at,
             ended_at: None,
             deadline: row.map_or(Span::secs(120), |r| r.spec.update.deadline),
@@ -84,12 +126,20 @@ impl Applier<'_> {
         deployment
     }
 
-    pub(super) fn start_deployment(&mut self, workload: &mut Workload, mut params: DeploymentParams) {
+    pub(super) fn start_deployment(
+        &mut self,
+        workload: &mut Workload,
+        mut params: DeploymentParams,
+    ) {
         params.from_copies = self.wake_for_deployment(workload, params.release, params.from_copies);
         let id = params.id;
         let release = params.release;
         let trigger = params.trigger;
-        self.end_running(workload, DeploymentPhase::Superseded, Some(Reason::Superseded { by: release }));
+        self.end_running(
+            workload,
+            DeploymentPhase::Superseded,
+            Some(Reason::Superseded { by: release }),
+        );
         let deployment = self.new_deployment(workload, params, DeploymentPhase::Preparing);
         self.state.insert_deployment(deployment);
         workload.release = release;
@@ -98,12 +148,25 @@ impl Applier<'_> {
         workload.updated_at = self.at;
         workload.revision = self.index;
         workload.deployment = Some(id);
-        let detail = EventDetail::DeploymentStarted { trigger: trigger.to_owned(), release };
-        self.event(EventKind::DeploymentStarted, &workload.key.to_string(), detail, None);
+        let detail = EventDetail::DeploymentStarted {
+            trigger: trigger.to_owned(),
+            release,
+        };
+        self.event(
+            EventKind::DeploymentStarted,
+            &workload.key.to_string(),
+            detail,
+            None,
+        );
         self.trim_history(&workload.key, release, workload.stable);
     }
 
-    pub(super) fn end_running(&mut self, workload: &Workload, phase: DeploymentPhase, reason: Option<Reason>) {
+    pub(super) fn end_running(
+        &mut self,
+        workload: &Workload,
+        phase: DeploymentPhase,
+        reason: Option<Reason>,
+    ) {
         if let Some(running) = self.running_deployment(workload) {
             self.end_deployment(running.id, phase, reason);
         }
@@ -113,10 +176,17 @@ impl Applier<'_> {
         self.state.supports(Feature::PhaseHistory)
     }
 
-    pub(super) fn end_deployment(&mut self, id: DeploymentId, phase: DeploymentPhase, reason: Option<Reason>) {
+    pub(super) fn end_deployment(
+        &mut self,
+        id: DeploymentId,
+        phase: DeploymentPhase,
+        reason: Option<Reason>,
+    ) {
         let at = self.at;
         let records_history = self.records_phase_history();
-        let Some(row) = self.deployment_mut(id) else { return };
+        let Some(row) = self.deployment_mut(id) else {
+            return;
+        };
         row.phase = phase;
         row.since = Some(at);
         row.paused = None;
@@ -135,7 +205,12 @@ impl Applier<'_> {
         let subject = key.to_string();
         self.bump_endpoints(&key);
         if !phase.is_forward() {
-            self.event(EventKind::DeploymentEnded, &subject, EventDetail::DeploymentEnded { phase, release }, reason);
+            self.event(
+                EventKind::DeploymentEnded,
+                &subject,
+                EventDetail::DeploymentEnded { phase, release },
+                reason,
+            );
         }
     }
 
@@ -146,16 +221,37 @@ impl Applier<'_> {
     /// Drops old releases and deployments, except those in use.
     pub(super) fn trim_history(&mut self, key: &WorkloadKey, current: u64, stable: Option<u64>) {
         let mut used: Vec<u64> = self.state.allocs_of(key).map(|a| a.release).collect();
-        let newest = self.state.workloads.get(key).and_then(|w| w.deployment).and_then(|id| self.state.deployments.get(&id));
+        let newest = self
+            .state
+            .workloads
+            .get(key)
+            .and_then(|w| w.deployment)
+            .and_then(|id| self.state.deployments.get(&id));
         used.extend(newest.and_then(|d| d.from_release));
-        used.extend(self.state.workloads.get(key).and_then(|w| self.state.held_deployment(w)).map(|d| d.release));
-        let numbers: Vec<u64> = self.state.releases.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|((_, n), _)| *n).collect();
+        used.extend(
+            self.state
+                .workloads
+                .get(key)
+                .and_then(|w| self.state.held_deployment(w))
+                .map(|d| d.release),
+        );
+        let numbers: Vec<u64> = self
+            .state
+            .releases
+            .range((key.clone(), 0)..=(key.clone(), u64::MAX))
+            .map(|((_, n), _)| *n)
+            .collect();
         for &number in numbers.iter().rev().skip(RELEASES_KEPT) {
             if number != current && Some(number) != stable && !used.contains(&number) {
                 self.state.releases.remove(&(key.clone(), number));
             }
         }
-        let ended: Vec<_> = self.state.deployments_of(key).filter(|d| d.phase.is_final()).map(|d| d.id).collect();
+        let ended: Vec<_> = self
+            .state
+            .deployments_of(key)
+            .filter(|d| d.phase.is_final())
+            .map(|d| d.id)
+            .collect();
         for &id in ended.iter().rev().skip(DEPLOYMENTS_KEPT) {
             self.state.remove_deployment(id);
         }
@@ -163,7 +259,10 @@ impl Applier<'_> {
 
     pub(super) fn deployment_step(&mut self, step: DeploymentStep) -> bool {
         let id = match &step {
-            DeploymentStep::Hold { .. } | DeploymentStep::Admit { .. } | DeploymentStep::Expire { .. } | DeploymentStep::Build { .. } => {
+            DeploymentStep::Hold { .. }
+            | DeploymentStep::Admit { .. }
+            | DeploymentStep::Expire { .. }
+            | DeploymentStep::Build { .. } => {
                 return self.held_step(step);
             }
             DeploymentStep::Progress { id, .. }
@@ -174,21 +273,35 @@ impl Applier<'_> {
             | DeploymentStep::AwaitPrefetch { id, .. }
             | DeploymentStep::Promote { id } => *id,
         };
-        let Some(deployment) = self.state.deployments.get(&id).cloned() else { return false };
-        let Some(workload) = self.state.workloads.get(&deployment.key).map(|w| Workload::clone(w)) else { return false };
+        let Some(deployment) = self.state.deployments.get(&id).cloned() else {
+            return false;
+        };
+        let Some(workload) = self
+            .state
+            .workloads
+            .get(&deployment.key)
+            .map(|w| Workload::clone(w))
+        else {
+            return false;
+        };
         if deployment.phase.is_final() || workload.deployment != Some(id) {
             return false;
         }
         let at = self.at;
         match step {
-            DeploymentStep::Hold { .. } | DeploymentStep::Admit { .. } | DeploymentStep::Expire { .. } | DeploymentStep::Build { .. } => {
+            DeploymentStep::Hold { .. }
+            | DeploymentStep::Admit { .. }
+            | DeploymentStep::Expire { .. }
+            | DeploymentStep::Build { .. } => {
                 return false;
             }
             DeploymentStep::AwaitPrefetch { reason, .. } => {
                 if deployment.prepared || deployment.prefetch_reason.as_ref() == Some(&reason) {
                     return false;
                 }
-                let Some(row) = self.deployment_mut(id) else { return false };
+                let Some(row) = self.deployment_mut(id) else {
+                    return false;
+                };
                 row.prefetch_reason = Some(reason);
             }
             DeploymentStep::Progress { ready, .. } => {
@@ -196,12 +309,24 @@ impl Applier<'_> {
                 if ready <= deployment.progress && !is_far_future(deployment.progress_at, at) {
                     return false;
                 }
-                let Some(row) = self.deployment_mut(id) else { return false };
+                let Some(row) = self.deployment_mut(id) else {
+                    return false;
+                };
                 row.progress = row.progress.max(ready);
                 row.progress_at = at;
             }
-            DeploymentStep::EnterPhase { from, to, step, weight, excused, .. } => {
-                if deployment.phase != from || !to.is_forward() || (to == from && step == deployment.step && weight == deployment.weight) {
+            DeploymentStep::EnterPhase {
+                from,
+                to,
+                step,
+                weight,
+                excused,
+                ..
+            } => {
+                if deployment.phase != from
+                    || !to.is_forward()
+                    || (to == from && step == deployment.step && weight == deployment.weight)
+                {
                     return false;
                 }
                 self.enter_phase(&deployment, to, step, weight, excused);
@@ -213,13 +338,20 @@ impl Applier<'_> {
                 self.promote(&deployment);
             }
             DeploymentStep::Succeed { .. } => {
-                self.put_workload(Workload { stable: Some(deployment.release), updated_at: at, revision: self.index, ..workload });
+                self.put_workload(Workload {
+                    stable: Some(deployment.release),
+                    updated_at: at,
+                    revision: self.index,
+                    ..workload
+                });
                 self.end_deployment(id, DeploymentPhase::Succeeded, None);
             }
             DeploymentStep::Fail { reason, .. } => {
                 // During a rollback only the rollback's own deadline counts, because the plan that started it may be
                 // proposed twice.
-                if deployment.phase == DeploymentPhase::RollingBack && at < deployment.progress_at + deployment.deadline {
+                if deployment.phase == DeploymentPhase::RollingBack
+                    && at < deployment.progress_at + deployment.deadline
+                {
                     return false;
                 }
                 self.fail(&deployment, workload, reason);
@@ -229,22 +361,41 @@ impl Applier<'_> {
                     return false;
                 }
                 // Keep the original failure reason.
-                let phase = if deployment.aborted { DeploymentPhase::Cancelled } else { DeploymentPhase::RolledBack };
+                let phase = if deployment.aborted {
+                    DeploymentPhase::Cancelled
+                } else {
+                    DeploymentPhase::RolledBack
+                };
                 self.end_deployment(id, phase, deployment.reason.clone());
             }
         }
         true
     }
 
-    fn enter_phase(&mut self, old: &Deployment, to: DeploymentPhase, step: u32, weight: Option<u32>, excused: bool) {
+    fn enter_phase(
+        &mut self,
+        old: &Deployment,
+        to: DeploymentPhase,
+        step: u32,
+        weight: Option<u32>,
+        excused: bool,
+    ) {
         let at = self.at;
         let records_history = self.records_phase_history();
-        let Some(row) = self.deployment_mut(old.id) else { return };
+        let Some(row) = self.deployment_mut(old.id) else {
+            return;
+        };
         // The next canary step enters `Shifting` again, which is not a relapse.
         let is_relapse = to <= DeploymentPhase::Health
-            && matches!(old.phase, DeploymentPhase::Shifting | DeploymentPhase::Baking | DeploymentPhase::Promoting);
+            && matches!(
+                old.phase,
+                DeploymentPhase::Shifting | DeploymentPhase::Baking | DeploymentPhase::Promoting
+            );
         // Time spent waiting does not count against the deadline of the following phase.
-        let resets_deadline = to > DeploymentPhase::Health || old.phase == DeploymentPhase::Preparing || step != old.step || is_relapse;
+        let resets_deadline = to > DeploymentPhase::Health
+            || old.phase == DeploymentPhase::Preparing
+            || step != old.step
+            || is_relapse;
         row.phase = to;
         row.since = Some(at);
         if step != row.step || weight != row.weight {
@@ -269,20 +420,31 @@ impl Applier<'_> {
         if weight != old.weight
             && let Some(weight) = weight
         {
-            self.event(EventKind::DeploymentShifted, &subject, EventDetail::DeploymentShifted { release, weight }, None);
+            self.event(
+                EventKind::DeploymentShifted,
+                &subject,
+                EventDetail::DeploymentShifted { release, weight },
+                None,
+            );
         }
     }
 
     fn promote(&mut self, old: &Deployment) {
         let at = self.at;
         let records_history = self.records_phase_history();
-        let Some(row) = self.deployment_mut(old.id) else { return };
+        let Some(row) = self.deployment_mut(old.id) else {
+            return;
+        };
         row.promoted = true;
         row.progress_at = at;
         if row.strategy == Strategy::Canary || row.weight == Some(100) {
             row.phase = DeploymentPhase::Promoting;
             row.since = Some(at);
-            row.step = if row.strategy == Strategy::BlueGreen { 1 } else { row.step };
+            row.step = if row.strategy == Strategy::BlueGreen {
+                1
+            } else {
+                row.step
+            };
         }
         row.weight = row.weight.filter(|_| row.strategy == Strategy::BlueGreen);
         if records_history {
@@ -291,7 +453,12 @@ impl Applier<'_> {
         let subject = row.key.to_string();
         let release = row.release;
         self.bump_endpoints(&old.key);
-        self.event(EventKind::DeploymentPromoted, &subject, EventDetail::DeploymentPromoted(release), None);
+        self.event(
+            EventKind::DeploymentPromoted,
+            &subject,
+            EventDetail::DeploymentPromoted(release),
+            None,
+        );
     }
 
     /// Fails a deployment. It rolls back if there is a different previous release and automatic rollback is enabled.
@@ -299,12 +466,20 @@ impl Applier<'_> {
         let key = &deployment.key;
         let id = deployment.id;
         let release = self.state.release(key, deployment.release).cloned();
-        let previous = deployment.from_release.and_then(|n| self.state.release(key, n)).cloned();
+        let previous = deployment
+            .from_release
+            .and_then(|n| self.state.release(key, n))
+            .cloned();
         let auto = release.as_ref().is_none_or(|r| r.spec.update.auto_rollback);
         match previous {
-            _ if deployment.phase == DeploymentPhase::RollingBack => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
+            _ if deployment.phase == DeploymentPhase::RollingBack => {
+                self.end_deployment(id, DeploymentPhase::Failed, Some(reason))
+            }
             Some(previous) if release.is_some_and(|r| r.is_equivalent_to(&previous)) => {
-                let reason = Reason::NoRollbackTarget { release: previous.number, last: Box::new(reason) };
+                let reason = Reason::NoRollbackTarget {
+                    release: previous.number,
+                    last: Box::new(reason),
+                };
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
             Some(previous) if auto => self.roll_back(deployment, workload, previous.number, reason),
@@ -314,11 +489,26 @@ impl Applier<'_> {
 
     /// Starts a rollback as a phase of the same deployment. It creates no release, uses no canary and keeps the old
     /// replicas that still run.
-    pub(super) fn roll_back(&mut self, deployment: &Deployment, workload: Workload, previous: u64, reason: Reason) {
+    pub(super) fn roll_back(
+        &mut self,
+        deployment: &Deployment,
+        workload: Workload,
+        previous: u64,
+        reason: Reason,
+    ) {
         // Since the deployment ended, the autoscaler may have changed the count.
         let keeps_count = workload.autoscaling.is_some() && deployment.phase.is_final();
-        let replicas = deployment.from_replicas.filter(|_| !keeps_count).unwrap_or(workload.replicas);
-        self.put_workload(Workload { release: previous, replicas, updated_at: self.at, revision: self.index, ..workload });
+        let replicas = deployment
+            .from_replicas
+            .filter(|_| !keeps_count)
+            .unwrap_or(workload.replicas);
+        self.put_workload(Workload {
+            release: previous,
+            replicas,
+            updated_at: self.at,
+            revision: self.index,
+            ..workload
+        });
         let at = self.at;
         if let Some(row) = self.deployment_mut(deployment.id) {
             row.progress = 0;

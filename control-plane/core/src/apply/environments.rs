@@ -18,19 +18,41 @@ impl Applier<'_> {
         if !is_stored || self.state.environments.contains_key(&key) {
             return;
         }
-        let row = Environment { created_at: self.at, revision: self.index, rules: EnvironmentRules::default() };
+        let row = Environment {
+            created_at: self.at,
+            revision: self.index,
+            rules: EnvironmentRules::default(),
+        };
         self.state.environments.insert(key, Arc::new(row));
     }
 
     /// Drops the row of an empty environment that has no rules. The next deploy recreates it.
     pub(super) fn prune_environment(&mut self, key: &EnvironmentKey) {
-        let has_default_rules = self.state.environments.get(key).is_some_and(|row| row.rules == EnvironmentRules::default());
-        let in_environment = |project: &Name, environment: &Name| *project == key.project && *environment == key.environment;
-        let used = self.state.workloads_in(&key.project, &key.environment).next().is_some()
+        let has_default_rules = self
+            .state
+            .environments
+            .get(key)
+            .is_some_and(|row| row.rules == EnvironmentRules::default());
+        let in_environment = |project: &Name, environment: &Name| {
+            *project == key.project && *environment == key.environment
+        };
+        let used = self
+            .state
+            .workloads_in(&key.project, &key.environment)
+            .next()
+            .is_some()
             || self.state.secrets_in(key).next().is_some()
             || self.state.council.policies.contains_key(key)
-            || self.state.backups.keys().any(|owner| in_environment(&owner.project, &owner.environment))
-            || self.state.volumes.keys().any(|owner| in_environment(&owner.project, &owner.environment));
+            || self
+                .state
+                .backups
+                .keys()
+                .any(|owner| in_environment(&owner.project, &owner.environment))
+            || self
+                .state
+                .volumes
+                .keys()
+                .any(|owner| in_environment(&owner.project, &owner.environment));
         if has_default_rules && !used {
             self.state.environments.remove(key);
         }
@@ -42,7 +64,12 @@ impl Applier<'_> {
         keys.iter().for_each(|key| self.ensure_environment(key));
     }
 
-    pub(super) fn set_environment(&mut self, key: EnvironmentKey, rules: EnvironmentRules, if_revision: Option<u64>) -> ApplyResult {
+    pub(super) fn set_environment(
+        &mut self,
+        key: EnvironmentKey,
+        rules: EnvironmentRules,
+        if_revision: Option<u64>,
+    ) -> ApplyResult {
         let existing = self.state.environments.get(&key).cloned();
         let now = existing.as_ref().map_or(0, |row| row.revision);
         if let Some(expected) = if_revision.filter(|expected| *expected != now) {
@@ -54,10 +81,21 @@ impl Applier<'_> {
         if existing.is_none() && self.state.environments.len() >= ENVIRONMENTS_MAX {
             return too_many("environments", ENVIRONMENTS_MAX as u64);
         }
-        let detail = if existing.is_some() { EventDetail::EnvironmentChanged } else { EventDetail::EnvironmentCreated };
+        let detail = if existing.is_some() {
+            EventDetail::EnvironmentChanged
+        } else {
+            EventDetail::EnvironmentCreated
+        };
         let created_at = existing.map_or(self.at, |row| row.created_at);
         let subject = key.to_string();
-        self.state.environments.insert(key, Arc::new(Environment { created_at, revision: self.index, rules }));
+        self.state.environments.insert(
+            key,
+            Arc::new(Environment {
+                created_at,
+                revision: self.index,
+                rules,
+            }),
+        );
         self.event(EventKind::EnvironmentChanged, &subject, detail, None);
         self.done()
     }
@@ -66,18 +104,41 @@ impl Applier<'_> {
         if !self.state.environments.contains_key(&key) {
             return ApplyResult::Refused(CommandError::NoSuchEnvironment(key));
         }
-        let workload = self.state.workloads_in(&key.project, &key.environment).next().map(|row| ObjectRef::Workload(row.key.clone()));
-        let secret =
-            || self.state.secrets_in(&key).next().map(|(name, _)| ObjectRef::Secret(SecretKey { scope: key.clone(), name: name.clone() }));
+        let workload = self
+            .state
+            .workloads_in(&key.project, &key.environment)
+            .next()
+            .map(|row| ObjectRef::Workload(row.key.clone()));
+        let secret = || {
+            self.state.secrets_in(&key).next().map(|(name, _)| {
+                ObjectRef::Secret(SecretKey {
+                    scope: key.clone(),
+                    name: name.clone(),
+                })
+            })
+        };
         if let Some(by) = workload.or_else(secret) {
-            return ApplyResult::Refused(CommandError::EnvironmentInUse { key, by: Box::new(by) });
+            return ApplyResult::Refused(CommandError::EnvironmentInUse {
+                key,
+                by: Box::new(by),
+            });
         }
         self.state.environments.remove(&key);
         self.forget_healing_policy(&key);
         let project = Some(key.project.clone());
         let environment = Some(key.environment.clone());
-        self.remove_alert_rules(&optimus_common::model::alerts::AlertScope { nodes: false, project, environment, workload: None });
-        self.event(EventKind::EnvironmentChanged, &key.to_string(), EventDetail::EnvironmentRemoved, None);
+        self.remove_alert_rules(&optimus_common::model::alerts::AlertScope {
+            nodes: false,
+            project,
+            environment,
+            workload: None,
+        });
+        self.event(
+            EventKind::EnvironmentChanged,
+            &key.to_string(),
+            EventDetail::EnvironmentRemoved,
+            None,
+        );
         self.done()
     }
 
@@ -89,26 +150,45 @@ impl Applier<'_> {
         replicas: Option<u32>,
     ) -> Option<CommandError> {
         let replicas = replicas.or(spec.autoscale.as_ref().map(|policy| policy.max));
-        let above = self.state.rules_of(key)?.exceeded_maximum(&spec.resources, replicas.unwrap_or(0))?;
-        Some(CommandError::AboveMaximum { key: key.clone(), above })
+        let above = self
+            .state
+            .rules_of(key)?
+            .exceeded_maximum(&spec.resources, replicas.unwrap_or(0))?;
+        Some(CommandError::AboveMaximum {
+            key: key.clone(),
+            above,
+        })
     }
 
     /// Returns whether a deployment must wait for the leader to evaluate the environment's rules, since `apply` does
     /// not evaluate cron expressions.
     pub(super) fn may_hold(&self, key: &WorkloadKey) -> bool {
-        self.state.rules_of(key).is_some_and(EnvironmentRules::may_hold)
+        self.state
+            .rules_of(key)
+            .is_some_and(EnvironmentRules::may_hold)
     }
 
     /// Creates a held deployment, superseding any that is already held.
     pub(super) fn hold(&mut self, mut workload: Workload, params: DeploymentParams) {
         let id = params.id;
         let release = params.release;
-        self.drop_held(&mut workload, DeploymentPhase::Superseded, Reason::Superseded { by: release });
+        self.drop_held(
+            &mut workload,
+            DeploymentPhase::Superseded,
+            Reason::Superseded { by: release },
+        );
         self.mark_held(&workload.key, release, true);
         // The build runs even while the deployment is held, because it changes no replica.
         let build = self.build_for(&workload.key, release, BuildId(id.0));
-        let phase = if build.is_some() && !self.may_hold(&workload.key) { DeploymentPhase::Building } else { DeploymentPhase::Held };
-        let row = Deployment { build, ..self.new_deployment(&workload, params, phase) };
+        let phase = if build.is_some() && !self.may_hold(&workload.key) {
+            DeploymentPhase::Building
+        } else {
+            DeploymentPhase::Held
+        };
+        let row = Deployment {
+            build,
+            ..self.new_deployment(&workload, params, phase)
+        };
         self.state.insert_deployment(row);
         workload.newest = workload.newest.max(release);
         workload.held = Some(id);
@@ -128,8 +208,15 @@ impl Applier<'_> {
     }
 
     /// Ends the workload's held deployment, if any.
-    pub(super) fn drop_held(&mut self, workload: &mut Workload, phase: DeploymentPhase, reason: Reason) -> bool {
-        let Some(id) = workload.held.take() else { return false };
+    pub(super) fn drop_held(
+        &mut self,
+        workload: &mut Workload,
+        phase: DeploymentPhase,
+        reason: Reason,
+    ) -> bool {
+        let Some(id) = workload.held.take() else {
+            return false;
+        };
         self.end_deployment(id, phase, Some(reason));
         true
     }
@@ -148,7 +235,12 @@ impl Applier<'_> {
     }
 
     /// Starts a held deployment.
-    pub(super) fn admit_held(&mut self, held: &Deployment, mut workload: Workload, approval: Option<Approval>) {
+    pub(super) fn admit_held(
+        &mut self,
+        held: &Deployment,
+        mut workload: Workload,
+        approval: Option<Approval>,
+    ) {
         let Some(release) = self.state.release(&held.key, held.release).cloned() else {
             self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
             return self.put_workload(workload);
@@ -158,15 +250,29 @@ impl Applier<'_> {
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
         workload.replicas = release.spec.replicas.unwrap_or(workload.replicas);
-        let trigger = if held.trigger == "retry" { "retry" } else { "deploy" };
-        self.start_deployment(&mut workload, DeploymentParams { id: held.id, release: held.release, from, from_copies, trigger });
+        let trigger = if held.trigger == "retry" {
+            "retry"
+        } else {
+            "deploy"
+        };
+        self.start_deployment(
+            &mut workload,
+            DeploymentParams {
+                id: held.id,
+                release: held.release,
+                from,
+                from_copies,
+                trigger,
+            },
+        );
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);
             row.approval = approval;
             // Keep the original requester, not the approver.
             row.triggered_by = held.triggered_by.clone();
             row.build = held.build;
-            row.phase_history.splice(0..0, held.phase_history.iter().cloned());
+            row.phase_history
+                .splice(0..0, held.phase_history.iter().cloned());
         }
         self.put_workload(workload);
     }
@@ -180,8 +286,16 @@ impl Applier<'_> {
         else {
             return false;
         };
-        let Some(held) = self.state.deployments.get(id).cloned() else { return false };
-        let Some(mut workload) = self.state.workloads.get(&held.key).filter(|w| w.held == Some(held.id)).map(|w| Workload::clone(w)) else {
+        let Some(held) = self.state.deployments.get(id).cloned() else {
+            return false;
+        };
+        let Some(mut workload) = self
+            .state
+            .workloads
+            .get(&held.key)
+            .filter(|w| w.held == Some(held.id))
+            .map(|w| Workload::clone(w))
+        else {
             return false;
         };
         match step {
@@ -192,7 +306,12 @@ impl Applier<'_> {
                 if let Some(row) = self.state.deployments.get_mut(&held.id) {
                     Arc::make_mut(row).reason = Some(reason.clone());
                 }
-                self.event(EventKind::DeploymentHeld, &held.key.to_string(), EventDetail::DeploymentHeld(held.release), Some(reason));
+                self.event(
+                    EventKind::DeploymentHeld,
+                    &held.key.to_string(),
+                    EventDetail::DeploymentHeld(held.release),
+                    Some(reason),
+                );
             }
             DeploymentStep::Expire { reason, .. } => {
                 let phase = match reason {
@@ -204,9 +323,17 @@ impl Applier<'_> {
                 workload.revision = self.index;
                 self.put_workload(workload);
             }
-            DeploymentStep::Build { .. } if held.phase == DeploymentPhase::Building => return false,
+            DeploymentStep::Build { .. } if held.phase == DeploymentPhase::Building => {
+                return false;
+            }
             DeploymentStep::Build { .. } => self.wait_for_build(&held, held.approval.clone()),
-            _ if self.state.release(&held.key, held.release).is_some_and(|release| release.is_unbuilt()) => return false,
+            _ if self
+                .state
+                .release(&held.key, held.release)
+                .is_some_and(|release| release.is_unbuilt()) =>
+            {
+                return false;
+            }
             _ => self.admit_held(&held, workload, held.approval.clone()),
         }
         true

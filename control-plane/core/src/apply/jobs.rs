@@ -17,7 +17,12 @@ const INDEX_MAX: u32 = u32::MAX - REPLICAS_MAX;
 
 impl Applier<'_> {
     pub(super) fn start_run(&mut self, request: JobRunRequest) -> ApplyResult {
-        let JobRunRequest { key, id, params, payload } = request;
+        let JobRunRequest {
+            key,
+            id,
+            params,
+            payload,
+        } = request;
         let (workload, spec) = match self.running_job(&key) {
             Ok(found) => found,
             Err(refusal) => return ApplyResult::Refused(refusal),
@@ -26,12 +31,20 @@ impl Applier<'_> {
             return self.unchanged(); // Duplicate proposal.
         }
         let rules = spec.job_runs();
-        if let Err(refusal) =
-            check_input(&rules, &params, payload.as_ref().map(|p| p.as_slice())).and_then(|()| self.check_run_limits(&key, &rules))
+        if let Err(refusal) = check_input(&rules, &params, payload.as_ref().map(|p| p.as_slice()))
+            .and_then(|()| self.check_run_limits(&key, &rules))
         {
             return ApplyResult::Refused(refusal);
         }
-        self.new_run(&key, id, Trigger::Request, workload.release, None, params, payload);
+        self.new_run(
+            &key,
+            id,
+            Trigger::Request,
+            workload.release,
+            None,
+            params,
+            payload,
+        );
         self.done()
     }
 
@@ -39,7 +52,9 @@ impl Applier<'_> {
         match self.state.run(&key, number) {
             None => ApplyResult::Refused(CommandError::NoSuchRun(key, number)),
             Some(run) if run.phase == RunPhase::Cancelled => self.unchanged(),
-            Some(run) if run.phase.is_final() => ApplyResult::Refused(CommandError::RunFinished(key, number)),
+            Some(run) if run.phase.is_final() => {
+                ApplyResult::Refused(CommandError::RunFinished(key, number))
+            }
             Some(run) => {
                 let run = JobRun::clone(run);
                 self.end_run(run, RunPhase::Cancelled, Some(Reason::Cancelled));
@@ -53,21 +68,37 @@ impl Applier<'_> {
         for step in steps {
             changed |= self.run_step(step).is_some();
         }
-        if changed { self.done() } else { self.unchanged() }
+        if changed {
+            self.done()
+        } else {
+            self.unchanged()
+        }
     }
 
     /// Applies one step. Returns `None` if the state has changed since the step was decided.
     fn run_step(&mut self, step: RunStep) -> Option<()> {
         match step {
-            RunStep::Arm { key, release, decided, next } => {
-                self.running_job(&key).ok().filter(|(w, _)| w.release == release)?;
+            RunStep::Arm {
+                key,
+                release,
+                decided,
+                next,
+            } => {
+                self.running_job(&key)
+                    .ok()
+                    .filter(|(w, _)| w.release == release)?;
                 let mut row = self.job_row(&key);
                 row.armed_release = release;
                 row.decided = row.decided.max(decided);
                 row.next = next;
                 self.put_job(key, row);
             }
-            RunStep::Due { key, due, start, next } => {
+            RunStep::Due {
+                key,
+                due,
+                start,
+                next,
+            } => {
                 let (workload, spec) = self.running_job(&key).ok()?;
                 let mut row = self.job_row(&key);
                 if due.at <= decided_until(&row, self.at) || row.armed_release != workload.release {
@@ -75,34 +106,66 @@ impl Applier<'_> {
                 }
                 row.decided = row.decided.max(due.at);
                 row.next = next;
-                let start = start.and_then(|id| match self.check_run_limits(&key, &spec.job_runs()) {
-                    Ok(()) => Ok(id),
-                    Err(_) => Err(SkipReason::Full),
-                });
+                let start =
+                    start.and_then(|id| match self.check_run_limits(&key, &spec.job_runs()) {
+                        Ok(()) => Ok(id),
+                        Err(_) => Err(SkipReason::Full),
+                    });
                 if let Err(why) = &start {
                     row.skipped += 1;
-                    row.last_skip = Some(SkippedRun { at: due.at, why: why.clone() });
+                    row.last_skip = Some(SkippedRun {
+                        at: due.at,
+                        why: why.clone(),
+                    });
                 }
                 self.put_job(key.clone(), row);
                 match start {
                     Ok(id) if self.state.runs_of(&key).any(|run| run.id == id) => {} // The run was started while a clock was ahead.
-                    Ok(id) => self.new_run(&key, id, Trigger::Schedule, workload.release, Some(&due), BTreeMap::new(), None),
-                    Err(why) => self.event(EventKind::RunSkipped, &key.to_string(), EventDetail::RunSkipped { due: due.local, why }, None),
+                    Ok(id) => self.new_run(
+                        &key,
+                        id,
+                        Trigger::Schedule,
+                        workload.release,
+                        Some(&due),
+                        BTreeMap::new(),
+                        None,
+                    ),
+                    Err(why) => self.event(
+                        EventKind::RunSkipped,
+                        &key.to_string(),
+                        EventDetail::RunSkipped {
+                            due: due.local,
+                            why,
+                        },
+                        None,
+                    ),
                 }
             }
             RunStep::Deploy { key, release, id } => {
-                self.running_job(&key).ok().filter(|(w, _)| w.release == release)?;
+                self.running_job(&key)
+                    .ok()
+                    .filter(|(w, _)| w.release == release)?;
                 let mut row = self.job_row(&key);
                 if row.ran_release >= release {
                     return None;
                 }
                 row.ran_release = release;
                 self.put_job(key.clone(), row);
-                self.new_run(&key, id, Trigger::Deploy, release, None, BTreeMap::new(), None);
+                self.new_run(
+                    &key,
+                    id,
+                    Trigger::Deploy,
+                    release,
+                    None,
+                    BTreeMap::new(),
+                    None,
+                );
             }
             RunStep::Begin { key, number } => {
                 let (workload, _) = self.running_job(&key).ok()?;
-                let mut run = self.live_run(&key, number).filter(|r| r.phase == RunPhase::Waiting)?;
+                let mut run = self
+                    .live_run(&key, number)
+                    .filter(|r| r.phase == RunPhase::Waiting)?;
                 let mut row = self.job_row(&key);
                 if row.next_index > INDEX_MAX {
                     row.next_index = 0;
@@ -128,7 +191,12 @@ impl Applier<'_> {
                     self.state.put_run(run);
                 }
             }
-            RunStep::AttemptFailed { key, number, alloc, retry_at } => {
+            RunStep::AttemptFailed {
+                key,
+                number,
+                alloc,
+                retry_at,
+            } => {
                 let mut run = self.live_run(&key, number)?;
                 self.record_alloc_exit(&run, alloc, false)?;
                 let status = self.state.allocs.get(&alloc)?.status.clone();
@@ -142,7 +210,12 @@ impl Applier<'_> {
                     None => self.end_run(run, RunPhase::Failed, reason),
                 }
             }
-            RunStep::End { key, number, phase, reason } => {
+            RunStep::End {
+                key,
+                number,
+                phase,
+                reason,
+            } => {
                 let run = self.live_run(&key, number)?;
                 self.end_run(run, phase, reason);
             }
@@ -153,8 +226,14 @@ impl Applier<'_> {
     /// Records that one of the run's allocations has exited on its own, and returns its slot.
     fn record_alloc_exit(&mut self, run: &JobRun, alloc: AllocId, succeeded: bool) -> Option<u32> {
         let row = self.state.allocs.get(&alloc)?;
-        let is_open_slot = row.key == run.job && run.slots().contains(&row.index) && !run.done.contains(&row.index);
-        if !is_open_slot || row.is_complete() != succeeded || !row.phase().is_terminal() || !(row.run || succeeded) {
+        let is_open_slot = row.key == run.job
+            && run.slots().contains(&row.index)
+            && !run.done.contains(&row.index);
+        if !is_open_slot
+            || row.is_complete() != succeeded
+            || !row.phase().is_terminal()
+            || !(row.run || succeeded)
+        {
             return None;
         }
         let index = row.index;
@@ -163,13 +242,22 @@ impl Applier<'_> {
     }
 
     fn live_run(&self, key: &WorkloadKey, number: u64) -> Option<JobRun> {
-        self.state.run(key, number).filter(|r| !r.phase.is_final()).map(|r| JobRun::clone(r))
+        self.state
+            .run(key, number)
+            .filter(|r| !r.phase.is_final())
+            .map(|r| JobRun::clone(r))
     }
 
     /// Returns the workload and its spec, if it is a job that is not stopped.
-    fn running_job(&self, key: &WorkloadKey) -> Result<(Workload, Arc<WorkloadSpec>), CommandError> {
+    fn running_job(
+        &self,
+        key: &WorkloadKey,
+    ) -> Result<(Workload, Arc<WorkloadSpec>), CommandError> {
         let workload = self.workload_for_update(key)?;
-        let spec = self.state.release(key, workload.release).map(|r| r.spec.clone());
+        let spec = self
+            .state
+            .release(key, workload.release)
+            .map(|r| r.spec.clone());
         match spec.filter(|s| s.kind == Kind::Job) {
             None => Err(CommandError::NotAJob(key.clone())),
             Some(_) if workload.stopped => Err(CommandError::Stopped(key.clone())),
@@ -178,17 +266,27 @@ impl Applier<'_> {
     }
 
     fn check_run_limits(&self, key: &WorkloadKey, rules: &RunPolicy) -> Result<(), CommandError> {
-        if self.state.live_runs(key).count() as u64 >= u64::from(rules.active) + u64::from(rules.waiting) {
-            return Err(CommandError::RunQueueFull { key: key.clone(), waiting: rules.waiting });
+        if self.state.live_runs(key).count() as u64
+            >= u64::from(rules.active) + u64::from(rules.waiting)
+        {
+            return Err(CommandError::RunQueueFull {
+                key: key.clone(),
+                waiting: rules.waiting,
+            });
         }
         if self.state.indexes.live_runs.len() >= RUNS_MAX {
-            return Err(CommandError::TooMany { what: "runs that wait or are active".into(), limit: RUNS_MAX as u64 });
+            return Err(CommandError::TooMany {
+                what: "runs that wait or are active".into(),
+                limit: RUNS_MAX as u64,
+            });
         }
         Ok(())
     }
 
     fn job_row(&self, key: &WorkloadKey) -> JobRow {
-        self.state.job(key).map_or_else(JobRow::default, |row| JobRow::clone(row))
+        self.state
+            .job(key)
+            .map_or_else(JobRow::default, |row| JobRow::clone(row))
     }
 
     fn put_job(&mut self, key: WorkloadKey, row: JobRow) {
@@ -234,7 +332,10 @@ impl Applier<'_> {
             payload,
         });
         let detail = match (trigger, due) {
-            (_, Some(due)) => EventDetail::RunDue { number, at: due.local.clone() },
+            (_, Some(due)) => EventDetail::RunDue {
+                number,
+                at: due.local.clone(),
+            },
             (Trigger::Deploy, None) => EventDetail::RunDeployed { number, release },
             _ => EventDetail::RunRequested(number),
         };
@@ -247,13 +348,32 @@ impl Applier<'_> {
         run.payload = None;
         run.retry_at = None;
         // A successful run drops the failure reason of earlier attempts.
-        run.reason = if phase == RunPhase::Succeeded { None } else { reason.clone() };
+        run.reason = if phase == RunPhase::Succeeded {
+            None
+        } else {
+            reason.clone()
+        };
         let key = run.job.clone();
         let number = run.number;
         self.state.put_run(run);
-        self.event(EventKind::RunEnded, &key.to_string(), EventDetail::RunEnded { number, phase }, reason);
-        let keep = self.state.workload(&key).and_then(|w| self.state.release(&key, w.release)).map_or(1, |r| r.spec.job_runs().keep);
-        let ended: Vec<u64> = self.state.runs_of(&key).rev().filter(|r| r.phase.is_final()).map(|r| r.number).collect();
+        self.event(
+            EventKind::RunEnded,
+            &key.to_string(),
+            EventDetail::RunEnded { number, phase },
+            reason,
+        );
+        let keep = self
+            .state
+            .workload(&key)
+            .and_then(|w| self.state.release(&key, w.release))
+            .map_or(1, |r| r.spec.job_runs().keep);
+        let ended: Vec<u64> = self
+            .state
+            .runs_of(&key)
+            .rev()
+            .filter(|r| r.phase.is_final())
+            .map(|r| r.number)
+            .collect();
         for &old in ended.iter().skip(keep as usize) {
             self.state.remove_run(&key, old);
         }
@@ -282,7 +402,11 @@ impl Applier<'_> {
 }
 
 /// Validates a run's parameters and payload against the job's rules and the size limits.
-pub fn check_input(rules: &RunPolicy, params: &BTreeMap<String, String>, payload: Option<&[u8]>) -> Result<(), CommandError> {
+pub fn check_input(
+    rules: &RunPolicy,
+    params: &BTreeMap<String, String>,
+    payload: Option<&[u8]>,
+) -> Result<(), CommandError> {
     let refuse = |why: RunInputError| Err(CommandError::RunInput(why));
     if let Some(missing) = rules.params.iter().find(|name| !params.contains_key(*name)) {
         return refuse(RunInputError::Missing(missing.clone()));
@@ -290,13 +414,22 @@ pub fn check_input(rules: &RunPolicy, params: &BTreeMap<String, String>, payload
     if let Some((unknown, _)) = params.iter().find(|(name, _)| !rules.params.contains(name)) {
         return refuse(RunInputError::Unknown(unknown.chars().take(64).collect()));
     }
-    if let Some((invalid, _)) = params.iter().find(|(_, value)| value.len() > PARAM_MAX || value.contains('\0')) {
-        return refuse(RunInputError::InvalidValue { name: invalid.clone() });
+    if let Some((invalid, _)) = params
+        .iter()
+        .find(|(_, value)| value.len() > PARAM_MAX || value.contains('\0'))
+    {
+        return refuse(RunInputError::InvalidValue {
+            name: invalid.clone(),
+        });
     }
     match (payload, rules.payload) {
         (None, PayloadRule::Required) => refuse(RunInputError::PayloadRequired),
         (Some(_), PayloadRule::Forbidden) => refuse(RunInputError::PayloadForbidden),
-        (Some(payload), _) if payload.len() > PAYLOAD_MAX => refuse(RunInputError::PayloadTooLarge { bytes: payload.len() as u64 }),
+        (Some(payload), _) if payload.len() > PAYLOAD_MAX => {
+            refuse(RunInputError::PayloadTooLarge {
+                bytes: payload.len() as u64,
+            })
+        }
         _ => Ok(()),
     }
 }

@@ -53,13 +53,21 @@ use crate::state::*;
 impl State {
     /// Applies one committed proposal. Proposals that are batched into one log entry share an index.
     pub fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
-        let Proposal { at, request, command } = proposal;
+        let Proposal {
+            at,
+            request,
+            command,
+        } = proposal;
         if let Some((id, digest)) = &request
             && let Some(stored) = self.requests.get(id)
             && !is_injected("no-request-dedup")
         {
             self.index = index;
-            return if stored.digest == *digest { stored.result.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
+            return if stored.digest == *digest {
+                stored.result.clone()
+            } else {
+                ApplyResult::Refused(CommandError::RequestReused)
+            };
         }
         self.index = index;
         if let Some((id, _)) = &request
@@ -70,10 +78,23 @@ impl State {
                 return ApplyResult::Refused(CommandError::TooManyIdempotencyKeys);
             }
         }
-        let mut applier = Applier { at, index, state: self, actor: None };
+        let mut applier = Applier {
+            at,
+            index,
+            state: self,
+            actor: None,
+        };
         let answer = applier.dispatch(command);
         if let Some((id, digest)) = request {
-            self.store_result(id, IdempotencyRecord { at, index, digest, result: answer.clone() });
+            self.store_result(
+                id,
+                IdempotencyRecord {
+                    at,
+                    index,
+                    digest,
+                    result: answer.clone(),
+                },
+            );
             self.evict_results(at, None);
         }
         answer
@@ -94,10 +115,17 @@ impl Applier<'_> {
         // Proposers check the version first. This check catches a proposer with a stale view.
         let cluster = self.state.cluster.as_ref().map_or(LEVEL, |c| c.version);
         if command.level() > cluster {
-            return ApplyResult::Refused(CommandError::ClusterVersionTooLow { cluster, needed: command.level() });
+            return ApplyResult::Refused(CommandError::ClusterVersionTooLow {
+                cluster,
+                needed: command.level(),
+            });
         }
         match command {
-            Command::CreateCluster { id, ca_certificate, ca_key_sealed } => {
+            Command::CreateCluster {
+                id,
+                ca_certificate,
+                ca_key_sealed,
+            } => {
                 if self.state.cluster.is_some() {
                     return ApplyResult::Refused(CommandError::ClusterExists);
                 }
@@ -110,63 +138,134 @@ impl Applier<'_> {
                     authorities: CaRotationState::default(),
                     recovery_hold: None,
                 });
-                self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterCreated, None);
+                self.event(
+                    EventKind::ClusterCreated,
+                    "cluster",
+                    EventDetail::ClusterCreated,
+                    None,
+                );
                 self.done()
             }
-            Command::CreateToken { id, secret_hash, expires_at, uses, role } => self.create_token(id, secret_hash, expires_at, uses, role),
+            Command::CreateToken {
+                id,
+                secret_hash,
+                expires_at,
+                uses,
+                role,
+            } => self.create_token(id, secret_hash, expires_at, uses, role),
             Command::RevokeToken { id } => match self.state.tokens.remove(&id) {
                 Some(_) => self.done(),
                 None => self.unchanged(),
             },
-            Command::AdmitNode { token, node, name, key_fingerprint, certificate_expires_at } => {
-                self.admit_node(token, node, name, key_fingerprint, certificate_expires_at)
-            }
+            Command::AdmitNode {
+                token,
+                node,
+                name,
+                key_fingerprint,
+                certificate_expires_at,
+            } => self.admit_node(token, node, name, key_fingerprint, certificate_expires_at),
             Command::NodeUp { node, facts } => self.node_up(node, facts),
             Command::NodeDown { node } => self.node_down(node),
             Command::RemoveNode { node } => self.remove_node(node),
-            Command::NodeCertificate { node, key_fingerprint, expires_at } => self.node_certificate(node, key_fingerprint, expires_at),
+            Command::NodeCertificate {
+                node,
+                key_fingerprint,
+                expires_at,
+            } => self.node_certificate(node, key_fingerprint, expires_at),
             Command::Deploy { items } => self.deploy(items),
             Command::DeployIf { items, revision } => self.deploy_if(items, revision),
             Command::Restart { key, deployment } => self.restart(key, deployment, true),
             Command::RefreshSecrets { key, deployment } => self.restart(key, deployment, false),
-            Command::Scale { key, replicas, deployment } => self.scale(key, replicas, deployment),
-            Command::Resize { key, limits, replicas, deployment } => self.resize(key, limits, replicas, deployment),
+            Command::Scale {
+                key,
+                replicas,
+                deployment,
+            } => self.scale(key, replicas, deployment),
+            Command::Resize {
+                key,
+                limits,
+                replicas,
+                deployment,
+            } => self.resize(key, limits, replicas, deployment),
             Command::Autoscale(change) => self.autoscale(change),
             Command::Rewrap(rewrap) => self.rewrap(rewrap),
             Command::StopWorkload { key } => self.stop_workload(key),
             Command::RemoveWorkload { key } => self.remove_workload(key),
             Command::Plan(plan) => self.apply_plan(plan),
-            Command::Report { node, statuses, gone } => self.report(node, statuses, gone),
-            Command::AdmitServer { token, server, key_fingerprint } => self.admit_server(token, server, key_fingerprint),
+            Command::Report {
+                node,
+                statuses,
+                gone,
+            } => self.report(node, statuses, gone),
+            Command::AdmitServer {
+                token,
+                server,
+                key_fingerprint,
+            } => self.admit_server(token, server, key_fingerprint),
             Command::ServerUp { id, server } => self.server_up(id, server),
             Command::RaiseVersion { to } => self.raise_version(to),
-            Command::ResumeCluster => match self.state.cluster.as_mut().and_then(|cluster| cluster.recovery_hold.take()) {
+            Command::ResumeCluster => match self
+                .state
+                .cluster
+                .as_mut()
+                .and_then(|cluster| cluster.recovery_hold.take())
+            {
                 Some(_) => {
-                    self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterResumed, None);
+                    self.event(
+                        EventKind::ClusterCreated,
+                        "cluster",
+                        EventDetail::ClusterResumed,
+                        None,
+                    );
                     self.done()
                 }
                 None => self.unchanged(),
             },
             Command::RemoveServer { id } => self.remove_server(id),
             Command::ForgetServer { id } => self.forget_server(id),
-            Command::RotateCa { number, certificate, key_sealed, cross, overlap } => {
-                self.rotate_ca(number, certificate, key_sealed, cross, overlap)
-            }
-            Command::RotationWaited { number, phase, waited } => self.rotation_waited(number, phase, waited),
+            Command::RotateCa {
+                number,
+                certificate,
+                key_sealed,
+                cross,
+                overlap,
+            } => self.rotate_ca(number, certificate, key_sealed, cross, overlap),
+            Command::RotationWaited {
+                number,
+                phase,
+                waited,
+            } => self.rotation_waited(number, phase, waited),
             Command::AbortRotation { number } => self.abort_rotation(number),
             Command::ForceRotation => self.force_rotation(),
             Command::StepRotation { number, from } => self.step_rotation(number, from),
-            Command::MemberCa { member, trusted, signer } => self.record_member_ca(member, trusted, signer),
+            Command::MemberCa {
+                member,
+                trusted,
+                signer,
+            } => self.record_member_ca(member, trusted, signer),
             Command::MemberClock { member, skew_ms } => self.record_clock_skew(member, skew_ms),
             Command::AckEndpoints { router, generation } => self.ack_endpoints(router, generation),
-            Command::CountTraffic { router, generation, counts } => self.count_traffic(router, generation, counts),
-            Command::ControlDeployment { key, action, reason, deployment } => self.deployment_action(key, action, reason, deployment),
+            Command::CountTraffic {
+                router,
+                generation,
+                counts,
+            } => self.count_traffic(router, generation, counts),
+            Command::ControlDeployment {
+                key,
+                action,
+                reason,
+                deployment,
+            } => self.deployment_action(key, action, reason, deployment),
             Command::StartRun(order) => self.start_run(order),
             Command::CancelRun { key, number } => self.cancel_run(key, number),
             Command::RunSteps(steps) => self.run_steps(steps),
             Command::ChangeNode { node, change } => self.change_node(node, change),
             Command::NodeDrained { node } => self.node_drained(node),
-            Command::SetRebalance { automatic, moves, every } => self.set_rebalance(automatic, moves, every),
+            Command::SetRebalance {
+                automatic,
+                moves,
+                every,
+            } => self.set_rebalance(automatic, moves, every),
             Command::Rebalance { moves } => self.mark_for_rebalance(moves),
             Command::SetQuota { key, quota } => self.set_quota(key, quota),
             Command::RemoveQuota { key } => self.remove_quota(&key),
@@ -175,28 +274,57 @@ impl Applier<'_> {
             Command::SetVolume { volume } => self.set_volume(volume),
             Command::RemoveVolume { key } => self.remove_volume(&key),
             Command::MoveVolume { key, id, step } => self.volume_move_step(&key, id, step),
-            Command::SetSecret { key, sealed, data_key } => self.set_secret(key, sealed, data_key),
+            Command::SetSecret {
+                key,
+                sealed,
+                data_key,
+            } => self.set_secret(key, sealed, data_key),
             Command::RemoveSecret { key } => self.remove_secret(key),
             Command::FlushEvents { allocs } => self.flush_events(allocs),
             Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),
-            Command::RecordAttach { alloc, by, action: what } => self.record_attach(alloc, &by, &what),
+            Command::RecordAttach {
+                alloc,
+                by,
+                action: what,
+            } => self.record_attach(alloc, &by, &what),
             Command::Artifact(change) => self.change_artifact(change),
-            Command::If { object: row, etag, then } => match self.state.etag(&row) == etag {
+            Command::If {
+                object: row,
+                etag,
+                then,
+            } => match self.state.etag(&row) == etag {
                 true => self.dispatch(*then),
                 false => ApplyResult::Refused(CommandError::PreconditionFailed(row)),
             },
             Command::Backup { key, step } => self.backup_step(key, step),
-            Command::SetBackupKey { environment, sealed, data_key, replace } => self.set_backup_key(environment, sealed, data_key, replace),
-            Command::SetEnvironment { key, rules, if_revision } => self.set_environment(key, rules, if_revision),
+            Command::SetBackupKey {
+                environment,
+                sealed,
+                data_key,
+                replace,
+            } => self.set_backup_key(environment, sealed, data_key, replace),
+            Command::SetEnvironment {
+                key,
+                rules,
+                if_revision,
+            } => self.set_environment(key, rules, if_revision),
             Command::RemoveEnvironment { key } => self.remove_environment(key),
-            Command::Promote { items, origins, revision } => self.promote_releases(items, &origins, revision),
+            Command::Promote {
+                items,
+                origins,
+                revision,
+            } => self.promote_releases(items, &origins, revision),
             Command::Access(change) => self.change_access(change),
             Command::Audited { actor: by, command } => self.apply_audited(*by, *command),
             Command::Audit(entries) => self.audit(entries),
             Command::Build { id, step } => self.build_step(id, step),
             Command::Webhook(change) => self.change_webhook(change),
             Command::Receiver(change) => self.change_receiver(change),
-            Command::RecordDuplicateNode { node, name, address } => self.record_duplicate_node(node, &name, &address),
+            Command::RecordDuplicateNode {
+                node,
+                name,
+                address,
+            } => self.record_duplicate_node(node, &name, &address),
             Command::Otlp(change) => self.change_otlp(change),
             Command::Pipeline { project, change } => self.change_pipeline(&project, change),
             Command::Ingress(change) => self.change_ingress(change),
@@ -213,21 +341,40 @@ impl Applier<'_> {
     }
 
     /// Records an event and evicts the oldest events over the limit.
-    fn event(&mut self, kind: EventKind, subject: &str, what: impl Into<EventDetail>, reason: Option<Reason>) {
+    fn event(
+        &mut self,
+        kind: EventKind,
+        subject: &str,
+        what: impl Into<EventDetail>,
+        reason: Option<Reason>,
+    ) {
         let n = match self.state.events.get_max() {
-            Some(((index, n), _)) if *index == self.index && !is_injected("event-index-reused") => n + 1,
+            Some(((index, n), _)) if *index == self.index && !is_injected("event-index-reused") => {
+                n + 1
+            }
             _ => 0,
         };
         let subject = subject.to_owned();
         let what = Some(what.into());
-        let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, detail: what };
+        let mut event = Event {
+            index: self.index,
+            n,
+            at: self.at,
+            kind,
+            subject,
+            message: String::new(),
+            reason,
+            detail: what,
+        };
         if !self.state.supports(Feature::StructuredEvents) {
             event.message = event.render_message();
             event.detail = None;
         }
         self.state.events.insert((self.index, n), Arc::new(event));
         while self.state.events.len() > EVENTS_KEPT {
-            let Some(oldest) = self.state.events.get_min().map(|(key, _)| *key) else { break };
+            let Some(oldest) = self.state.events.get_min().map(|(key, _)| *key) else {
+                break;
+            };
             self.state.events.remove(&oldest);
         }
     }
@@ -235,12 +382,19 @@ impl Applier<'_> {
 
 /// Removes the rows for which `keep` returns `false`.
 fn retain<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, keep: impl Fn(&K, &V) -> bool) {
-    let removed_keys: Vec<K> = table.iter().filter(|(k, v)| !keep(k, v)).map(|(k, _)| k.clone()).collect();
+    let removed_keys: Vec<K> = table
+        .iter()
+        .filter(|(k, v)| !keep(k, v))
+        .map(|(k, _)| k.clone())
+        .collect();
     for key in removed_keys {
         table.remove(&key);
     }
 }
 
 fn too_many(what: &str, limit: u64) -> ApplyResult {
-    ApplyResult::Refused(CommandError::TooMany { what: what.into(), limit })
+    ApplyResult::Refused(CommandError::TooMany {
+        what: what.into(),
+        limit,
+    })
 }

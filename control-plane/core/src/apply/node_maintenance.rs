@@ -41,18 +41,40 @@ impl Applier<'_> {
                 }
                 EventDetail::DrainCancelled
             }
-            NodeChange::Drain { deadline, keep_daemons } | NodeChange::DrainWithVolumes { deadline, keep_daemons } => {
+            NodeChange::Drain {
+                deadline,
+                keep_daemons,
+            }
+            | NodeChange::DrainWithVolumes {
+                deadline,
+                keep_daemons,
+            } => {
                 // A repeated request continues the drain with the new deadline.
                 let was_cordoned = row.drain.as_ref().map_or(row.cordoned, |d| d.was_cordoned);
-                let started_at = row.drain.as_ref().filter(|d| d.done_at.is_none()).map_or(self.at, |d| d.started_at);
-                new.drain = Some(Drain { started_at, deadline, keep_daemons, move_volumes, was_cordoned, done_at: None });
+                let started_at = row
+                    .drain
+                    .as_ref()
+                    .filter(|d| d.done_at.is_none())
+                    .map_or(self.at, |d| d.started_at);
+                new.drain = Some(Drain {
+                    started_at,
+                    deadline,
+                    keep_daemons,
+                    move_volumes,
+                    was_cordoned,
+                    done_at: None,
+                });
                 new.cordoned = true;
                 match deadline {
                     Some(at) if at <= self.at => EventDetail::DrainingImmediately,
                     until => EventDetail::Draining { until },
                 }
             }
-            NodeChange::Set { labels, pool, cordoned } => {
+            NodeChange::Set {
+                labels,
+                pool,
+                cordoned,
+            } => {
                 new.labels = labels.into_iter().collect();
                 new.pool = pool.filter(|p| p.as_str() != DEFAULT_POOL);
                 new.cordoned = cordoned;
@@ -66,7 +88,11 @@ impl Applier<'_> {
         if new == row {
             return self.unchanged();
         }
-        let kind = if new.is_draining() && !row.is_draining() { EventKind::NodeDraining } else { EventKind::NodeChanged };
+        let kind = if new.is_draining() && !row.is_draining() {
+            EventKind::NodeDraining
+        } else {
+            EventKind::NodeChanged
+        };
         let subject = format!("node/{}", row.facts.name);
         self.state.insert_node(new);
         if cancels_drain {
@@ -78,7 +104,12 @@ impl Applier<'_> {
 
     /// Clears the migration mark of the node's allocations that should still run.
     fn cancel_migrations(&mut self, node: NodeId) {
-        let flagged: Vec<_> = self.state.allocs_on(node).filter(|a| a.migrate && a.run).map(|a| a.id).collect();
+        let flagged: Vec<_> = self
+            .state
+            .allocs_on(node)
+            .filter(|a| a.migrate && a.run)
+            .map(|a| a.id)
+            .collect();
         for id in flagged {
             self.state.change_alloc(id, |row| row.migrate = false);
         }
@@ -86,24 +117,52 @@ impl Applier<'_> {
 
     pub(super) fn node_drained(&mut self, node: NodeId) -> ApplyResult {
         let at = self.at;
-        let Some(row) = self.state.nodes.get_mut(&node).filter(|n| n.is_draining()) else { return self.unchanged() };
+        let Some(row) = self.state.nodes.get_mut(&node).filter(|n| n.is_draining()) else {
+            return self.unchanged();
+        };
         let row = Arc::make_mut(row);
-        let Some(drain) = &mut row.drain else { return self.unchanged() };
+        let Some(drain) = &mut row.drain else {
+            return self.unchanged();
+        };
         drain.done_at = Some(at);
         let subject = format!("node/{}", row.facts.name);
         let took = at.since(drain.started_at);
-        self.event(EventKind::NodeDrained, &subject, EventDetail::Drained(took), None);
+        self.event(
+            EventKind::NodeDrained,
+            &subject,
+            EventDetail::Drained(took),
+            None,
+        );
         self.done()
     }
 
-    pub(super) fn set_rebalance(&mut self, automatic: bool, moves: u32, every: Span) -> ApplyResult {
+    pub(super) fn set_rebalance(
+        &mut self,
+        automatic: bool,
+        moves: u32,
+        every: Span,
+    ) -> ApplyResult {
         let row = self.state.rebalance.unwrap_or_default();
-        let new = RebalanceRow { automatic, moves, every, ..row };
+        let new = RebalanceRow {
+            automatic,
+            moves,
+            every,
+            ..row
+        };
         if self.state.rebalance == Some(new) {
             return self.unchanged();
         }
         self.state.rebalance = Some(new);
-        self.event(EventKind::Rebalanced, "cluster", EventDetail::RebalanceSet { automatic, moves, every }, None);
+        self.event(
+            EventKind::Rebalanced,
+            "cluster",
+            EventDetail::RebalanceSet {
+                automatic,
+                moves,
+                every,
+            },
+            None,
+        );
         self.done()
     }
 
@@ -120,7 +179,11 @@ impl Applier<'_> {
         let mut moved = 0;
         for id in moves.into_iter().take(remaining) {
             // A newer release may have bound the allocation to its node with a volume, so it could only restart there.
-            let release = self.state.allocs.get(&id).and_then(|a| self.state.release(&a.key, a.release));
+            let release = self
+                .state
+                .allocs
+                .get(&id)
+                .and_then(|a| self.state.release(&a.key, a.release));
             let is_movable = release.is_some_and(|r| r.spec.placement.volumes.is_empty());
             moved += u32::from(is_movable && self.migrate(id));
         }
@@ -132,7 +195,12 @@ impl Applier<'_> {
         if moved == 0 {
             return self.done();
         }
-        self.event(EventKind::Rebalanced, "cluster", EventDetail::Rebalancing(moved), None);
+        self.event(
+            EventKind::Rebalanced,
+            "cluster",
+            EventDetail::Rebalancing(moved),
+            None,
+        );
         self.done()
     }
 }

@@ -8,7 +8,13 @@ use crate::state::audit::truncate_utf8;
 impl Applier<'_> {
     pub(super) fn change_receiver(&mut self, change: ReceiverChange) -> ApplyResult {
         match change {
-            ReceiverChange::Set { name, sealed, host, settings, data_key } => {
+            ReceiverChange::Set {
+                name,
+                sealed,
+                host,
+                settings,
+                data_key,
+            } => {
                 let previous = self.state.receivers.get(&name).cloned();
                 if previous.is_none() && self.state.receivers.len() >= RECEIVERS_MAX {
                     return too_many("notification receivers", RECEIVERS_MAX as u64);
@@ -17,8 +23,13 @@ impl Applier<'_> {
                     return refused;
                 }
                 // Correcting a wrong URL must not lose the notifications that are waiting.
-                let previous = previous.filter(|row| row.settings.kind == settings.kind && row.settings.route == settings.route);
-                let start = ReceiverProgress { cursor: self.state.alerts.last_transition(), is_synced: false };
+                let previous = previous.filter(|row| {
+                    row.settings.kind == settings.kind && row.settings.route == settings.route
+                });
+                let start = ReceiverProgress {
+                    cursor: self.state.alerts.last_transition(),
+                    is_synced: false,
+                };
                 let receiver = Receiver {
                     sealed,
                     host,
@@ -37,10 +48,21 @@ impl Applier<'_> {
                 Some(_) => self.done(),
                 None => ApplyResult::Refused(CommandError::NoSuchReceiver(name)),
             },
-            ReceiverChange::Progress { name, revision, progress, result } => {
+            ReceiverChange::Progress {
+                name,
+                revision,
+                progress,
+                result,
+            } => {
                 let at = self.at;
-                let row = self.state.receivers.get_mut(&name).filter(|row| row.revision == revision);
-                let Some(row) = row.map(Arc::make_mut) else { return self.unchanged() };
+                let row = self
+                    .state
+                    .receivers
+                    .get_mut(&name)
+                    .filter(|row| row.revision == revision);
+                let Some(row) = row.map(Arc::make_mut) else {
+                    return self.unchanged();
+                };
                 row.progress.cursor = row.progress.cursor.max(progress.cursor);
                 row.progress.is_synced |= progress.is_synced;
                 match result {
@@ -52,7 +74,8 @@ impl Applier<'_> {
                     Some(DeliveryResult::Recovered) => row.failing = None,
                     Some(DeliveryResult::Failed(mut error)) => {
                         truncate_utf8(&mut error, WEBHOOK_ERROR_MAX);
-                        row.failing = Some((row.failing.as_ref().map_or(at, |(since, _)| *since), error));
+                        row.failing =
+                            Some((row.failing.as_ref().map_or(at, |(since, _)| *since), error));
                     }
                     Some(DeliveryResult::Dropped(reason)) => {
                         count_dropped(&mut row.dropped, at, reason);
@@ -65,8 +88,16 @@ impl Applier<'_> {
     }
 }
 
-pub(super) fn count_dropped(dropped: &mut Option<DroppedMessages>, at: Timestamp, mut reason: String) {
+pub(super) fn count_dropped(
+    dropped: &mut Option<DroppedMessages>,
+    at: Timestamp,
+    mut reason: String,
+) {
     truncate_utf8(&mut reason, WEBHOOK_ERROR_MAX);
     let count = dropped.as_ref().map_or(0, |dropped| dropped.count) + 1;
-    *dropped = Some(DroppedMessages { count, last_at: at, last_reason: reason });
+    *dropped = Some(DroppedMessages {
+        count,
+        last_at: at,
+        last_reason: reason,
+    });
 }

@@ -9,11 +9,25 @@ use crate::state::{Device, EnvironmentKey};
 
 impl Applier<'_> {
     pub(super) fn apply_plan(&mut self, plan: Plan) -> ApplyResult {
-        let Plan { place, stop, forget, deployments, remove, adopt, drain, migrate } = plan;
+        let Plan {
+            place,
+            stop,
+            forget,
+            deployments,
+            remove,
+            adopt,
+            drain,
+            migrate,
+        } = plan;
         let mut changed = false;
         for id in migrate {
             // Skip the migration if the drain has been cancelled.
-            let drains = |alloc: &Arc<Alloc>| self.state.nodes.get(&alloc.node).is_some_and(|n| n.is_draining());
+            let drains = |alloc: &Arc<Alloc>| {
+                self.state
+                    .nodes
+                    .get(&alloc.node)
+                    .is_some_and(|n| n.is_draining())
+            };
             changed |= self.state.allocs.get(&id).is_some_and(drains) && self.migrate(id);
         }
         for (id, release) in adopt {
@@ -51,27 +65,50 @@ impl Applier<'_> {
         for key in remove {
             changed |= self.finish_removal(&key);
         }
-        if changed { self.done() } else { self.unchanged() }
+        if changed {
+            self.done()
+        } else {
+            self.unchanged()
+        }
     }
 
     fn place(&mut self, placement: Placement) -> bool {
         if placement.index == RELEASE_SLOT {
             return self.place_release_step(placement);
         }
-        let Placement { alloc, key, index, release, node, ports } = placement;
-        if !self.is_placement_desired(&key, index, release, node) || self.state.allocs.contains_key(&alloc) {
+        let Placement {
+            alloc,
+            key,
+            index,
+            release,
+            node,
+            ports,
+        } = placement;
+        if !self.is_placement_desired(&key, index, release, node)
+            || self.state.allocs.contains_key(&alloc)
+        {
             return false; // The state has changed since the plan was made, or the plan was proposed twice.
         }
         // A slot holds one allocation per release. Those on unreachable nodes may be replaced.
         let is_up = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
         if !is_injected("plan-unchecked")
-            && self.state.allocs_in_slot(&key, index).any(|a| a.run && !a.is_leaving() && a.release == release && is_up(&a.node))
+            && self
+                .state
+                .allocs_in_slot(&key, index)
+                .any(|a| a.run && !a.is_leaving() && a.release == release && is_up(&a.node))
         {
             return false;
         }
-        let Some(spec) = self.state.release(&key, release).map(|r| r.spec.clone()) else { return false };
+        let Some(spec) = self.state.release(&key, release).map(|r| r.spec.clone()) else {
+            return false;
+        };
         // A node that has returned since the plan was made may be running its allocation again.
-        if spec.placement.exclusive && self.state.allocs_in_slot(&key, index).any(|a| !a.has_ended() && is_up(&a.node)) {
+        if spec.placement.exclusive
+            && self
+                .state
+                .allocs_in_slot(&key, index)
+                .any(|a| !a.has_ended() && is_up(&a.node))
+        {
             return false;
         }
         if scheduler::fits(self.state, node, &key, &spec, Some(&ports), self.at).is_err() {
@@ -79,18 +116,40 @@ impl Applier<'_> {
         }
         if spec.placement.exclusive {
             // The allocations on unreachable nodes have been fenced, and must not restart when their nodes return.
-            let fenced: Vec<AllocId> = self.state.allocs_in_slot(&key, index).filter(|a| a.run && !a.has_ended()).map(|a| a.id).collect();
+            let fenced: Vec<AllocId> = self
+                .state
+                .allocs_in_slot(&key, index)
+                .filter(|a| a.run && !a.has_ended())
+                .map(|a| a.id)
+                .collect();
             for id in fenced {
                 self.stop_alloc(id, Reason::Replaced { release });
             }
         }
         let devices = scheduler::assign_devices(self.state, node, &spec);
-        self.create_alloc(Placement { alloc, key, index, release, node, ports }, devices);
+        self.create_alloc(
+            Placement {
+                alloc,
+                key,
+                index,
+                release,
+                node,
+                ports,
+            },
+            devices,
+        );
         true
     }
 
     fn create_alloc(&mut self, placement: Placement, devices: Vec<Device>) {
-        let Placement { alloc, key, index, release, node, ports } = placement;
+        let Placement {
+            alloc,
+            key,
+            index,
+            release,
+            node,
+            ports,
+        } = placement;
         let row = Alloc {
             id: alloc,
             key: key.clone(),
@@ -110,21 +169,59 @@ impl Applier<'_> {
         let subject = row.subject();
         self.state.insert_alloc(row);
         self.create_missing_volumes(&key, release, node);
-        let name = self.state.nodes.get(&node).map_or_else(String::new, |n| n.facts.name.clone());
+        let name = self
+            .state
+            .nodes
+            .get(&node)
+            .map_or_else(String::new, |n| n.facts.name.clone());
         self.count_attempt(&key, index);
-        self.event(EventKind::ReplicaPlaced, &subject, EventDetail::ReplicaPlaced { release, node: name }, None);
+        self.event(
+            EventKind::ReplicaPlaced,
+            &subject,
+            EventDetail::ReplicaPlaced {
+                release,
+                node: name,
+            },
+            None,
+        );
     }
 
     /// Places a release command and records it in the deployment's row, so that no second one is ever placed.
     fn place_release_step(&mut self, placement: Placement) -> bool {
-        let Placement { alloc, key, release, node, .. } = placement;
-        let Some(workload) = self.state.workloads.get(&key).filter(|w| !w.stopped && w.release == release).cloned() else { return false };
-        let Some(deployment) = self.running_deployment(&workload) else { return false };
+        let Placement {
+            alloc,
+            key,
+            release,
+            node,
+            ..
+        } = placement;
+        let Some(workload) = self
+            .state
+            .workloads
+            .get(&key)
+            .filter(|w| !w.stopped && w.release == release)
+            .cloned()
+        else {
+            return false;
+        };
+        let Some(deployment) = self.running_deployment(&workload) else {
+            return false;
+        };
         let id = deployment.id;
-        let spec = self.state.release(&key, release).and_then(|r| r.spec.release_step());
-        let can_start = deployment.release == release && deployment.release_step.is_none() && deployment.paused.is_none();
-        let is_desired = can_start && crate::deployments::awaits_release_command(self.state, &workload, &deployment);
-        let Some(spec) = spec.filter(|spec| scheduler::fits(self.state, node, &key, spec, None, self.at).is_ok()) else { return false };
+        let spec = self
+            .state
+            .release(&key, release)
+            .and_then(|r| r.spec.release_step());
+        let can_start = deployment.release == release
+            && deployment.release_step.is_none()
+            && deployment.paused.is_none();
+        let is_desired = can_start
+            && crate::deployments::awaits_release_command(self.state, &workload, &deployment);
+        let Some(spec) = spec
+            .filter(|spec| scheduler::fits(self.state, node, &key, spec, None, self.at).is_ok())
+        else {
+            return false;
+        };
         if !is_desired || !deployment.phase.is_forward() || self.state.allocs.contains_key(&alloc) {
             return false;
         }
@@ -132,25 +229,52 @@ impl Applier<'_> {
             Arc::make_mut(row).release_step = Some(alloc);
         }
         let devices = scheduler::assign_devices(self.state, node, &spec);
-        self.create_alloc(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports: vec![] }, devices);
+        self.create_alloc(
+            Placement {
+                alloc,
+                key,
+                index: RELEASE_SLOT,
+                release,
+                node,
+                ports: vec![],
+            },
+            devices,
+        );
         true
     }
 
     /// Returns whether a replica of the release is still desired in this slot and on this node.
-    fn is_placement_desired(&self, key: &WorkloadKey, index: u32, release: u64, node: NodeId) -> bool {
-        let Some(workload) = self.state.workloads.get(key).filter(|w| !w.stopped) else { return false };
+    fn is_placement_desired(
+        &self,
+        key: &WorkloadKey,
+        index: u32,
+        release: u64,
+        node: NodeId,
+    ) -> bool {
+        let Some(workload) = self.state.workloads.get(key).filter(|w| !w.stopped) else {
+            return false;
+        };
         match self.state.release(key, release).map(|r| r.spec.kind) {
             Some(Kind::Service) => self.slot_accepts_release(workload, index, release),
             Some(Kind::Daemon) => {
-                let is_previous_release = || self.deployment_keeping_previous(workload).is_some_and(|d| d.from_release == Some(release));
+                let is_previous_release = || {
+                    self.deployment_keeping_previous(workload)
+                        .is_some_and(|d| d.from_release == Some(release))
+                };
                 // A node runs one replica of a daemon, so the old one must end first.
-                let is_free = || !self.state.allocs_on(node).any(|a| a.key == *key && !a.has_ended());
+                let is_free = || {
+                    !self
+                        .state
+                        .allocs_on(node)
+                        .any(|a| a.key == *key && !a.has_ended())
+                };
                 (workload.release == release || is_previous_release()) && is_free()
             }
-            Some(Kind::Job) => self
-                .state
-                .run_of_slot(key, index)
-                .is_some_and(|run| run.phase == RunPhase::Active && run.release == release && !run.done.contains(&index)),
+            Some(Kind::Job) => self.state.run_of_slot(key, index).is_some_and(|run| {
+                run.phase == RunPhase::Active
+                    && run.release == release
+                    && !run.done.contains(&index)
+            }),
             None => false,
         }
     }
@@ -160,13 +284,22 @@ impl Applier<'_> {
         let keeping_previous = self.deployment_keeping_previous(workload);
         (workload.release == release && index < workload.replicas)
             || keeping_previous.is_some_and(|d| {
-                d.from_release == Some(release) && index < d.from_replicas.unwrap_or(workload.replicas).max(workload.replicas)
+                d.from_release == Some(release)
+                    && index
+                        < d.from_replicas
+                            .unwrap_or(workload.replicas)
+                            .max(workload.replicas)
             })
     }
 
     /// Returns the newest deployment if replicas of its previous release may still be placed.
-    pub(super) fn deployment_keeping_previous(&self, workload: &Workload) -> Option<&Arc<Deployment>> {
-        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
+    pub(super) fn deployment_keeping_previous(
+        &self,
+        workload: &Workload,
+    ) -> Option<&Arc<Deployment>> {
+        let newest = workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id));
         newest.filter(|d| crate::state::keeps_previous_release(workload, d))
     }
 
@@ -176,7 +309,11 @@ impl Applier<'_> {
     }
 
     /// Modifies an allocation that should run. `change` returns whether it changed anything.
-    fn update_running_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc) -> bool) -> bool {
+    fn update_running_alloc(
+        &mut self,
+        id: AllocId,
+        change: impl FnOnce(&mut Alloc) -> bool,
+    ) -> bool {
         if !self.state.allocs.get(&id).is_some_and(|row| row.run) {
             return false;
         }
@@ -187,11 +324,26 @@ impl Applier<'_> {
 
     /// Switches a running allocation to another release in place.
     fn adopt(&mut self, id: AllocId, release: u64) -> bool {
-        let Some(alloc) = self.state.allocs.get(&id).filter(|a| a.run && a.release != release).cloned() else { return false };
-        let (Some(old), Some(new)) = (self.state.release(&alloc.key, alloc.release), self.state.release(&alloc.key, release)) else {
+        let Some(alloc) = self
+            .state
+            .allocs
+            .get(&id)
+            .filter(|a| a.run && a.release != release)
+            .cloned()
+        else {
             return false;
         };
-        let is_target = self.state.workloads.get(&alloc.key).is_some_and(|w| w.release == release);
+        let (Some(old), Some(new)) = (
+            self.state.release(&alloc.key, alloc.release),
+            self.state.release(&alloc.key, release),
+        ) else {
+            return false;
+        };
+        let is_target = self
+            .state
+            .workloads
+            .get(&alloc.key)
+            .is_some_and(|w| w.release == release);
         if !is_target
             || !crate::state::can_update_in_place(self.state, old, new)
             || !scheduler::fits_resized(self.state, &alloc, &old.spec, &new.spec)
@@ -202,7 +354,12 @@ impl Applier<'_> {
             a.release = release;
             true
         });
-        self.event(EventKind::ReplicaUpdated, &alloc.subject(), EventDetail::ReplicaUpdated(release), None);
+        self.event(
+            EventKind::ReplicaUpdated,
+            &alloc.subject(),
+            EventDetail::ReplicaUpdated(release),
+            None,
+        );
         true
     }
 
@@ -211,12 +368,15 @@ impl Applier<'_> {
             return false;
         }
         // The reconciler is moving a replica that its agent would otherwise keep retrying.
-        let is_relocation = scheduler::avoids_node_faults(self.state) && scheduler::is_node_fault(&reason);
+        let is_relocation =
+            scheduler::avoids_node_faults(self.state) && scheduler::is_node_fault(&reason);
         self.state.change_alloc(id, |row| {
             row.run = false;
             row.stop_reason = Some(reason);
         });
-        let Some(row) = self.state.allocs.get(&id).cloned() else { return false };
+        let Some(row) = self.state.allocs.get(&id).cloned() else {
+            return false;
+        };
         if row.is_ready() && crate::endpoints::has_ports(self.state, &row) {
             self.bump_endpoints(&row.key);
         }
@@ -228,11 +388,15 @@ impl Applier<'_> {
 
     /// Records that an allocation failed for good on its node, so that replacements back off.
     fn record_slot_failure(&mut self, row: &Alloc) {
-        let ports = self.state.release(&row.key, row.release).map_or(&[][..], |release| release.spec.ports.as_slice());
-        let is_fixed = |port: u16| scheduler::avoids_node_faults(self.state) && ports.iter().any(|p| p.fixed == Some(port));
+        let ports = self
+            .state
+            .release(&row.key, row.release)
+            .map_or(&[][..], |release| release.spec.ports.as_slice());
+        let is_fixed = |port: u16| {
+            scheduler::avoids_node_faults(self.state) && ports.iter().any(|p| p.fixed == Some(port))
+        };
         // The next allocation gets another dynamic port, so the node need not be avoided.
-        let dynamic_port_taken =
-            matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { port, .. }) if !is_fixed(*port));
+        let dynamic_port_taken = matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { port, .. }) if !is_fixed(*port));
         let slot = (row.key.clone(), row.index);
         let existing = self.state.failures.get(&slot).cloned();
         let own = existing.as_ref().and_then(|f| f.for_release(row.release));
@@ -242,9 +406,20 @@ impl Applier<'_> {
             nodes.push(row.node);
             nodes.drain(..nodes.len().saturating_sub(FAILED_NODES_KEPT));
         }
-        let other =
-            existing.and_then(|f| if f.release == row.release { f.other } else { Some(Box::new(SlotFailures { other: None, ..f })) });
-        let failures = SlotFailures { release: row.release, count: count.saturating_add(1), last_at: self.at, nodes, other };
+        let other = existing.and_then(|f| {
+            if f.release == row.release {
+                f.other
+            } else {
+                Some(Box::new(SlotFailures { other: None, ..f }))
+            }
+        });
+        let failures = SlotFailures {
+            release: row.release,
+            count: count.saturating_add(1),
+            last_at: self.at,
+            nodes,
+            other,
+        };
         self.state.failures.insert(slot, failures);
     }
 
@@ -253,7 +428,10 @@ impl Applier<'_> {
     fn finish_removal(&mut self, key: &WorkloadKey) -> bool {
         let is_up = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
         let is_finished = self.state.workloads.get(key).is_some_and(|w| w.removing)
-            && self.state.allocs_of(key).all(|a| a.has_ended() || !is_up(&a.node));
+            && self
+                .state
+                .allocs_of(key)
+                .all(|a| a.has_ended() || !is_up(&a.node));
         if !is_finished {
             return false;
         }
@@ -262,7 +440,12 @@ impl Applier<'_> {
             self.state.remove_alloc(id);
         }
         let all = (key.clone(), 0)..=(key.clone(), u64::MAX);
-        let releases: Vec<u64> = self.state.releases.range(all).map(|((_, n), _)| *n).collect();
+        let releases: Vec<u64> = self
+            .state
+            .releases
+            .range(all)
+            .map(|((_, n), _)| *n)
+            .collect();
         for number in releases {
             self.state.releases.remove(&(key.clone(), number));
         }
@@ -276,8 +459,15 @@ impl Applier<'_> {
         self.remove_alert_rules(&optimus_common::model::alerts::AlertScope::of_workload(key));
         self.state.routes.remove(key);
         self.forget_backups(key);
-        self.forget_recommendations(&optimus_common::model::council::CouncilSubject::Workload(key.clone()));
-        self.event(EventKind::WorkloadRemoved, &key.to_string(), EventDetail::Removed, None);
+        self.forget_recommendations(&optimus_common::model::council::CouncilSubject::Workload(
+            key.clone(),
+        ));
+        self.event(
+            EventKind::WorkloadRemoved,
+            &key.to_string(),
+            EventDetail::Removed,
+            None,
+        );
         self.prune_environment(&EnvironmentKey::for_workload(key));
         true
     }
@@ -285,7 +475,12 @@ impl Applier<'_> {
     /// Drops the failure records of all slots from `first` on.
     pub(super) fn forget_failures(&mut self, key: &WorkloadKey, first: u32) {
         let slots = (key.clone(), first)..=(key.clone(), u32::MAX);
-        let slots: Vec<_> = self.state.failures.range(slots).map(|(slot, _)| slot.clone()).collect();
+        let slots: Vec<_> = self
+            .state
+            .failures
+            .range(slots)
+            .map(|(slot, _)| slot.clone())
+            .collect();
         for slot in slots {
             self.state.failures.remove(&slot);
         }
@@ -298,6 +493,7 @@ fn with_injected_order(placements: Vec<Placement>) -> Vec<Placement> {
     if !is_injected("hash-order-in-apply") {
         return placements;
     }
-    let by_id: std::collections::HashMap<AllocId, Placement> = placements.into_iter().map(|p| (p.alloc, p)).collect();
+    let by_id: std::collections::HashMap<AllocId, Placement> =
+        placements.into_iter().map(|p| (p.alloc, p)).collect();
     by_id.into_values().collect()
 }

@@ -6,7 +6,12 @@ use super::*;
 
 impl Applier<'_> {
     pub(super) fn set_pool(&mut self, pool: Pool) -> ApplyResult {
-        if self.state.pools.get(&pool.name).is_some_and(|existing| **existing == pool) {
+        if self
+            .state
+            .pools
+            .get(&pool.name)
+            .is_some_and(|existing| **existing == pool)
+        {
             return self.unchanged();
         }
         if self.state.pools.len() >= POOLS_MAX && !self.state.pools.contains_key(&pool.name) {

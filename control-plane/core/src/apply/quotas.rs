@@ -4,7 +4,12 @@ use super::*;
 
 impl Applier<'_> {
     pub(super) fn set_quota(&mut self, key: QuotaKey, quota: Quota) -> ApplyResult {
-        if self.state.quotas.get(&key).is_some_and(|existing| **existing == quota) {
+        if self
+            .state
+            .quotas
+            .get(&key)
+            .is_some_and(|existing| **existing == quota)
+        {
             return self.unchanged();
         }
         if self.state.quotas.len() >= QUOTAS_MAX && !self.state.quotas.contains_key(&key) {

@@ -11,31 +11,64 @@ const FIRST_SERVER_ID: u64 = 1;
 
 impl Applier<'_> {
     /// Admits a server. A retry with the same key changes nothing and consumes no second token use.
-    pub(super) fn admit_server(&mut self, token: Option<TokenId>, server: ServerFacts, key_fingerprint: Vec<u8>) -> ApplyResult {
-        if self.state.servers.values().any(|s| s.key_fingerprint == key_fingerprint) {
+    pub(super) fn admit_server(
+        &mut self,
+        token: Option<TokenId>,
+        server: ServerFacts,
+        key_fingerprint: Vec<u8>,
+    ) -> ApplyResult {
+        if self
+            .state
+            .servers
+            .values()
+            .any(|s| s.key_fingerprint == key_fingerprint)
+        {
             return self.unchanged();
         }
         let cluster = self.state.cluster_version();
         let checked = match token {
-            _ if server.level < cluster => Err(CommandError::ServerTooOld { cluster, server: server.level }),
-            _ if self.state.servers.len() >= SERVERS_MAX => {
-                Err(CommandError::TooMany { what: "servers".into(), limit: SERVERS_MAX as u64 })
-            }
+            _ if server.level < cluster => Err(CommandError::ServerTooOld {
+                cluster,
+                server: server.level,
+            }),
+            _ if self.state.servers.len() >= SERVERS_MAX => Err(CommandError::TooMany {
+                what: "servers".into(),
+                limit: SERVERS_MAX as u64,
+            }),
             Some(token) => self.use_token(token, Role::Server),
             None if self.state.servers.is_empty() => Ok(()),
             None => Err(CommandError::TokenUnknown),
         };
         if let Err(refusal) = checked {
             let detail = EventDetail::JoinRefused(Box::new(refusal.clone()));
-            self.event(EventKind::TokenRefused, &format!("server/{}", server.name), detail, None);
+            self.event(
+                EventKind::TokenRefused,
+                &format!("server/{}", server.name),
+                detail,
+                None,
+            );
             return ApplyResult::Refused(refusal);
         }
         // The ID comes from the log index, so IDs stay unique after a restore from a backup.
-        let id = if token.is_none() { self.state.next_server.max(FIRST_SERVER_ID) } else { self.index.max(self.state.next_server) };
+        let id = if token.is_none() {
+            self.state.next_server.max(FIRST_SERVER_ID)
+        } else {
+            self.index.max(self.state.next_server)
+        };
         self.state.next_server = id + 1;
-        let ServerFacts { name, address, api, version, level } = server;
+        let ServerFacts {
+            name,
+            address,
+            api,
+            version,
+            level,
+        } = server;
         let subject = format!("server/{id}");
-        let detail = EventDetail::ServerJoined { id, name: name.clone(), address: address.clone() };
+        let detail = EventDetail::ServerJoined {
+            id,
+            name: name.clone(),
+            address: address.clone(),
+        };
         let ca = self.state.cluster.as_ref().map_or(0, |c| c.trusted().0);
         let row = ServerRow {
             id,
@@ -57,9 +90,24 @@ impl Applier<'_> {
     }
 
     pub(super) fn server_up(&mut self, id: u64, server: ServerFacts) -> ApplyResult {
-        let Some(row) = self.state.servers.get_mut(&id) else { return ApplyResult::Refused(CommandError::NoSuchServer(id)) };
-        let ServerFacts { name, address, api, version, level } = server;
-        let updated = ServerRow { name, address, api, version, level, ..ServerRow::clone(row) };
+        let Some(row) = self.state.servers.get_mut(&id) else {
+            return ApplyResult::Refused(CommandError::NoSuchServer(id));
+        };
+        let ServerFacts {
+            name,
+            address,
+            api,
+            version,
+            level,
+        } = server;
+        let updated = ServerRow {
+            name,
+            address,
+            api,
+            version,
+            level,
+            ..ServerRow::clone(row)
+        };
         if **row == updated {
             return self.unchanged();
         }
@@ -68,18 +116,36 @@ impl Applier<'_> {
     }
 
     pub(super) fn raise_version(&mut self, to: u32) -> ApplyResult {
-        let supported = self.state.servers.values().map(|s| s.level).min().unwrap_or(0);
+        let supported = self
+            .state
+            .servers
+            .values()
+            .map(|s| s.level)
+            .min()
+            .unwrap_or(0);
         match &mut self.state.cluster {
             Some(cluster) if cluster.version < to && to <= supported => cluster.version = to,
             _ => return self.unchanged(),
         }
         self.backfill_environments();
-        self.event(EventKind::ClusterUpgraded, "cluster", EventDetail::ClusterUpgraded(to), None);
+        self.event(
+            EventKind::ClusterUpgraded,
+            "cluster",
+            EventDetail::ClusterUpgraded(to),
+            None,
+        );
         self.done()
     }
 
     pub(super) fn remove_server(&mut self, id: u64) -> ApplyResult {
-        if self.state.servers.values().filter(|s| !s.leaving && s.id != id).count() == 0 {
+        if self
+            .state
+            .servers
+            .values()
+            .filter(|s| !s.leaving && s.id != id)
+            .count()
+            == 0
+        {
             return ApplyResult::Refused(CommandError::LastServer(id));
         }
         match self.state.servers.get_mut(&id) {
@@ -87,7 +153,12 @@ impl Applier<'_> {
             Some(row) if row.leaving => return self.unchanged(),
             Some(row) => Arc::make_mut(row).leaving = true,
         }
-        self.event(EventKind::ServerLeaving, &format!("server/{id}"), EventDetail::ServerLeaving(id), None);
+        self.event(
+            EventKind::ServerLeaving,
+            &format!("server/{id}"),
+            EventDetail::ServerLeaving(id),
+            None,
+        );
         self.done()
     }
 
@@ -97,7 +168,12 @@ impl Applier<'_> {
         }
         self.state.servers.remove(&id);
         self.forget_holder(id);
-        self.event(EventKind::ServerLeft, &format!("server/{id}"), EventDetail::ServerLeft(id), None);
+        self.event(
+            EventKind::ServerLeft,
+            &format!("server/{id}"),
+            EventDetail::ServerLeft(id),
+            None,
+        );
         self.done()
     }
 }

@@ -10,12 +10,16 @@ impl Applier<'_> {
         let at = self.at;
         let subscribers = &mut self.state.subscribers;
         if !subscribers.contains_key(&subscriber) && subscribers.len() >= SUBSCRIBERS_MAX {
-            retain(subscribers, |_, row| at.since(zero_if_future(row.at, at)) < SUBSCRIBER_KEPT_FOR);
+            retain(subscribers, |_, row| {
+                at.since(zero_if_future(row.at, at)) < SUBSCRIBER_KEPT_FOR
+            });
             if subscribers.len() >= SUBSCRIBERS_MAX {
                 return too_many("subscribers", SUBSCRIBERS_MAX as u64);
             }
         }
-        let seq = subscribers.get(&subscriber).map_or(seq, |row| row.seq.max(seq));
+        let seq = subscribers
+            .get(&subscriber)
+            .map_or(seq, |row| row.seq.max(seq));
         subscribers.insert(subscriber, Subscriber { seq, at });
         self.done()
     }

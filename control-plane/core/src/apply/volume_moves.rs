@@ -8,33 +8,74 @@ use crate::backups::policy;
 use crate::volume_moves::users;
 
 impl Applier<'_> {
-    pub(super) fn volume_move_step(&mut self, key: &VolumeKey, id: RunId, step: VolumeMoveStep) -> ApplyResult {
-        let current = self.state.volume_moves.get(key).filter(|row| row.id == id).map(|row| VolumeMove::clone(row));
+    pub(super) fn volume_move_step(
+        &mut self,
+        key: &VolumeKey,
+        id: RunId,
+        step: VolumeMoveStep,
+    ) -> ApplyResult {
+        let current = self
+            .state
+            .volume_moves
+            .get(key)
+            .filter(|row| row.id == id)
+            .map(|row| VolumeMove::clone(row));
         match (step, current) {
             (VolumeMoveStep::Begin(row), None) => self.begin_move(key, *row),
-            (VolumeMoveStep::Run { after, id, owner, task }, Some(mut row))
-                if row.locks_volumes() && row.run.as_ref().map(|(_, last)| *last) == after =>
-            {
-                let phase = if task.is_restore_for_move() { VolumeMovePhase::Restoring } else { VolumeMovePhase::Copying };
+            (
+                VolumeMoveStep::Run {
+                    after,
+                    id,
+                    owner,
+                    task,
+                },
+                Some(mut row),
+            ) if row.locks_volumes() && row.run.as_ref().map(|(_, last)| *last) == after => {
+                let phase = if task.is_restore_for_move() {
+                    VolumeMovePhase::Restoring
+                } else {
+                    VolumeMovePhase::Copying
+                };
                 row.restores.retain(|(_, pending)| *pending != task);
                 row.run = Some((owner.clone(), id));
                 // If the run is rejected, the next decision does not find it and fails the move.
-                self.backup_step(owner, BackupStep::Request { id, task, trigger: Trigger::Request });
+                self.backup_step(
+                    owner,
+                    BackupStep::Request {
+                        id,
+                        task,
+                        trigger: Trigger::Request,
+                    },
+                );
                 self.put_move(key, row, phase)
             }
-            (VolumeMoveStep::Rebind, Some(row)) if row.locks_volumes() && self.state.nodes.contains_key(&row.to) => {
+            (VolumeMoveStep::Rebind, Some(row))
+                if row.locks_volumes() && self.state.nodes.contains_key(&row.to) =>
+            {
                 for key in row.keys(key) {
-                    self.state.volumes.insert(key.clone(), Arc::new(Volume { key, node: row.to }));
+                    self.state
+                        .volumes
+                        .insert(key.clone(), Arc::new(Volume { key, node: row.to }));
                 }
                 self.put_move(key, row, VolumeMovePhase::Starting)
             }
-            (VolumeMoveStep::Succeed { result }, Some(row)) if row.phase == VolumeMovePhase::Starting => {
+            (VolumeMoveStep::Succeed { result }, Some(row))
+                if row.phase == VolumeMovePhase::Starting =>
+            {
                 self.move_event(key, &result);
                 self.back_up_users(key, &row);
-                self.put_move(key, VolumeMove { result, ..row }, VolumeMovePhase::Succeeded)
+                self.put_move(
+                    key,
+                    VolumeMove { result, ..row },
+                    VolumeMovePhase::Succeeded,
+                )
             }
-            (VolumeMoveStep::Fail { why, resume }, Some(row)) if row.locks_volumes() => self.fail_move(key, row, why, resume),
-            (VolumeMoveStep::CleanUp, Some(row)) if !row.locks_volumes() => self.delete_transfer(row.transfer_key(key)),
+            (VolumeMoveStep::Fail { why, resume }, Some(row)) if row.locks_volumes() => {
+                self.fail_move(key, row, why, resume)
+            }
+            (VolumeMoveStep::CleanUp, Some(row)) if !row.locks_volumes() => {
+                self.delete_transfer(row.transfer_key(key))
+            }
             _ => self.unchanged(), // The step was decided on an older state.
         }
     }
@@ -42,7 +83,8 @@ impl Applier<'_> {
     /// Returns a volume of the workload that is being moved.
     pub(super) fn moving_volume_of(&self, key: &WorkloadKey) -> Option<VolumeKey> {
         let release = self.state.release(key, self.state.workload(key)?.release)?;
-        VolumeKey::all_of(key, &release.spec).find(|volume| self.state.locking_move(volume).is_some())
+        VolumeKey::all_of(key, &release.spec)
+            .find(|volume| self.state.locking_move(volume).is_some())
     }
 
     fn begin_move(&mut self, key: &VolumeKey, row: VolumeMove) -> ApplyResult {
@@ -50,7 +92,12 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::NoSuchNode(row.to));
         }
         for volume in row.keys(key) {
-            let Some(node) = self.state.volumes.get(&volume).map(|existing| existing.node) else {
+            let Some(node) = self
+                .state
+                .volumes
+                .get(&volume)
+                .map(|existing| existing.node)
+            else {
                 return ApplyResult::Refused(CommandError::NoSuchVolume(volume));
             };
             if node != row.from || self.state.locking_move(&volume).is_some() {
@@ -59,25 +106,58 @@ impl Applier<'_> {
         }
         self.move_event(
             key,
-            &format!("is moving from {} to {}", self.state.volume_node_name(row.from), self.state.volume_node_name(row.to)),
+            &format!(
+                "is moving from {} to {}",
+                self.state.volume_node_name(row.from),
+                self.state.volume_node_name(row.to)
+            ),
         );
         self.put_move(key, row, VolumeMovePhase::Stopping)
     }
 
-    fn fail_move(&mut self, key: &VolumeKey, row: VolumeMove, why: String, resume: Vec<Placement>) -> ApplyResult {
+    fn fail_move(
+        &mut self,
+        key: &VolumeKey,
+        row: VolumeMove,
+        why: String,
+        resume: Vec<Placement>,
+    ) -> ApplyResult {
         if let Some((owner, id)) = &row.run
-            && let Some(number) = self.state.backups.get(owner).and_then(|backups| Some(backups.live().find(|run| run.id == *id)?.number))
+            && let Some(number) = self
+                .state
+                .backups
+                .get(owner)
+                .and_then(|backups| Some(backups.live().find(|run| run.id == *id)?.number))
         {
             // The run has stopped no workload, so the deployment ID is not used.
-            self.backup_step(owner.clone(), BackupStep::Cancel { number, start: DeploymentId(id.0) });
+            self.backup_step(
+                owner.clone(),
+                BackupStep::Cancel {
+                    number,
+                    start: DeploymentId(id.0),
+                },
+            );
         }
         self.move_event(key, &format!("was not moved: {why}"));
         let old_node = self.state.nodes.get(&row.from).cloned();
-        self.put_move(key, VolumeMove { result: why, ..row }, VolumeMovePhase::Failed);
+        self.put_move(
+            key,
+            VolumeMove { result: why, ..row },
+            VolumeMovePhase::Failed,
+        );
         // A cordon keeps new replicas away, but these ran on the node until the move stopped them.
         if let Some(node) = old_node.filter(|_| !resume.is_empty()) {
-            self.state.nodes.insert(node.id, Arc::new(Node { cordoned: false, ..Node::clone(&node) }));
-            self.apply_plan(Plan { place: resume, ..Plan::default() });
+            self.state.nodes.insert(
+                node.id,
+                Arc::new(Node {
+                    cordoned: false,
+                    ..Node::clone(&node)
+                }),
+            );
+            self.apply_plan(Plan {
+                place: resume,
+                ..Plan::default()
+            });
             self.state.nodes.insert(node.id, node);
         }
         self.done()
@@ -89,30 +169,69 @@ impl Applier<'_> {
             let trigger = match policy(self.state, &user.key) {
                 Some((_, policy)) if policy.continuous.is_some() => Trigger::Request,
                 // This backup waits for the policy's window.
-                Some((_, policy)) if policy.schedule.is_some() && !user.stopped => Trigger::Schedule,
+                Some((_, policy)) if policy.schedule.is_some() && !user.stopped => {
+                    Trigger::Schedule
+                }
                 _ => continue,
             };
-            if let Some(id) = self.state.backups.get(&user.key).map(|backups| backups.next_id(&user.key)) {
-                self.backup_step(user.key.clone(), BackupStep::Request { id, task: BackupTask::Backup, trigger });
+            if let Some(id) = self
+                .state
+                .backups
+                .get(&user.key)
+                .map(|backups| backups.next_id(&user.key))
+            {
+                self.backup_step(
+                    user.key.clone(),
+                    BackupStep::Request {
+                        id,
+                        task: BackupTask::Backup,
+                        trigger,
+                    },
+                );
             }
         }
     }
 
     fn delete_transfer(&mut self, owner: WorkloadKey) -> ApplyResult {
-        let Some(backups) = self.state.backups.get(&owner) else { return self.unchanged() };
-        let snapshots: Vec<String> = backups.points.iter().map(|point| point.snapshot.clone()).collect();
+        let Some(backups) = self.state.backups.get(&owner) else {
+            return self.unchanged();
+        };
+        let snapshots: Vec<String> = backups
+            .points
+            .iter()
+            .map(|point| point.snapshot.clone())
+            .collect();
         if !snapshots.is_empty() {
             return self.backup_step(owner, BackupStep::Delete { snapshots });
         }
         self.forget_backups(&owner);
-        if self.state.backups.contains_key(&owner) { self.unchanged() } else { self.done() }
+        if self.state.backups.contains_key(&owner) {
+            self.unchanged()
+        } else {
+            self.done()
+        }
     }
 
     /// Stores the move under each of its volumes that still exists and has not started a later move.
-    fn put_move(&mut self, key: &VolumeKey, row: VolumeMove, phase: VolumeMovePhase) -> ApplyResult {
-        let row = Arc::new(VolumeMove { phase, since: self.at, ..row });
+    fn put_move(
+        &mut self,
+        key: &VolumeKey,
+        row: VolumeMove,
+        phase: VolumeMovePhase,
+    ) -> ApplyResult {
+        let row = Arc::new(VolumeMove {
+            phase,
+            since: self.at,
+            ..row
+        });
         for volume in row.keys(key) {
-            if phase == VolumeMovePhase::Stopping || self.state.volume_moves.get(&volume).is_some_and(|stored| stored.id == row.id) {
+            if phase == VolumeMovePhase::Stopping
+                || self
+                    .state
+                    .volume_moves
+                    .get(&volume)
+                    .is_some_and(|stored| stored.id == row.id)
+            {
                 self.state.volume_moves.insert(volume, row.clone());
             }
         }
@@ -120,6 +239,11 @@ impl Applier<'_> {
     }
 
     fn move_event(&mut self, key: &VolumeKey, what: &str) {
-        self.event(EventKind::Backup, &key.to_string(), EventDetail::Text(format!("volume {} {what}", key.name)), None);
+        self.event(
+            EventKind::Backup,
+            &key.to_string(),
+            EventDetail::Text(format!("volume {} {what}", key.name)),
+            None,
+        );
     }
 }

@@ -7,18 +7,34 @@ impl Applier<'_> {
         if !self.state.nodes.contains_key(&volume.node) {
             return ApplyResult::Refused(CommandError::NoSuchNode(volume.node));
         }
-        if self.state.volumes.get(&volume.key).is_some_and(|existing| **existing == volume) {
+        if self
+            .state
+            .volumes
+            .get(&volume.key)
+            .is_some_and(|existing| **existing == volume)
+        {
             return self.unchanged();
         }
-        if self.state.volumes.get(&volume.key).is_some_and(|existing| !self.is_abandoned(existing))
+        if self
+            .state
+            .volumes
+            .get(&volume.key)
+            .is_some_and(|existing| !self.is_abandoned(existing))
             && let Some(by) = self.state.volume_user(&volume.key)
         {
-            return ApplyResult::Refused(CommandError::VolumeInUse { volume: volume.key, by, moving: true });
+            return ApplyResult::Refused(CommandError::VolumeInUse {
+                volume: volume.key,
+                by,
+                moving: true,
+            });
         }
-        if self.state.volumes.len() >= VOLUMES_MAX && !self.state.volumes.contains_key(&volume.key) {
+        if self.state.volumes.len() >= VOLUMES_MAX && !self.state.volumes.contains_key(&volume.key)
+        {
             return too_many("volumes", VOLUMES_MAX as u64);
         }
-        self.state.volumes.insert(volume.key.clone(), Arc::new(volume));
+        self.state
+            .volumes
+            .insert(volume.key.clone(), Arc::new(volume));
         self.done()
     }
 
@@ -28,15 +44,22 @@ impl Applier<'_> {
         self.state.supports(Feature::VolumeMoves)
             && !self.state.nodes.contains_key(&volume.node)
             && self.state.locking_move(&volume.key).is_none()
-            && self.state.volume_workloads(&volume.key).all(|row| row.stopped)
+            && self
+                .state
+                .volume_workloads(&volume.key)
+                .all(|row| row.stopped)
     }
 
     /// Creates the volumes that a release uses for the first time, on the node where its replica was placed.
     pub(super) fn create_missing_volumes(&mut self, key: &WorkloadKey, release: u64, node: NodeId) {
-        let Some(release) = self.state.release(key, release) else { return };
+        let Some(release) = self.state.release(key, release) else {
+            return;
+        };
         let missing: Vec<VolumeKey> = self.state.volumes_to_create(key, &release.spec).collect();
         for key in missing {
-            self.state.volumes.insert(key.clone(), Arc::new(Volume { key, node }));
+            self.state
+                .volumes
+                .insert(key.clone(), Arc::new(Volume { key, node }));
         }
     }
 
@@ -44,7 +67,11 @@ impl Applier<'_> {
         if self.state.volumes.contains_key(key)
             && let Some(by) = self.state.volume_user(key)
         {
-            return ApplyResult::Refused(CommandError::VolumeInUse { volume: key.clone(), by, moving: false });
+            return ApplyResult::Refused(CommandError::VolumeInUse {
+                volume: key.clone(),
+                by,
+                moving: false,
+            });
         }
         self.state.volume_moves.remove(key);
         match self.state.volumes.remove(key) {

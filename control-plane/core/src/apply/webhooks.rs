@@ -8,7 +8,11 @@ use crate::state::{SecretScope, WEBHOOK_ERROR_MAX, WEBHOOKS_MAX, Webhook, Webhoo
 impl Applier<'_> {
     pub(super) fn change_webhook(&mut self, change: WebhookChange) -> ApplyResult {
         match change {
-            WebhookChange::Set { name, hook, data_key } => {
+            WebhookChange::Set {
+                name,
+                hook,
+                data_key,
+            } => {
                 let hooks = &self.state.webhooks;
                 if !hooks.contains_key(&name) && hooks.len() >= WEBHOOKS_MAX {
                     return too_many("webhooks", WEBHOOKS_MAX as u64);
@@ -19,7 +23,14 @@ impl Applier<'_> {
                     return refused;
                 }
                 let cursor = (self.index, u32::MAX);
-                let hook = Webhook { revision: self.index, changed_at: self.at, cursor, last_delivered_at: None, failing: None, ..hook };
+                let hook = Webhook {
+                    revision: self.index,
+                    changed_at: self.at,
+                    cursor,
+                    last_delivered_at: None,
+                    failing: None,
+                    ..hook
+                };
                 self.state.webhooks.insert(name, Arc::new(hook));
                 self.done()
             }
@@ -27,18 +38,41 @@ impl Applier<'_> {
                 Some(_) => self.done(),
                 None => ApplyResult::Refused(CommandError::NoSuchWebhook(name)),
             },
-            WebhookChange::Dropped { name, revision, cursor, reason } => {
-                let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
-                let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
+            WebhookChange::Dropped {
+                name,
+                revision,
+                cursor,
+                reason,
+            } => {
+                let hook = self
+                    .state
+                    .webhooks
+                    .get_mut(&name)
+                    .filter(|hook| hook.revision == revision);
+                let Some(hook) = hook.map(Arc::make_mut) else {
+                    return self.unchanged();
+                };
                 hook.cursor = hook.cursor.max(cursor);
                 hook.failing = None;
                 super::notifications::count_dropped(&mut hook.dropped, self.at, reason);
                 self.done()
             }
-            WebhookChange::Progress { name, revision, cursor, failed, attempted } => {
+            WebhookChange::Progress {
+                name,
+                revision,
+                cursor,
+                failed,
+                attempted,
+            } => {
                 let at = self.at;
-                let hook = self.state.webhooks.get_mut(&name).filter(|hook| hook.revision == revision);
-                let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
+                let hook = self
+                    .state
+                    .webhooks
+                    .get_mut(&name)
+                    .filter(|hook| hook.revision == revision);
+                let Some(hook) = hook.map(Arc::make_mut) else {
+                    return self.unchanged();
+                };
                 match failed {
                     Some(mut error) => {
                         truncate_utf8(&mut error, WEBHOOK_ERROR_MAX);

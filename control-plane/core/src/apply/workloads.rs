@@ -11,12 +11,21 @@ use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRec
 
 impl Applier<'_> {
     pub(super) fn deploy(&mut self, items: Vec<DeployItem>) -> ApplyResult {
-        let new_count = items.iter().filter(|i| !self.state.workloads.contains_key(&i.key)).count();
+        let new_count = items
+            .iter()
+            .filter(|i| !self.state.workloads.contains_key(&i.key))
+            .count();
         if self.state.workloads.len() + new_count > WORKLOADS_MAX {
             return too_many("workloads", WORKLOADS_MAX as u64);
         }
-        let environment_keys: BTreeSet<EnvironmentKey> = items.iter().map(|i| EnvironmentKey::for_workload(&i.key)).collect();
-        let new_count = environment_keys.iter().filter(|key| !self.state.environments.contains_key(*key)).count();
+        let environment_keys: BTreeSet<EnvironmentKey> = items
+            .iter()
+            .map(|i| EnvironmentKey::for_workload(&i.key))
+            .collect();
+        let new_count = environment_keys
+            .iter()
+            .filter(|key| !self.state.environments.contains_key(*key))
+            .count();
         if self.state.environments.len() + new_count > ENVIRONMENTS_MAX {
             return too_many("environments", ENVIRONMENTS_MAX as u64);
         }
@@ -28,11 +37,19 @@ impl Applier<'_> {
             if item.spec.replicas.unwrap_or(0) > REPLICAS_MAX {
                 return too_many("copies", u64::from(REPLICAS_MAX));
             }
-            if self.state.workloads.get(&item.key).is_some_and(|w| w.removing) {
+            if self
+                .state
+                .workloads
+                .get(&item.key)
+                .is_some_and(|w| w.removing)
+            {
                 return ApplyResult::Refused(CommandError::BeingRemoved(item.key.clone()));
             }
             if let Some(is) = self.kind_of(&item.key).filter(|is| *is != item.spec.kind) {
-                return ApplyResult::Refused(CommandError::KindChanged { key: item.key.clone(), is });
+                return ApplyResult::Refused(CommandError::KindChanged {
+                    key: item.key.clone(),
+                    is,
+                });
             }
             if let Some(above) = self.above_maximum(&item.key, &item.spec, item.spec.replicas) {
                 return ApplyResult::Refused(above);
@@ -41,7 +58,8 @@ impl Applier<'_> {
         if let Some(missing) = self.artifact_missing(&items) {
             return ApplyResult::Refused(missing);
         }
-        let specs: Vec<(&WorkloadKey, &WorkloadSpec)> = items.iter().map(|item| (&item.key, &*item.spec)).collect();
+        let specs: Vec<(&WorkloadKey, &WorkloadSpec)> =
+            items.iter().map(|item| (&item.key, &*item.spec)).collect();
         if let Some(path) = self.find_dependency_cycle(&specs) {
             return ApplyResult::Refused(CommandError::DependencyCycle { path });
         }
@@ -68,38 +86,76 @@ impl Applier<'_> {
                 unchanged.push(item.key);
             }
         }
-        ApplyResult::Deployed { index: self.index, deployments, unchanged }
+        ApplyResult::Deployed {
+            index: self.index,
+            deployments,
+            unchanged,
+        }
     }
 
     /// Records the file that declares a workload. An unchanged workload may have moved to another file too.
     fn record_file(&mut self, item: &DeployItem) {
-        if let Some(workload) = self.state.workloads.get(&item.key).filter(|w| item.file.is_some() && w.file != item.file) {
-            let workload = Workload { file: item.file.clone(), ..Workload::clone(workload) };
+        if let Some(workload) = self
+            .state
+            .workloads
+            .get(&item.key)
+            .filter(|w| item.file.is_some() && w.file != item.file)
+        {
+            let workload = Workload {
+                file: item.file.clone(),
+                ..Workload::clone(workload)
+            };
             self.state.insert_workload(workload);
         }
     }
 
     /// Returns a cycle of `after` dependencies that these specs would create, including through workloads that are
     /// already deployed.
-    pub(super) fn find_dependency_cycle(&self, specs: &[(&WorkloadKey, &WorkloadSpec)]) -> Option<Vec<String>> {
-        specs.iter().filter(|(_, spec)| !spec.update.after.is_empty()).find_map(|(origin, _)| {
-            let after = |name: &Name| {
-                let key = WorkloadKey { workload: name.clone(), ..WorkloadKey::clone(origin) };
-                if let Some((_, spec)) = specs.iter().find(|(other, _)| **other == key) {
-                    return spec.update.after.as_slice();
-                }
-                let deployed = self.state.workloads.get(&key).and_then(|w| self.state.release(&key, w.release));
-                deployed.map_or(&[][..], |release| release.spec.update.after.as_slice())
-            };
-            let path = optimus_common::spec::find_after_cycle(after, &origin.workload)?;
-            Some(path.iter().map(Name::to_string).collect())
-        })
+    pub(super) fn find_dependency_cycle(
+        &self,
+        specs: &[(&WorkloadKey, &WorkloadSpec)],
+    ) -> Option<Vec<String>> {
+        specs
+            .iter()
+            .filter(|(_, spec)| !spec.update.after.is_empty())
+            .find_map(|(origin, _)| {
+                let after = |name: &Name| {
+                    let key = WorkloadKey {
+                        workload: name.clone(),
+                        ..WorkloadKey::clone(origin)
+                    };
+                    if let Some((_, spec)) = specs.iter().find(|(other, _)| **other == key) {
+                        return spec.update.after.as_slice();
+                    }
+                    let deployed = self
+                        .state
+                        .workloads
+                        .get(&key)
+                        .and_then(|w| self.state.release(&key, w.release));
+                    deployed.map_or(&[][..], |release| release.spec.update.after.as_slice())
+                };
+                let path = optimus_common::spec::find_after_cycle(after, &origin.workload)?;
+                Some(path.iter().map(Name::to_string).collect())
+            })
     }
 
     pub(super) fn deploy_if(&mut self, items: Vec<DeployItem>, revision: u64) -> ApplyResult {
-        let current_revision = |item: &DeployItem| self.state.workloads.get(&item.key).map(|w| (item.key.clone(), w.revision));
-        match items.iter().filter_map(current_revision).find(|(_, now)| *now > revision) {
-            Some((key, now)) => ApplyResult::Refused(CommandError::ChangedSince { key, expected: revision, now }),
+        let current_revision = |item: &DeployItem| {
+            self.state
+                .workloads
+                .get(&item.key)
+                .map(|w| (item.key.clone(), w.revision))
+        };
+        match items
+            .iter()
+            .filter_map(current_revision)
+            .find(|(_, now)| *now > revision)
+        {
+            Some((key, now)) => ApplyResult::Refused(CommandError::ChangedSince {
+                key,
+                expected: revision,
+                now,
+            }),
             None => self.deploy(items),
         }
     }
@@ -113,12 +169,25 @@ impl Applier<'_> {
     ) -> ApplyResult {
         let keys: Vec<WorkloadKey> = items.iter().map(|item| item.key.clone()).collect();
         let result = self.deploy_if(items, revision);
-        let ApplyResult::Deployed { unchanged, .. } = &result else { return result };
+        let ApplyResult::Deployed { unchanged, .. } = &result else {
+            return result;
+        };
         for key in keys.into_iter().filter(|key| !unchanged.contains(key)) {
-            let Some(newest) = self.state.workloads.get(&key).map(|w| w.newest) else { continue };
+            let Some(newest) = self.state.workloads.get(&key).map(|w| w.newest) else {
+                continue;
+            };
             let origin = origins.get(&key.workload).cloned();
             let commit = origin.as_ref().and_then(|origin| {
-                self.state.release(&WorkloadKey { environment: origin.environment.clone(), ..key.clone() }, origin.release)?.commit.clone()
+                self.state
+                    .release(
+                        &WorkloadKey {
+                            environment: origin.environment.clone(),
+                            ..key.clone()
+                        },
+                        origin.release,
+                    )?
+                    .commit
+                    .clone()
             });
             if let Some(release) = self.state.releases.get_mut(&(key, newest)) {
                 let release = Arc::make_mut(release);
@@ -133,19 +202,39 @@ impl Applier<'_> {
     pub(super) fn deploy_one(&mut self, item: &DeployItem) -> bool {
         self.ensure_environment(&item.key);
         let existing = self.state.workloads.get(&item.key).cloned();
-        let replicas = item.spec.replicas.or(existing.as_ref().map(|w| w.replicas)).unwrap_or(1);
+        let replicas = item
+            .spec
+            .replicas
+            .or(existing.as_ref().map(|w| w.replicas))
+            .unwrap_or(1);
         let secrets = self.state.secret_versions(&item.key, &item.spec);
         if let Some(workload) = &existing {
-            let same_spec = self.state.release(&item.key, workload.release).is_some_and(|r| r.spec == item.spec && r.secrets == secrets);
+            let same_spec = self
+                .state
+                .release(&item.key, workload.release)
+                .is_some_and(|r| r.spec == item.spec && r.secrets == secrets);
             let in_progress = self.running_deployment(workload).is_some();
             let settled = workload.stable == Some(workload.release);
-            let held = self.state.held_deployment(workload).and_then(|d| self.state.release(&item.key, d.release));
+            let held = self
+                .state
+                .held_deployment(workload)
+                .and_then(|d| self.state.release(&item.key, d.release));
             if held.is_some_and(|r| r.spec == item.spec && r.secrets == secrets) {
                 return false;
             }
-            if same_spec && !workload.stopped && workload.replicas == replicas && (settled || in_progress) {
+            if same_spec
+                && !workload.stopped
+                && workload.replicas == replicas
+                && (settled || in_progress)
+            {
                 let mut row = Workload::clone(workload);
-                if self.drop_held(&mut row, DeploymentPhase::Superseded, Reason::Superseded { by: workload.release }) {
+                if self.drop_held(
+                    &mut row,
+                    DeploymentPhase::Superseded,
+                    Reason::Superseded {
+                        by: workload.release,
+                    },
+                ) {
                     self.put_workload(row);
                 }
                 return false;
@@ -153,14 +242,25 @@ impl Applier<'_> {
         }
         if item.spec.backup.is_some() {
             // Create the row so that the backup schedule is evaluated.
-            let new = || Arc::new(BackupRow { created_index: self.index, ..BackupRow::default() });
-            self.state.backups.entry(item.key.clone()).or_insert_with(new);
+            let new = || {
+                Arc::new(BackupRow {
+                    created_index: self.index,
+                    ..BackupRow::default()
+                })
+            };
+            self.state
+                .backups
+                .entry(item.key.clone())
+                .or_insert_with(new);
         }
         let number = existing.as_ref().map_or(1, |w| w.newest + 1);
         // Deploying the same spec again is a retry and restarts the replicas. So do changed secret versions.
-        let current = existing.as_ref().and_then(|w| self.state.release(&item.key, w.release));
+        let current = existing
+            .as_ref()
+            .and_then(|w| self.state.release(&item.key, w.release));
         let is_identical = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
-        let force_restart = current.is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
+        let force_restart = current
+            .is_some_and(|r| is_identical(r) || r.secrets_require_restart(&item.spec, &secrets));
         let spec = item.spec.clone();
         let source = item.source.clone();
         let release = Release {
@@ -175,7 +275,9 @@ impl Applier<'_> {
             origin: None,
             commit: None,
         };
-        self.state.releases.insert((item.key.clone(), number), Arc::new(release));
+        self.state
+            .releases
+            .insert((item.key.clone(), number), Arc::new(release));
         let holds = self.may_hold(&item.key) || is_unbuilt(&item.spec);
         let mut workload = existing.map_or_else(
             || Workload {
@@ -199,7 +301,16 @@ impl Applier<'_> {
         if holds {
             let release = number;
             let from_copies = workload.replicas;
-            self.hold(workload, DeploymentParams { id: item.deployment, release, from: None, from_copies, trigger: "deploy" });
+            self.hold(
+                workload,
+                DeploymentParams {
+                    id: item.deployment,
+                    release,
+                    from: None,
+                    from_copies,
+                    trigger: "deploy",
+                },
+            );
             return true;
         }
         let from = self.rollback_release(&workload);
@@ -207,7 +318,13 @@ impl Applier<'_> {
         workload.replicas = replicas;
         self.start_deployment(
             &mut workload,
-            DeploymentParams { id: item.deployment, release: number, from, from_copies, trigger: "deploy" },
+            DeploymentParams {
+                id: item.deployment,
+                release: number,
+                from,
+                from_copies,
+                trigger: "deploy",
+            },
         );
         self.put_workload(workload);
         true
@@ -215,7 +332,12 @@ impl Applier<'_> {
 
     /// Creates a release with the same spec and the current secret versions. Unless `force_restart` is set, replicas
     /// restart only if the changed secrets require it.
-    pub(super) fn restart(&mut self, key: WorkloadKey, deployment: DeploymentId, force_restart: bool) -> ApplyResult {
+    pub(super) fn restart(
+        &mut self,
+        key: WorkloadKey,
+        deployment: DeploymentId,
+        force_restart: bool,
+    ) -> ApplyResult {
         let mut workload = match self.workload_for_update(&key) {
             Ok(workload) => workload,
             Err(refusal) => return ApplyResult::Refused(refusal),
@@ -226,7 +348,16 @@ impl Applier<'_> {
         if current.held {
             let release = current.number;
             let from_copies = workload.replicas;
-            self.hold(workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger: "deploy" });
+            self.hold(
+                workload,
+                DeploymentParams {
+                    id: deployment,
+                    release,
+                    from: None,
+                    from_copies,
+                    trigger: "deploy",
+                },
+            );
             return self.done();
         }
         let number = workload.newest + 1;
@@ -235,8 +366,16 @@ impl Applier<'_> {
             return self.unchanged();
         }
         let fresh = force_restart || current.secrets_require_restart(&current.spec, &secrets);
-        let release = Release { number, created_at: self.at, force_restart: fresh, secrets, ..Release::clone(&current) };
-        self.state.releases.insert((key.clone(), number), Arc::new(release));
+        let release = Release {
+            number,
+            created_at: self.at,
+            force_restart: fresh,
+            secrets,
+            ..Release::clone(&current)
+        };
+        self.state
+            .releases
+            .insert((key.clone(), number), Arc::new(release));
         let from = self.rollback_release(&workload);
         let from_copies = self.rollback_replicas(&workload);
         let trigger = match self.is_release_unproven(&workload) {
@@ -244,7 +383,16 @@ impl Applier<'_> {
             false if force_restart => "restart",
             false => "secrets",
         };
-        self.start_deployment(&mut workload, DeploymentParams { id: deployment, release: number, from, from_copies, trigger });
+        self.start_deployment(
+            &mut workload,
+            DeploymentParams {
+                id: deployment,
+                release: number,
+                from,
+                from_copies,
+                trigger,
+            },
+        );
         self.put_workload(workload);
         self.done()
     }
@@ -252,13 +400,24 @@ impl Applier<'_> {
     /// Returns whether the target release has not yet passed its canary, blue-green switch or release command.
     /// Restarting its replicas must not bypass these, so it counts as a new deploy.
     fn is_release_unproven(&self, workload: &Workload) -> bool {
-        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
-        let is_rollout = |d: &&Arc<Deployment>| d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry");
-        let newest = newest.filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded).filter(is_rollout);
+        let newest = workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id));
+        let is_rollout = |d: &&Arc<Deployment>| {
+            d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry")
+        };
+        let newest = newest
+            .filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded)
+            .filter(is_rollout);
         newest.is_some_and(|d| d.keeps_old() || !d.prepared)
     }
 
-    pub(super) fn scale(&mut self, key: WorkloadKey, copies: u32, deployment: DeploymentId) -> ApplyResult {
+    pub(super) fn scale(
+        &mut self,
+        key: WorkloadKey,
+        copies: u32,
+        deployment: DeploymentId,
+    ) -> ApplyResult {
         if copies > REPLICAS_MAX {
             return too_many("copies", u64::from(REPLICAS_MAX));
         }
@@ -275,17 +434,36 @@ impl Applier<'_> {
         if workload.replicas == copies && !workload.stopped {
             return self.unchanged();
         }
-        if let Some(above) = self.state.release(&key, workload.release).and_then(|r| self.above_maximum(&key, &r.spec, Some(copies))) {
+        if let Some(above) = self
+            .state
+            .release(&key, workload.release)
+            .and_then(|r| self.above_maximum(&key, &r.spec, Some(copies)))
+        {
             return ApplyResult::Refused(above);
         }
-        if self.state.release(&key, workload.release).is_some_and(|r| r.held) {
+        if self
+            .state
+            .release(&key, workload.release)
+            .is_some_and(|r| r.held)
+        {
             return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        self.event(EventKind::WorkloadScaled, &key.to_string(), EventDetail::Scaled { from: workload.replicas, to: copies }, None);
+        self.event(
+            EventKind::WorkloadScaled,
+            &key.to_string(),
+            EventDetail::Scaled {
+                from: workload.replicas,
+                to: copies,
+            },
+            None,
+        );
         workload.replicas = copies;
         // Scaling does not resume a failed deployment that was left in place. Additional replicas use the previous
         // release.
-        let failed = self.deployment_keeping_previous(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
+        let failed = self
+            .deployment_keeping_previous(&workload)
+            .filter(|d| d.phase.is_final() && !workload.stopped)
+            .cloned();
         if let Some(existing) = self.running_deployment(&workload).or(failed) {
             // The existing deployment gets the new count, for both the new and the previous release.
             if let Some(row) = self.state.deployments.get_mut(&existing.id) {
@@ -298,14 +476,33 @@ impl Applier<'_> {
             // A scale has no rollback. If it does not fit, the replicas stay pending with a reason.
             let release = workload.release;
             let from_copies = workload.replicas;
-            let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "scale" };
-            self.start_deployment(&mut workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger });
+            let trigger = if self.is_release_unproven(&workload) {
+                "deploy"
+            } else {
+                "scale"
+            };
+            self.start_deployment(
+                &mut workload,
+                DeploymentParams {
+                    id: deployment,
+                    release,
+                    from: None,
+                    from_copies,
+                    trigger,
+                },
+            );
         }
         self.put_workload(workload);
         self.done()
     }
 
-    pub(super) fn resize(&mut self, key: WorkloadKey, limits: NewLimits, copies: Option<u32>, deployment: DeploymentId) -> ApplyResult {
+    pub(super) fn resize(
+        &mut self,
+        key: WorkloadKey,
+        limits: NewLimits,
+        copies: Option<u32>,
+        deployment: DeploymentId,
+    ) -> ApplyResult {
         let mut workload = match self.workload_for_update(&key) {
             Ok(workload) => workload,
             Err(refusal) => return ApplyResult::Refused(refusal),
@@ -316,8 +513,18 @@ impl Applier<'_> {
         if workload.stopped {
             return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        let reject = |why: DeploymentActionError| ApplyResult::Refused(CommandError::InvalidDeploymentAction { key: key.clone(), why });
-        let Some(current) = self.state.release(&key, workload.release).filter(|r| r.spec.kind != Kind::Job).cloned() else {
+        let reject = |why: DeploymentActionError| {
+            ApplyResult::Refused(CommandError::InvalidDeploymentAction {
+                key: key.clone(),
+                why,
+            })
+        };
+        let Some(current) = self
+            .state
+            .release(&key, workload.release)
+            .filter(|r| r.spec.kind != Kind::Job)
+            .cloned()
+        else {
             return reject(DeploymentActionError::JobNotResizable);
         };
         if copies.is_some() && current.spec.kind == Kind::Daemon {
@@ -333,7 +540,10 @@ impl Applier<'_> {
                 None => self.unchanged(),
             };
         }
-        let resized = optimus_common::spec::WorkloadSpec { resources, ..(*current.spec).clone() };
+        let resized = optimus_common::spec::WorkloadSpec {
+            resources,
+            ..(*current.spec).clone()
+        };
         if let Some(above) = self.above_maximum(&key, &resized, copies) {
             return ApplyResult::Refused(above);
         }
@@ -341,14 +551,38 @@ impl Applier<'_> {
             return reject(DeploymentActionError::InProgress);
         }
         let number = workload.newest + 1;
-        let spec = Arc::new(optimus_common::spec::WorkloadSpec { replicas: copies.or(current.spec.replicas), ..resized });
-        let release = Release { number, spec, created_at: self.at, force_restart: false, ..Release::clone(&current) };
-        self.state.releases.insert((key.clone(), number), Arc::new(release));
+        let spec = Arc::new(optimus_common::spec::WorkloadSpec {
+            replicas: copies.or(current.spec.replicas),
+            ..resized
+        });
+        let release = Release {
+            number,
+            spec,
+            created_at: self.at,
+            force_restart: false,
+            ..Release::clone(&current)
+        };
+        self.state
+            .releases
+            .insert((key.clone(), number), Arc::new(release));
         let from = workload.stable;
         let from_copies = workload.replicas;
-        let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "resize" };
+        let trigger = if self.is_release_unproven(&workload) {
+            "deploy"
+        } else {
+            "resize"
+        };
         workload.replicas = copies.unwrap_or(workload.replicas);
-        self.start_deployment(&mut workload, DeploymentParams { id: deployment, release: number, from, from_copies, trigger });
+        self.start_deployment(
+            &mut workload,
+            DeploymentParams {
+                id: deployment,
+                release: number,
+                from,
+                from_copies,
+                trigger,
+            },
+        );
         self.put_workload(workload);
         self.done()
     }
@@ -363,12 +597,23 @@ impl Applier<'_> {
             return self.unchanged();
         }
         // An unproven release is aborted, so a later start uses the previous release.
-        let unproven = self.running_deployment(&workload).filter(|_| self.is_release_unproven(&workload));
-        if let Some(Deployment { from_release: Some(previous), from_replicas, .. }) = unproven.as_deref() {
+        let unproven = self
+            .running_deployment(&workload)
+            .filter(|_| self.is_release_unproven(&workload));
+        if let Some(Deployment {
+            from_release: Some(previous),
+            from_replicas,
+            ..
+        }) = unproven.as_deref()
+        {
             workload.release = *previous;
             workload.replicas = from_replicas.unwrap_or(workload.replicas);
         }
-        self.end_running(&workload, DeploymentPhase::Cancelled, Some(Reason::Cancelled));
+        self.end_running(
+            &workload,
+            DeploymentPhase::Cancelled,
+            Some(Reason::Cancelled),
+        );
         workload.stopped = true;
         // Scheduled times that pass while the job is stopped do not count as missed.
         if let Some(row) = self.state.jobs.get_mut(&key) {
@@ -379,7 +624,12 @@ impl Applier<'_> {
         workload.updated_at = self.at;
         workload.revision = self.index;
         self.put_workload(workload);
-        self.event(EventKind::WorkloadStopped, &key.to_string(), EventDetail::Stopped, None);
+        self.event(
+            EventKind::WorkloadStopped,
+            &key.to_string(),
+            EventDetail::Stopped,
+            None,
+        );
         self.done()
     }
 
@@ -391,15 +641,32 @@ impl Applier<'_> {
             return self.unchanged();
         }
         self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
-        self.end_running(&workload, DeploymentPhase::Cancelled, Some(Reason::Cancelled));
-        self.put_workload(Workload { stopped: true, removing: true, updated_at: self.at, revision: self.index, ..workload });
-        self.event(EventKind::WorkloadStopped, &key.to_string(), EventDetail::Removing, None);
+        self.end_running(
+            &workload,
+            DeploymentPhase::Cancelled,
+            Some(Reason::Cancelled),
+        );
+        self.put_workload(Workload {
+            stopped: true,
+            removing: true,
+            updated_at: self.at,
+            revision: self.index,
+            ..workload
+        });
+        self.event(
+            EventKind::WorkloadStopped,
+            &key.to_string(),
+            EventDetail::Removing,
+            None,
+        );
         self.done()
     }
 
     fn kind_of(&self, key: &WorkloadKey) -> Option<Kind> {
         let workload = self.state.workloads.get(key)?;
-        self.state.release(key, workload.release).map(|r| r.spec.kind)
+        self.state
+            .release(key, workload.release)
+            .map(|r| r.spec.kind)
     }
 
     /// Returns the workload, unless it does not exist or is being removed.
@@ -424,10 +691,16 @@ impl Applier<'_> {
     /// Returns the replica count to roll back to. After several unfinished deployments in a row, the count before the
     /// first of them applies.
     pub(super) fn rollback_replicas(&self, workload: &Workload) -> u32 {
-        self.running_deployment(workload).and_then(|d| d.from_replicas).unwrap_or(workload.replicas)
+        self.running_deployment(workload)
+            .and_then(|d| d.from_replicas)
+            .unwrap_or(workload.replicas)
     }
 
     pub(super) fn running_deployment(&self, workload: &Workload) -> Option<Arc<Deployment>> {
-        workload.deployment.and_then(|id| self.state.deployments.get(&id)).filter(|d| !d.phase.is_final()).cloned()
+        workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id))
+            .filter(|d| !d.phase.is_final())
+            .cloned()
     }
 }

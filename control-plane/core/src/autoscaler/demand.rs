@@ -27,26 +27,51 @@ struct Total {
 }
 
 /// Returns the ready replicas of a service that are not being removed.
-pub(super) fn ready_replicas<'s>(state: &'s State, workload: &'s Workload) -> impl Iterator<Item = &'s Alloc> {
-    let is_ready = |alloc: &&Alloc| alloc.run && alloc.is_ready() && alloc.draining_since.is_none() && alloc.index < workload.replicas;
-    state.allocs_of(&workload.key).map(|alloc| &**alloc).filter(is_ready)
+pub(super) fn ready_replicas<'s>(
+    state: &'s State,
+    workload: &'s Workload,
+) -> impl Iterator<Item = &'s Alloc> {
+    let is_ready = |alloc: &&Alloc| {
+        alloc.run
+            && alloc.is_ready()
+            && alloc.draining_since.is_none()
+            && alloc.index < workload.replicas
+    };
+    state
+        .allocs_of(&workload.key)
+        .map(|alloc| &**alloc)
+        .filter(is_ready)
 }
 
 /// Returns whether every server has contributed the request counts of its proxies.
 pub(super) fn has_all_requests(state: &State, observation: &Observation) -> bool {
-    state.servers.iter().all(|(id, server)| server.leaving || observation.servers.contains(id))
+    state
+        .servers
+        .iter()
+        .all(|(id, server)| server.leaving || observation.servers.contains(id))
 }
 
-pub(super) fn measure(state: &State, workload: &Workload, policy: &Autoscale, observation: &Observation, now: Timestamp) -> Demand {
+pub(super) fn measure(
+    state: &State,
+    workload: &Workload,
+    policy: &Autoscale,
+    observation: &Observation,
+    now: Timestamp,
+) -> Demand {
     let is_warm = |alloc: &&Alloc| {
         let ready_since = alloc.status.as_ref().and_then(|status| status.ready_since);
         ready_since.is_none_or(|since| now >= wait_ends_at(since, WARM_UP, now))
     };
-    let (warm, cold): (Vec<&Alloc>, Vec<&Alloc>) = ready_replicas(state, workload).partition(is_warm);
+    let (warm, cold): (Vec<&Alloc>, Vec<&Alloc>) =
+        ready_replicas(state, workload).partition(is_warm);
     let usage = |metric: Gauge| {
         let measured = |replicas: &[&Alloc]| -> Vec<f64> {
-            let reachable = replicas.iter().filter(|alloc| is_node_reachable(state, alloc));
-            reachable.filter_map(|alloc| observation.replicas.get(&alloc.id)?.get(metric)).collect()
+            let reachable = replicas
+                .iter()
+                .filter(|alloc| is_node_reachable(state, alloc));
+            reachable
+                .filter_map(|alloc| observation.replicas.get(&alloc.id)?.get(metric))
+                .collect()
         };
         let of_warm = measured(&warm);
         let of_cold = measured(&cold);
@@ -55,11 +80,21 @@ pub(super) fn measure(state: &State, workload: &Workload, policy: &Autoscale, ob
         } else {
             (warm.is_empty() || of_cold.len() < cold.len()).then_some(ScaleHold::Starting)
         };
-        Total { sum: sum_without_spikes(&of_warm, &of_cold), incomplete }
+        Total {
+            sum: sum_without_spikes(&of_warm, &of_cold),
+            incomplete,
+        }
     };
     let requests = |metric: Gauge| {
-        let sum = observation.workloads.get(&workload.key).and_then(|gauges| gauges.get(metric));
-        Total { sum, incomplete: (sum.is_none() || !has_all_requests(state, observation)).then_some(ScaleHold::MissingMetrics) }
+        let sum = observation
+            .workloads
+            .get(&workload.key)
+            .and_then(|gauges| gauges.get(metric));
+        Total {
+            sum,
+            incomplete: (sum.is_none() || !has_all_requests(state, observation))
+                .then_some(ScaleHold::MissingMetrics),
+        }
     };
 
     let targets = [
@@ -69,17 +104,34 @@ pub(super) fn measure(state: &State, workload: &Workload, policy: &Autoscale, ob
         (Gauge::Concurrency, policy.concurrency.map(Finite::get)),
     ];
     let mut demand = Demand::default();
-    for (metric, target) in targets.into_iter().filter_map(|(metric, target)| Some((metric, target?))) {
+    for (metric, target) in targets
+        .into_iter()
+        .filter_map(|(metric, target)| Some((metric, target?)))
+    {
         let Total { sum, incomplete } = match metric {
             // Requests that were held while the first replica started are not load.
-            Gauge::Concurrency if warm.is_empty() => Total { sum: None, incomplete: Some(ScaleHold::Starting) },
+            Gauge::Concurrency if warm.is_empty() => Total {
+                sum: None,
+                incomplete: Some(ScaleHold::Starting),
+            },
             Gauge::RequestRate | Gauge::Concurrency => requests(metric),
             _ => usage(metric),
         };
         demand.incomplete = demand.incomplete.or(incomplete);
-        if let Some(sum) = sum.filter(|sum| demand.highest.is_none_or(|(replicas, _)| sum / target > replicas)) {
+        if let Some(sum) = sum.filter(|sum| {
+            demand
+                .highest
+                .is_none_or(|(replicas, _)| sum / target > replicas)
+        }) {
             let value = Finite::new(sum / f64::from(workload.replicas.max(1)));
-            demand.highest = Some((sum / target, ScaleLoad { metric, value, target: Finite::new(target) }));
+            demand.highest = Some((
+                sum / target,
+                ScaleLoad {
+                    metric,
+                    value,
+                    target: Finite::new(target),
+                },
+            ));
         }
     }
     demand

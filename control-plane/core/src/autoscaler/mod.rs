@@ -69,30 +69,64 @@ enum Goal {
 
 impl Autoscaler {
     /// Returns the changes to commit. Call it once for each observation, with an empty one if metrics are unavailable.
-    pub fn decide(&mut self, state: &State, observation: &Observation, now: Timestamp) -> Vec<AutoscaleChange> {
+    pub fn decide(
+        &mut self,
+        state: &State,
+        observation: &Observation,
+        now: Timestamp,
+    ) -> Vec<AutoscaleChange> {
         let mut previous = std::mem::take(&mut self.services);
         if state.is_in_recovery_hold() {
             return Vec::new();
         }
-        let can_wake =
-            state.nodes.values().all(|node| node.facts.proxy.is_none() || node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE));
-        let pass = Pass { state, observation, now, can_wake };
+        let can_wake = state.nodes.values().all(|node| {
+            node.facts.proxy.is_none() || node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)
+        });
+        let pass = Pass {
+            state,
+            observation,
+            now,
+            can_wake,
+        };
         let mut capacity = Capacity::new(state, now);
         let mut changes = Vec::new();
-        for workload in state.workloads.values().filter(|row| row.autoscaling.is_some() && !row.stopped && !state.is_rolling_out(row)) {
-            let Some(policy) = state.autoscale_policy(workload) else { continue };
-            let is_current = |watch: &Watch| {
-                watch.revision == workload.revision && watch.seen_at.is_some_and(|at| at <= now && now.since(at) <= GAP_MAX)
+        for workload in state
+            .workloads
+            .values()
+            .filter(|row| row.autoscaling.is_some() && !row.stopped && !state.is_rolling_out(row))
+        {
+            let Some(policy) = state.autoscale_policy(workload) else {
+                continue;
             };
-            let new = || Watch { revision: workload.revision, ..Watch::default() };
-            let mut watch = previous.remove(&workload.key).filter(is_current).unwrap_or_else(new);
+            let is_current = |watch: &Watch| {
+                watch.revision == workload.revision
+                    && watch
+                        .seen_at
+                        .is_some_and(|at| at <= now && now.since(at) <= GAP_MAX)
+            };
+            let new = || Watch {
+                revision: workload.revision,
+                ..Watch::default()
+            };
+            let mut watch = previous
+                .remove(&workload.key)
+                .filter(is_current)
+                .unwrap_or_else(new);
             let step = match watch.goal(&pass, workload, policy) {
-                Goal::Scale(wanted, cause, load) if wanted > workload.replicas => match capacity.grow(workload, wanted) {
-                    Ok(to) => AutoscaleStep::Scale { to, cause, load },
-                    Err((hold, blocked_by)) => AutoscaleStep::Hold { hold: Some(hold), blocked_by },
-                },
+                Goal::Scale(wanted, cause, load) if wanted > workload.replicas => {
+                    match capacity.grow(workload, wanted) {
+                        Ok(to) => AutoscaleStep::Scale { to, cause, load },
+                        Err((hold, blocked_by)) => AutoscaleStep::Hold {
+                            hold: Some(hold),
+                            blocked_by,
+                        },
+                    }
+                }
                 Goal::Scale(to, cause, load) => AutoscaleStep::Scale { to, cause, load },
-                Goal::Keep(hold) => AutoscaleStep::Hold { hold, blocked_by: None },
+                Goal::Keep(hold) => AutoscaleStep::Hold {
+                    hold,
+                    blocked_by: None,
+                },
             };
             if watch.is_due(workload, &step) {
                 changes.push(AutoscaleChange::new(workload, step));
@@ -111,8 +145,16 @@ impl Watch {
         let current = workload.replicas;
         let minimum = policy.min_at(pass.now);
         if current == 0 {
-            *self = Watch { revision: self.revision, hold: self.hold, ..Watch::default() };
-            return if minimum > 0 { Goal::Scale(minimum, ScaleCause::Schedule, None) } else { Goal::Keep(None) };
+            *self = Watch {
+                revision: self.revision,
+                hold: self.hold,
+                ..Watch::default()
+            };
+            return if minimum > 0 {
+                Goal::Scale(minimum, ScaleCause::Schedule, None)
+            } else {
+                Goal::Keep(None)
+            };
         }
         let is_idle = self.is_idle(pass, workload, policy) && minimum == 0;
         if is_idle && pass.can_wake {
@@ -128,7 +170,11 @@ impl Watch {
             return Goal::Keep(Some(ScaleHold::Starting));
         }
         if wanted != current {
-            return Goal::Scale(wanted, ScaleCause::Load, demand.highest.map(|(_, load)| load));
+            return Goal::Scale(
+                wanted,
+                ScaleCause::Load,
+                demand.highest.map(|(_, load)| load),
+            );
         }
         let needed = demand.highest.map(|(replicas, _)| replicas.ceil() as u32);
         Goal::Keep(match needed {
@@ -140,25 +186,55 @@ impl Watch {
     }
 
     /// Returns the replica count that the load calls for, at least 1.
-    fn count_for_load(&mut self, demand: &Demand, current: u32, policy: &Autoscale, now: Timestamp) -> u32 {
+    fn count_for_load(
+        &mut self,
+        demand: &Demand,
+        current: u32,
+        policy: &Autoscale,
+        now: Timestamp,
+    ) -> u32 {
         let is_complete = demand.incomplete.is_none();
         self.complete_since = is_complete.then(|| self.complete_since.unwrap_or(now));
         // Partial metrics give a lower bound, which can only prove that there are too few replicas.
-        let replicas = demand.highest.map(|(replicas, _)| replicas).filter(|replicas| is_complete || *replicas > f64::from(current));
-        let input = Input { current, demand: replicas, min: policy.min.max(1), max: policy.max, down_after: policy.down_after.0 };
+        let replicas = demand
+            .highest
+            .map(|(replicas, _)| replicas)
+            .filter(|replicas| is_complete || *replicas > f64::from(current));
+        let input = Input {
+            current,
+            demand: replicas,
+            min: policy.min.max(1),
+            max: policy.max,
+            down_after: policy.down_after.0,
+        };
         let count = self.scaler.decide(now.0, &input);
         let may_grow = replicas.is_some() && self.seen_at.is_some();
-        let may_shrink = self.complete_since.is_some_and(|since| now.since(since) >= policy.down_after);
-        if (count > current && may_grow) || (count < current && may_shrink) { count } else { current }
+        let may_shrink = self
+            .complete_since
+            .is_some_and(|since| now.since(since) >= policy.down_after);
+        if (count > current && may_grow) || (count < current && may_shrink) {
+            count
+        } else {
+            current
+        }
     }
 
     /// Returns whether the service has had neither a request nor a connection for `idle_after`.
     fn is_idle(&mut self, pass: &Pass<'_>, workload: &Workload, policy: &Autoscale) -> bool {
-        let rate = pass.observation.workloads.get(&workload.key).and_then(|gauges| gauges.get(Gauge::RequestRate));
-        let is_quiet = rate.is_some_and(|rate| rate <= 0.0) && demand::has_all_requests(pass.state, pass.observation);
+        let rate = pass
+            .observation
+            .workloads
+            .get(&workload.key)
+            .and_then(|gauges| gauges.get(Gauge::RequestRate));
+        let is_quiet = rate.is_some_and(|rate| rate <= 0.0)
+            && demand::has_all_requests(pass.state, pass.observation);
         self.quiet_since = is_quiet.then(|| self.quiet_since.unwrap_or(pass.now));
-        self.quiet_since.is_some_and(|since| pass.now.since(since) >= policy.idle_after)
-            && workload.autoscaling.as_ref().is_some_and(|row| row.is_unused(policy, pass.now))
+        self.quiet_since
+            .is_some_and(|since| pass.now.since(since) >= policy.idle_after)
+            && workload
+                .autoscaling
+                .as_ref()
+                .is_some_and(|row| row.is_unused(policy, pass.now))
     }
 
     /// Returns whether a step must be committed: a new count always, and a hold once it is new and has lasted.
@@ -167,26 +243,51 @@ impl Watch {
             self.hold = (None, 0);
             return true;
         };
-        self.hold = (*hold, if self.hold.0 == *hold { self.hold.1.saturating_add(1) } else { 1 });
-        self.hold.1 >= HOLD_PASSES && workload.autoscaling.as_ref().is_some_and(|row| row.hold != *hold)
+        self.hold = (
+            *hold,
+            if self.hold.0 == *hold {
+                self.hold.1.saturating_add(1)
+            } else {
+                1
+            },
+        );
+        self.hold.1 >= HOLD_PASSES
+            && workload
+                .autoscaling
+                .as_ref()
+                .is_some_and(|row| row.hold != *hold)
     }
 }
 
 /// Returns whether the first `count` slots have ready replicas. Scaling down keeps those, whatever their health.
 fn are_slots_ready(state: &State, workload: &Workload, count: u32) -> bool {
-    let kept = demand::ready_replicas(state, workload).filter(|alloc| alloc.index < count && is_node_reachable(state, alloc));
-    kept.map(|alloc| alloc.index).collect::<BTreeSet<u32>>().len() == count as usize
+    let kept = demand::ready_replicas(state, workload)
+        .filter(|alloc| alloc.index < count && is_node_reachable(state, alloc));
+    kept.map(|alloc| alloc.index)
+        .collect::<BTreeSet<u32>>()
+        .len()
+        == count as usize
 }
 
 /// Returns the change to commit, if any, when a proxy has a request or connection for a service. It wakes an idle
 /// service, and otherwise keeps the service from becoming idle. Any server may propose it.
 pub fn on_use(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<AutoscaleChange> {
-    let workload = state.workload(key).filter(|workload| !workload.stopped && !state.is_in_recovery_hold())?;
+    let workload = state
+        .workload(key)
+        .filter(|workload| !workload.stopped && !state.is_in_recovery_hold())?;
     let row = workload.autoscaling.as_deref()?;
-    let policy = state.autoscale_policy(workload).filter(|policy| policy.min == 0)?;
+    let policy = state
+        .autoscale_policy(workload)
+        .filter(|policy| policy.min == 0)?;
     let step = match workload.replicas {
-        0 => AutoscaleStep::Scale { to: 1, cause: ScaleCause::Request, load: None },
-        _ => row.is_use_record_due(policy, now).then_some(AutoscaleStep::Used)?,
+        0 => AutoscaleStep::Scale {
+            to: 1,
+            cause: ScaleCause::Request,
+            load: None,
+        },
+        _ => row
+            .is_use_record_due(policy, now)
+            .then_some(AutoscaleStep::Used)?,
     };
     Some(AutoscaleChange::new(workload, step))
 }

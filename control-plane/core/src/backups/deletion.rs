@@ -11,7 +11,9 @@ use optimus_common::{Span, Timestamp, WorkloadKey};
 use super::destinations::can_forget_now;
 use super::retention::MAX_FORGET_PER_RUN;
 use super::{FORGET_INTERVAL, zero_if_future};
-use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, DeletedBackup, RecoveryPoint, State};
+use crate::state::{
+    BackupPhase, BackupRow, BackupRun, BackupTask, DeletedBackup, RecoveryPoint, State,
+};
 
 /// Grace period for which unreferenced data stays in the repository.
 pub const PRUNE_GRACE_PERIOD: Span = Span::secs(7 * 24 * 3600);
@@ -20,41 +22,83 @@ const CLOCK_SKEW_MARGIN: Span = Span::secs(24 * 3600);
 
 /// Returns the removal that is due in one reachable repository. The second removal is an automatic task, so it waits
 /// while `outside_window` is set.
-pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, outside_window: bool) -> Option<BackupTask> {
+pub(super) fn due(
+    state: &State,
+    row: &BackupRow,
+    now: Timestamp,
+    outside_window: bool,
+) -> Option<BackupTask> {
     if row.deleted.is_empty() || row.live().next().is_some() {
         return None;
     }
     // A failed removal is not retried immediately and does not block other destinations.
-    let has_failed =
-        |run: &&Arc<BackupRun>| run.phase != BackupPhase::Succeeded && now.since(zero_if_future(run.created_at, now)) < FORGET_INTERVAL;
+    let has_failed = |run: &&Arc<BackupRun>| {
+        run.phase != BackupPhase::Succeeded
+            && now.since(zero_if_future(run.created_at, now)) < FORGET_INTERVAL
+    };
     let first_point_of = |run: &Arc<BackupRun>| match &run.task {
         BackupTask::Forget { snapshots, .. } => row.known_point(snapshots.first()?),
         _ => None,
     };
-    let failing: Vec<&Arc<RecoveryPoint>> = row.runs.iter().filter(has_failed).filter_map(first_point_of).collect();
+    let failing: Vec<&Arc<RecoveryPoint>> = row
+        .runs
+        .iter()
+        .filter(has_failed)
+        .filter_map(first_point_of)
+        .collect();
     let is_due = |deleted: &&DeletedBackup| {
-        deleted.removed_at.is_none_or(|at| !outside_window && zero_if_future(at, now) + PRUNE_GRACE_PERIOD + CLOCK_SKEW_MARGIN <= now)
+        deleted.removed_at.is_none_or(|at| {
+            !outside_window
+                && zero_if_future(at, now) + PRUNE_GRACE_PERIOD + CLOCK_SKEW_MARGIN <= now
+        })
     };
     let is_removable = |deleted: &&DeletedBackup| {
-        failing.iter().all(|other| !other.same_repository(&deleted.point)) && can_forget_now(state, &deleted.point)
+        failing
+            .iter()
+            .all(|other| !other.same_repository(&deleted.point))
+            && can_forget_now(state, &deleted.point)
     };
     let first = &row.deleted.iter().filter(is_due).find(is_removable)?.point;
-    let in_repository = row.deleted.iter().filter(is_due).filter(|deleted| deleted.point.same_repository(first));
-    let snapshots = in_repository.map(|deleted| deleted.point.snapshot.clone()).take(MAX_FORGET_PER_RUN).collect();
-    Some(BackupTask::Forget { snapshots, secondary_destination: first.copy_destination().map(str::to_owned) })
+    let in_repository = row
+        .deleted
+        .iter()
+        .filter(is_due)
+        .filter(|deleted| deleted.point.same_repository(first));
+    let snapshots = in_repository
+        .map(|deleted| deleted.point.snapshot.clone())
+        .take(MAX_FORGET_PER_RUN)
+        .collect();
+    Some(BackupTask::Forget {
+        snapshots,
+        secondary_destination: first.copy_destination().map(str::to_owned),
+    })
 }
 
 /// Returns human-readable warnings about what deleting these backups would lose. `named` identifies copies by their
 /// original's ID.
-pub fn deletion_warnings(state: &State, key: &WorkloadKey, row: &BackupRow, named: &BTreeSet<String>) -> Vec<String> {
+pub fn deletion_warnings(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    named: &BTreeSet<String>,
+) -> Vec<String> {
     if state.workload(key).is_none_or(|workload| workload.removing) {
         return vec![]; // Only the backups are left, and the user means to delete them.
     }
-    let (deleted, remaining): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row.points.iter().partition(|point| named.contains(point.original()));
+    let (deleted, remaining): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row
+        .points
+        .iter()
+        .partition(|point| named.contains(point.original()));
     if remaining.is_empty() && !deleted.is_empty() {
         return vec![format!("{key} cannot be restored until its next backup")];
     }
-    let wal_start = |points: &[&Arc<RecoveryPoint>]| points.iter().filter(|point| point.continuous).map(|point| point.at).min();
+    let wal_start = |points: &[&Arc<RecoveryPoint>]| {
+        points
+            .iter()
+            .filter(|point| point.continuous)
+            .map(|point| point.at)
+            .min()
+    };
     let mut warnings = vec![];
     match (wal_start(&deleted), wal_start(&remaining)) {
         (Some(_), None) => {
@@ -69,7 +113,11 @@ pub fn deletion_warnings(state: &State, key: &WorkloadKey, row: &BackupRow, name
         }
         _ => {}
     }
-    if row.last_successful_drill.as_ref().is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot)) {
+    if row
+        .last_successful_drill
+        .as_ref()
+        .is_some_and(|proof| deleted.iter().any(|point| point.snapshot == proof.snapshot))
+    {
         warnings.push("this backup was used in the last restore test".to_owned());
     }
     warnings

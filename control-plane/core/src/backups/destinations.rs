@@ -11,7 +11,9 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
-use crate::state::{BackupPhase, BackupRow, BackupTask, Node, RecoveryPoint, SecretScope, State, VolumeKey};
+use crate::state::{
+    BackupPhase, BackupRow, BackupTask, Node, RecoveryPoint, SecretScope, State, VolumeKey,
+};
 
 fn is_named(node: &Node, name_or_id: &str) -> bool {
     node.facts.name == name_or_id || name_or_id.parse::<NodeId>().is_ok_and(|id| id == node.id)
@@ -19,11 +21,17 @@ fn is_named(node: &Node, name_or_id: &str) -> bool {
 
 /// Returns the node with this name or ID. Fails unless there is exactly one.
 pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
-    let mut found = state.nodes.iter().filter(|(_, node)| is_named(node, name)).map(|(id, _)| *id);
+    let mut found = state
+        .nodes
+        .iter()
+        .filter(|(_, node)| is_named(node, name))
+        .map(|(id, _)| *id);
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one),
         (None, _) => Err(format!("backup destination node {name} not found")),
-        _ => Err(format!("several nodes are named {name}; remove the old node, or use an ID from `optimus nodes`")),
+        _ => Err(format!(
+            "several nodes are named {name}; remove the old node, or use an ID from `optimus nodes`"
+        )),
     }
 }
 
@@ -44,13 +52,20 @@ pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeI
     if BackupDestination::is_local(point.to.as_deref()) || up(&point.node) {
         return Ok(point.node);
     }
-    Ok(state.nodes.keys().find(|node| up(node)).copied().unwrap_or(point.node))
+    Ok(state
+        .nodes
+        .keys()
+        .find(|node| up(node))
+        .copied()
+        .unwrap_or(point.node))
 }
 
 /// Returns whether the node with the point's repository was removed from the cluster, and the repository with it.
 pub(super) fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
     match point.to.as_deref().map(BackupDestination::parse) {
-        Some(Ok(BackupDestination::Node(name))) => state.nodes.values().all(|node| !is_named(node, &name)),
+        Some(Ok(BackupDestination::Node(name))) => {
+            state.nodes.values().all(|node| !is_named(node, &name))
+        }
         None | Some(Ok(BackupDestination::Directory(_))) => !state.nodes.contains_key(&point.node),
         _ => false,
     }
@@ -63,24 +78,38 @@ pub(super) fn can_forget_now(state: &State, point: &RecoveryPoint) -> bool {
 }
 
 fn locate_volume(state: &State, key: &WorkloadKey, name: &Name) -> (Option<NodeId>, VolumeKey) {
-    let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
+    let volume = VolumeKey {
+        project: key.project.clone(),
+        environment: key.environment.clone(),
+        name: name.clone(),
+    };
     (state.volumes.get(&volume).map(|row| row.node), volume)
 }
 
 /// Returns the node that has the workload's volumes.
 pub(super) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
-    volumes_of(state, key).iter().find_map(|name| locate_volume(state, key, name).0)
+    volumes_of(state, key)
+        .iter()
+        .find_map(|name| locate_volume(state, key, name).0)
 }
 
 /// Returns a node on which a replica of the workload is running.
 fn running_replica_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
-    state.allocs_of(key).find(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node)
+    state
+        .allocs_of(key)
+        .find(|alloc| alloc.run && alloc.phase() == Phase::Running)
+        .map(|alloc| alloc.node)
 }
 
 /// Returns the node that has the host directories of a workload without volumes.
 fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
-    let mut nodes = state.allocs_of(key).filter(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node);
-    let first = nodes.next().ok_or_else(|| format!("cannot locate the directories of {key}: no replica is running"))?;
+    let mut nodes = state
+        .allocs_of(key)
+        .filter(|alloc| alloc.run && alloc.phase() == Phase::Running)
+        .map(|alloc| alloc.node);
+    let first = nodes
+        .next()
+        .ok_or_else(|| format!("cannot locate the directories of {key}: no replica is running"))?;
     if nodes.any(|node| node != first) {
         return Err(format!(
             "replicas of {key} run on several nodes, each with its own directories; pin the workload to one node: constraints = \
@@ -91,14 +120,20 @@ fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
 }
 
 /// Selects the node that runs a task.
-pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, task: &BackupTask) -> Result<NodeId, String> {
+pub(super) fn select_node(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    task: &BackupTask,
+) -> Result<NodeId, String> {
     if let BackupTask::BackupDirectories { node, .. } | BackupTask::Transfer { node, .. } = task {
         return Ok(*node);
     }
     if *task == BackupTask::Backup {
         if uses_dump_command(state, key) {
-            return running_replica_node(state, key)
-                .ok_or_else(|| format!("the dump command of {key} needs a running replica, and none is running"));
+            return running_replica_node(state, key).ok_or_else(|| {
+                format!("the dump command of {key} needs a running replica, and none is running")
+            });
         }
         let mut node = None;
         let (volumes, directories) = backup_sources(state, key, task);
@@ -139,10 +174,17 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
 }
 
 /// Returns the destination of the repository that a task uses.
-fn destination_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &'a BackupTask) -> Option<&'a String> {
+fn destination_of<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+    row: &'a BackupRow,
+    task: &'a BackupTask,
+) -> Option<&'a String> {
     match task {
         BackupTask::Transfer { to, .. } => Some(to),
-        BackupTask::Backup | BackupTask::BackupDirectories { .. } => policy(state, key).and_then(|(_, policy)| policy.to.as_ref()),
+        BackupTask::Backup | BackupTask::BackupDirectories { .. } => {
+            policy(state, key).and_then(|(_, policy)| policy.to.as_ref())
+        }
         task => point_of(row, task).and_then(|point| point.to.as_ref()),
     }
 }
@@ -156,33 +198,67 @@ pub(super) fn locked_repositories(
     task: &BackupTask,
     node: NodeId,
 ) -> Vec<(String, SecretScope)> {
-    let copied_to = if let BackupTask::Copy { to } = task { Some(to) } else { None };
-    let destinations = [destination_of(state, key, row, task), copied_to].into_iter().flatten();
-    let remote = destinations.filter(|to| !BackupDestination::is_local(Some(to))).cloned();
-    std::iter::once(node.to_string()).chain(remote).map(|location| (location, SecretScope::for_workload(key))).collect()
+    let copied_to = if let BackupTask::Copy { to } = task {
+        Some(to)
+    } else {
+        None
+    };
+    let destinations = [destination_of(state, key, row, task), copied_to]
+        .into_iter()
+        .flatten();
+    let remote = destinations
+        .filter(|to| !BackupDestination::is_local(Some(to)))
+        .cloned();
+    std::iter::once(node.to_string())
+        .chain(remote)
+        .map(|location| (location, SecretScope::for_workload(key)))
+        .collect()
 }
 
 /// Selects the node for a restore: the node with the volumes, if it can reach the repository.
-fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in_place: bool) -> Result<NodeId, String> {
-    let first = point.volumes.iter().find_map(|name| locate_volume(state, key, name).0);
+fn restore_node(
+    state: &State,
+    key: &WorkloadKey,
+    point: &Arc<RecoveryPoint>,
+    in_place: bool,
+) -> Result<NodeId, String> {
+    let first = point
+        .volumes
+        .iter()
+        .find_map(|name| locate_volume(state, key, name).0);
     let node = match first.or((in_place && !point.directories.is_empty()).then_some(point.node)) {
         Some(node) if !BackupDestination::is_local(point.to.as_deref()) => node,
         _ => node_for_repository(state, point)?,
     };
     if in_place && !point.directories.is_empty() && node != point.node {
-        return Err("the backup's directories belong to another node; restore with `--to-new-volume`".into());
+        return Err(
+            "the backup's directories belong to another node; restore with `--to-new-volume`"
+                .into(),
+        );
     }
     for name in point.volumes.iter().filter(|_| in_place) {
         let (host, volume) = locate_volume(state, key, name);
         match host {
             Some(host) if host == node => {}
             Some(_) => {
-                return Err(format!("volume {volume} is not on the node that has its backups; restore with `--to-new-volume`"));
+                return Err(format!(
+                    "volume {volume} is not on the node that has its backups; restore with `--to-new-volume`"
+                ));
             }
-            None => return Err(format!("volume {volume} does not exist; create it, or restore with `--to-new-volume`")),
+            None => {
+                return Err(format!(
+                    "volume {volume} does not exist; create it, or restore with `--to-new-volume`"
+                ));
+            }
         }
-        if let Some(other) = state.volume_holders(&volume).find(|alloc| alloc.key != *key) {
-            return Err(format!("volume {volume} is also in use by {}; stop it first", other.subject()));
+        if let Some(other) = state
+            .volume_holders(&volume)
+            .find(|alloc| alloc.key != *key)
+        {
+            return Err(format!(
+                "volume {volume} is also in use by {}; stop it first",
+                other.subject()
+            ));
         }
     }
     Ok(node)
@@ -190,20 +266,42 @@ fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in
 
 /// Authorizes `requester` to access the repository at `to`, and returns the node that hosts it. Access requires an
 /// active run that needs the repository, or a WAL that is archived there.
-pub fn authorize_repository_access(state: &State, key: &WorkloadKey, run: RunId, requester: NodeId, to: &str) -> Result<NodeId, String> {
+pub fn authorize_repository_access(
+    state: &State,
+    key: &WorkloadKey,
+    run: RunId,
+    requester: NodeId,
+    to: &str,
+) -> Result<NodeId, String> {
     let row = state.backups.get(key);
-    let mut live = row.into_iter().flat_map(|row| row.live().map(move |run| (row, run)));
-    let run = live.find(|(_, live)| live.id == run && live.node == Some(requester) && live.phase == BackupPhase::Working);
+    let mut live = row
+        .into_iter()
+        .flat_map(|row| row.live().map(move |run| (row, run)));
+    let run = live.find(|(_, live)| {
+        live.id == run && live.node == Some(requester) && live.phase == BackupPhase::Working
+    });
     if let Some((row, run)) = run {
-        let copied_to = matches!(&run.task, BackupTask::Copy { to: destination } if destination == to);
+        let copied_to =
+            matches!(&run.task, BackupTask::Copy { to: destination } if destination == to);
         if destination_of(state, key, row, &run.task).is_none_or(|at| at != to) && !copied_to {
-            return Err(format!("the backup run of {key} does not use destination {to}"));
+            return Err(format!(
+                "the backup run of {key} does not use destination {to}"
+            ));
         }
     } else {
-        let log = row.and_then(|row| wal_archive_config(state, key, row)).filter(|log| log.node == requester);
-        if !log.is_some_and(|log| log.destinations.iter().any(|(destination, _)| destination == to)) {
-            return Err(format!("this node is not currently allowed to access the backups of {key}"));
+        let log = row
+            .and_then(|row| wal_archive_config(state, key, row))
+            .filter(|log| log.node == requester);
+        if !log.is_some_and(|log| {
+            log.destinations
+                .iter()
+                .any(|(destination, _)| destination == to)
+        }) {
+            return Err(format!(
+                "this node is not currently allowed to access the backups of {key}"
+            ));
         }
     }
-    repository_host(state, Some(to)).ok_or_else(|| format!("{to} is not a destination on another node"))?
+    repository_host(state, Some(to))
+        .ok_or_else(|| format!("{to} is not a destination on another node"))?
 }

@@ -22,13 +22,15 @@ use optimus_common::{DeploymentId, Name, Span, Timestamp, WorkloadKey};
 
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, POINTS_MAX, RecoveryPoint, Release, SecretScope, State,
-    Trigger, scheduled_run_id,
+    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, POINTS_MAX,
+    RecoveryPoint, Release, SecretScope, State, Trigger, scheduled_run_id,
 };
 
 pub use deletion::{PRUNE_GRACE_PERIOD, deletion_warnings};
 use destinations::can_forget_now;
-pub use destinations::{authorize_repository_access, node_for_repository, node_named, repository_host};
+pub use destinations::{
+    authorize_repository_access, node_for_repository, node_named, repository_host,
+};
 pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
 pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use retention::expired_snapshots;
@@ -64,31 +66,57 @@ impl BackupDecision {
 }
 
 /// Computes the next steps for all backups. `new_id` must return deployment IDs that sort by creation time.
-pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> DeploymentId) -> BackupDecision {
+pub fn decide(
+    state: &State,
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> DeploymentId,
+) -> BackupDecision {
     let mut decision = BackupDecision::default();
-    let working = state.backups.iter().flat_map(|(key, row)| row.live().map(move |run| (key, row, run)));
+    let working = state
+        .backups
+        .iter()
+        .flat_map(|(key, row)| row.live().map(move |run| (key, row, run)));
     // Only one run at a time may use a repository.
     let mut busy: BTreeSet<(String, SecretScope)> = working
         .filter(|(_, _, run)| !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting))
-        .filter_map(|(key, row, run)| Some(destinations::locked_repositories(state, key, row, &run.task, run.node?)))
+        .filter_map(|(key, row, run)| {
+            Some(destinations::locked_repositories(
+                state, key, row, &run.task, run.node?,
+            ))
+        })
         .flatten()
         .collect();
     let mut repositories = BTreeSet::new();
     for (key, row) in &state.backups {
         // The first workload of each repository is responsible for its checks.
-        let mut first = |point: &RecoveryPoint| repositories.insert((SecretScope::for_workload(key), point.repository()));
-        let scheduled = policy(state, key).map(|(release, policy)| (release, BackupSchedule::new(policy, now)));
-        let outside_window = scheduled.as_ref().is_some_and(|(_, backup_schedule)| backup_schedule.window_opens_at.is_some());
+        let mut first = |point: &RecoveryPoint| {
+            repositories.insert((SecretScope::for_workload(key), point.repository()))
+        };
+        let scheduled =
+            policy(state, key).map(|(release, policy)| (release, BackupSchedule::new(policy, now)));
+        let outside_window = scheduled
+            .as_ref()
+            .is_some_and(|(_, backup_schedule)| backup_schedule.window_opens_at.is_some());
         let decided = decision.steps.len();
         schedule(state, key, row, scheduled, now, &mut first, &mut decision);
         if decision.steps.len() == decided
             && let Some(task) = deletion::due(state, row, now, outside_window)
         {
-            decision.steps.push((key.clone(), BackupStep::Request { id: row.next_id(key), task, trigger: Trigger::Request }));
+            decision.steps.push((
+                key.clone(),
+                BackupStep::Request {
+                    id: row.next_id(key),
+                    task,
+                    trigger: Trigger::Request,
+                },
+            ));
         }
         // A run that waits for its backup window does not block other runs.
         let in_progress = row.live().find(|run| run.phase != BackupPhase::Waiting);
-        let next = || row.live().find(|run| !outside_window || run.trigger != Trigger::Schedule);
+        let next = || {
+            row.live()
+                .find(|run| !outside_window || run.trigger != Trigger::Schedule)
+        };
         if let Some(run) = in_progress.or_else(next) {
             advance_run(state, key, row, run, now, new_id, &mut busy, &mut decision);
         }
@@ -97,7 +125,10 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Deploym
 }
 
 /// Returns the workload's current release and backup policy.
-pub fn policy<'a>(state: &'a State, key: &WorkloadKey) -> Option<(&'a Arc<Release>, &'a BackupPolicy)> {
+pub fn policy<'a>(
+    state: &'a State,
+    key: &WorkloadKey,
+) -> Option<(&'a Arc<Release>, &'a BackupPolicy)> {
     let workload = state.workload(key).filter(|w| !w.removing)?;
     let release = state.release(key, workload.release)?;
     Some((release, release.spec.backup.as_deref()?))
@@ -115,16 +146,36 @@ fn schedule(
 ) {
     let Some((release, backup_schedule)) = scheduled else {
         if row.next.is_some() {
-            decision.steps.push((key.clone(), BackupStep::Arm { release: 0, decided: row.decided, next: None }));
+            decision.steps.push((
+                key.clone(),
+                BackupStep::Arm {
+                    release: 0,
+                    decided: row.decided,
+                    next: None,
+                },
+            ));
         }
         return;
     };
     let policy = backup_schedule.policy;
     if row.armed_release != release.number {
-        let previous = state.release(key, row.armed_release).and_then(|r| r.spec.backup.as_ref()?.schedule.as_ref());
+        let previous = state
+            .release(key, row.armed_release)
+            .and_then(|r| r.spec.backup.as_ref()?.schedule.as_ref());
         let same = previous.is_some() && previous == policy.schedule.as_ref();
-        let decided = if same { row.decided } else { now.max(row.decided) };
-        decision.steps.push((key.clone(), BackupStep::Arm { release: release.number, decided, next: backup_schedule.next(decided) }));
+        let decided = if same {
+            row.decided
+        } else {
+            now.max(row.decided)
+        };
+        decision.steps.push((
+            key.clone(),
+            BackupStep::Arm {
+                release: release.number,
+                decided,
+                next: backup_schedule.next(decided),
+            },
+        ));
         return;
     }
     if let Some(opens) = backup_schedule.window_opens_at {
@@ -135,7 +186,11 @@ fn schedule(
     let is_ahead = zero_if_future(row.decided, now) < row.decided;
     let (decided, next) = if is_ahead {
         let backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
-        let last = backups.map(|run| zero_if_future(run.created_at, now)).max().filter(|at| at.0 > 0).unwrap_or(now - DAY);
+        let last = backups
+            .map(|run| zero_if_future(run.created_at, now))
+            .max()
+            .filter(|at| at.0 > 0)
+            .unwrap_or(now - DAY);
         (last, backup_schedule.next(last))
     } else {
         (row.decided, row.next)
@@ -150,11 +205,26 @@ fn schedule(
             let id = scheduled_run_id(key, at);
             let start = !is_missed && !row.live().any(|run| run.task == BackupTask::Backup);
             if !is_ahead {
-                decision.steps.push((key.clone(), BackupStep::Due { at, id, start, next: backup_schedule.next(at) }));
+                decision.steps.push((
+                    key.clone(),
+                    BackupStep::Due {
+                        at,
+                        id,
+                        start,
+                        next: backup_schedule.next(at),
+                    },
+                ));
                 return;
             }
             if start {
-                decision.steps.push((key.clone(), BackupStep::Request { id, task: BackupTask::Backup, trigger: Trigger::Schedule }));
+                decision.steps.push((
+                    key.clone(),
+                    BackupStep::Request {
+                        id,
+                        task: BackupTask::Backup,
+                        trigger: Trigger::Schedule,
+                    },
+                ));
                 return;
             }
         }
@@ -169,7 +239,14 @@ fn schedule(
             replication::ReplicationDue::Never => None,
         };
         if let Some(task) = copy.or_else(|| due_retention_task(state, row, policy, now)) {
-            decision.steps.push((key.clone(), BackupStep::Request { id: row.next_id(key), task, trigger: Trigger::Schedule }));
+            decision.steps.push((
+                key.clone(),
+                BackupStep::Request {
+                    id: row.next_id(key),
+                    task,
+                    trigger: Trigger::Schedule,
+                },
+            ));
             return;
         }
     }
@@ -177,7 +254,12 @@ fn schedule(
 }
 
 /// Returns the retention task that is due, if any. One task covers a single repository.
-fn due_retention_task(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Option<BackupTask> {
+fn due_retention_task(
+    state: &State,
+    row: &BackupRow,
+    policy: &BackupPolicy,
+    now: Timestamp,
+) -> Option<BackupTask> {
     // Retention is counted per destination, so a lagging destination keeps as many copies as the others.
     let mut destinations: Vec<Option<&String>> = vec![None];
     for copy in row.points.iter().filter(|point| point.copy_of.is_some()) {
@@ -186,33 +268,62 @@ fn due_retention_task(state: &State, row: &BackupRow, policy: &BackupPolicy, now
         }
     }
     let excess = row.points.len().saturating_sub(POINTS_HIGH_WATER_MARK);
-    let every = if excess > 0 { URGENT_FORGET_INTERVAL } else { FORGET_INTERVAL };
+    let every = if excess > 0 {
+        URGENT_FORGET_INTERVAL
+    } else {
+        FORGET_INTERVAL
+    };
     destinations.into_iter().find_map(|destination| {
-        let is_at_destination = |point: &&Arc<RecoveryPoint>| point.copy_of.as_ref().and(point.to.as_ref()) == destination;
+        let is_at_destination = |point: &&Arc<RecoveryPoint>| {
+            point.copy_of.as_ref().and(point.to.as_ref()) == destination
+        };
         let mut last = row.runs.iter().rev().filter(|run| match &run.task {
             // A manual removal does not postpone a scheduled one.
-            BackupTask::Forget { secondary_destination, .. } => {
-                run.trigger == Trigger::Schedule && secondary_destination.as_ref() == destination
-            }
+            BackupTask::Forget {
+                secondary_destination,
+                ..
+            } => run.trigger == Trigger::Schedule && secondary_destination.as_ref() == destination,
             _ => false,
         });
-        if last.next().is_some_and(|run| now.since(zero_if_future(run.created_at, now)) < every) {
+        if last
+            .next()
+            .is_some_and(|run| now.since(zero_if_future(run.created_at, now)) < every)
+        {
             return None;
         }
-        let points: Vec<_> = row.points.iter().filter(is_at_destination).cloned().collect();
-        let drilled = row.last_successful_drill.as_ref().map(|proof| proof.snapshot.as_str());
+        let points: Vec<_> = row
+            .points
+            .iter()
+            .filter(is_at_destination)
+            .cloned()
+            .collect();
+        let drilled = row
+            .last_successful_drill
+            .as_ref()
+            .map(|proof| proof.snapshot.as_str());
         let mut snapshots = expired_snapshots(&points, &policy.keep, drilled, now);
         if snapshots.is_empty() {
             let newest = points.last().map(|point| point.snapshot.as_str());
             let is_removable = |id: &&str| Some(*id) != newest && Some(*id) != drilled;
-            let oldest = row.points.iter().take(excess).filter(is_at_destination).map(|point| point.snapshot.as_str());
+            let oldest = row
+                .points
+                .iter()
+                .take(excess)
+                .filter(is_at_destination)
+                .map(|point| point.snapshot.as_str());
             snapshots = oldest.filter(is_removable).map(str::to_owned).collect();
         }
         let find_point = |id: &String| points.iter().find(|point| point.snapshot == *id);
         // A run that waits for a node would block the next backups.
-        let first = snapshots.iter().filter_map(find_point).find(|point| can_forget_now(state, point))?;
+        let first = snapshots
+            .iter()
+            .filter_map(find_point)
+            .find(|point| can_forget_now(state, point))?;
         snapshots.retain(|id| find_point(id).is_some_and(|point| point.same_repository(first)));
-        Some(BackupTask::Forget { snapshots, secondary_destination: destination.cloned() })
+        Some(BackupTask::Forget {
+            snapshots,
+            secondary_destination: destination.cloned(),
+        })
     })
 }
 
@@ -231,14 +342,35 @@ fn advance_run(
     let number = run.number;
     let until = zero_if_future(run.since, now) + START_TIMEOUT;
     // A workload that was stopped for the run is started again.
-    let mut fail = |error: String| (key.clone(), BackupStep::End { number, outcome: Err(error), start: run.stopped.then(&mut *new_id) });
+    let mut fail = |error: String| {
+        (
+            key.clone(),
+            BackupStep::End {
+                number,
+                outcome: Err(error),
+                start: run.stopped.then(&mut *new_id),
+            },
+        )
+    };
     match run.phase {
         BackupPhase::Waiting => {
             let is_lost = |point: &Arc<RecoveryPoint>| destinations::is_lost(state, point);
-            if matches!(run.task, BackupTask::Forget { .. }) && point_of(row, &run.task).is_some_and(is_lost) {
+            if matches!(run.task, BackupTask::Forget { .. })
+                && point_of(row, &run.task).is_some_and(is_lost)
+            {
                 let message = "their node was removed from the cluster, so the backup data remains on its disk".into();
-                let outcome = Ok(BackupOutcome { message, ..BackupOutcome::default() });
-                return decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
+                let outcome = Ok(BackupOutcome {
+                    message,
+                    ..BackupOutcome::default()
+                });
+                return decision.steps.push((
+                    key.clone(),
+                    BackupStep::End {
+                        number,
+                        outcome,
+                        start: None,
+                    },
+                ));
             }
             let node = match destinations::select_node(state, key, row, &run.task) {
                 Ok(node) => node,
@@ -247,25 +379,54 @@ fn advance_run(
             let host = state.nodes.get(&node);
             if !host.is_some_and(|host| host.up) {
                 if now >= until {
-                    let name = host.map_or_else(|| node.to_string(), |host| host.facts.name.clone());
-                    return decision.steps.push(fail(format!("node {name}, which has the data, is not responding")));
+                    let name =
+                        host.map_or_else(|| node.to_string(), |host| host.facts.name.clone());
+                    return decision.steps.push(fail(format!(
+                        "node {name}, which has the data, is not responding"
+                    )));
                 }
                 return decision.wake(until);
             }
             let repositories = destinations::locked_repositories(state, key, row, &run.task, node);
-            if repositories.iter().any(|repository| busy.contains(repository)) {
+            if repositories
+                .iter()
+                .any(|repository| busy.contains(repository))
+            {
                 return; // The end of the other run triggers the next pass.
             }
             busy.extend(repositories);
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
-            let phase = if runs && requires_stop(state, key, &run.task) { BackupPhase::Stopping } else { BackupPhase::Working };
-            decision.steps.push((key.clone(), BackupStep::EnterPhase { number, phase, node }));
+            let phase = if runs && requires_stop(state, key, &run.task) {
+                BackupPhase::Stopping
+            } else {
+                BackupPhase::Working
+            };
+            decision.steps.push((
+                key.clone(),
+                BackupStep::EnterPhase {
+                    number,
+                    phase,
+                    node,
+                },
+            ));
         }
         BackupPhase::Stopping => {
-            if let Some(node) = run.node.filter(|_| state.allocs_of(key).all(|alloc| alloc.has_ended())) {
-                decision.steps.push((key.clone(), BackupStep::EnterPhase { number, phase: BackupPhase::Working, node }));
+            if let Some(node) = run
+                .node
+                .filter(|_| state.allocs_of(key).all(|alloc| alloc.has_ended()))
+            {
+                decision.steps.push((
+                    key.clone(),
+                    BackupStep::EnterPhase {
+                        number,
+                        phase: BackupPhase::Working,
+                        node,
+                    },
+                ));
             } else if now >= until {
-                decision.steps.push(fail("the workload did not stop in time".into()));
+                decision
+                    .steps
+                    .push(fail("the workload did not stop in time".into()));
             } else {
                 decision.wake(until);
             }
@@ -273,13 +434,34 @@ fn advance_run(
         BackupPhase::Starting => match (restore_start_result(state, key, run, now), run.node) {
             (None, _) => decision.wake(run.since + START_TIMEOUT),
             (Some(Err(_)), Some(node)) if restore_check::auto_rollback_enabled(state, key) => {
-                decision.steps.push((key.clone(), BackupStep::EnterPhase { number, phase: BackupPhase::Stopping, node }));
+                decision.steps.push((
+                    key.clone(),
+                    BackupStep::EnterPhase {
+                        number,
+                        phase: BackupPhase::Stopping,
+                        node,
+                    },
+                ));
             }
             (Some(started), _) => {
-                let outcome = started.map(|()| BackupOutcome { message: run.message.clone(), ..BackupOutcome::default() });
-                let outcome =
-                    outcome.map_err(|error| format!("{}; but the workload did not start with the restored data: {error}", run.message));
-                decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
+                let outcome = started.map(|()| BackupOutcome {
+                    message: run.message.clone(),
+                    ..BackupOutcome::default()
+                });
+                let outcome = outcome.map_err(|error| {
+                    format!(
+                        "{}; but the workload did not start with the restored data: {error}",
+                        run.message
+                    )
+                });
+                decision.steps.push((
+                    key.clone(),
+                    BackupStep::End {
+                        number,
+                        outcome,
+                        start: None,
+                    },
+                ));
             }
         },
         _ => decision.work.push((key.clone(), run.clone())),
@@ -289,7 +471,9 @@ fn advance_run(
 /// Returns whether the workload must be stopped during the task.
 fn requires_stop(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
     match task {
-        BackupTask::Backup => policy(state, key).is_some_and(|(_, policy)| policy.consistency == Consistency::Stopped),
+        BackupTask::Backup => {
+            policy(state, key).is_some_and(|(_, policy)| policy.consistency == Consistency::Stopped)
+        }
         // The move keeps the replicas stopped.
         _ if task.is_restore_for_move() => false,
         // A dump is restored by a command inside a running replica.
@@ -305,19 +489,34 @@ pub fn uses_dump_command(state: &State, key: &WorkloadKey) -> bool {
 
 /// Returns the volumes included in the workload's backups.
 pub fn volumes_of(state: &State, key: &WorkloadKey) -> Vec<Name> {
-    let chosen = policy(state, key).map(|(_, policy)| policy.volumes.clone()).unwrap_or_default();
+    let chosen = policy(state, key)
+        .map(|(_, policy)| policy.volumes.clone())
+        .unwrap_or_default();
     if !chosen.is_empty() || uses_dump_command(state, key) {
         return chosen;
     }
-    state.workload(key).and_then(|w| state.release(key, w.release)).map(|r| r.spec.placement.volumes.clone()).unwrap_or_default()
+    state
+        .workload(key)
+        .and_then(|w| state.release(key, w.release))
+        .map(|r| r.spec.placement.volumes.clone())
+        .unwrap_or_default()
 }
 
 /// Returns the volumes and host directories that a task backs up.
-pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Name>, Vec<String>) {
+pub fn backup_sources(
+    state: &State,
+    key: &WorkloadKey,
+    task: &BackupTask,
+) -> (Vec<Name>, Vec<String>) {
     match task {
         BackupTask::BackupDirectories { directories, .. } => (vec![], directories.clone()),
         BackupTask::Transfer { volumes, .. } => (volumes.clone(), vec![]),
-        _ => (volumes_of(state, key), policy(state, key).map(|(_, policy)| policy.directories.clone()).unwrap_or_default()),
+        _ => (
+            volumes_of(state, key),
+            policy(state, key)
+                .map(|(_, policy)| policy.directories.clone())
+                .unwrap_or_default(),
+        ),
     }
 }
 
@@ -325,11 +524,16 @@ pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (V
 pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<RecoveryPoint>> {
     let by_id = |id: &String| row.known_point(id);
     match task {
-        BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => None,
+        BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => {
+            None
+        }
         BackupTask::Restore { snapshot, .. } => by_id(snapshot),
         BackupTask::Forget { snapshots, .. } => snapshots.first().and_then(by_id),
         BackupTask::Drill { snapshot } => by_id(snapshot),
-        BackupTask::Check { secondary_destination, .. } => row.newest_in(secondary_destination.as_deref()),
+        BackupTask::Check {
+            secondary_destination,
+            ..
+        } => row.newest_in(secondary_destination.as_deref()),
         BackupTask::Copy { to } => snapshots_to_copy(row, to).first().and_then(by_id),
     }
 }

@@ -35,35 +35,60 @@ pub(super) enum ReplicationDue {
 }
 
 fn newest<'a>(row: &'a BackupRow, to: &str) -> Option<&'a Arc<RecoveryPoint>> {
-    row.points.iter().rev().find(|point| point.copy_of.is_some() && point.to.as_deref() == Some(to))
+    row.points
+        .iter()
+        .rev()
+        .find(|point| point.copy_of.is_some() && point.to.as_deref() == Some(to))
 }
 
 fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
-    let copied: BTreeSet<_> =
-        row.points.iter().filter(|point| point.copy_destination() == Some(to)).map(|point| point.copy_of.as_ref()).collect();
+    let copied: BTreeSet<_> = row
+        .points
+        .iter()
+        .filter(|point| point.copy_destination() == Some(to))
+        .map(|point| point.copy_of.as_ref())
+        .collect();
     // Compare by position, because a timestamp may come from a clock that was ahead.
-    let last = row.points.iter().rposition(|point| copied.contains(&Some(&point.snapshot)));
-    let from = newest(row, to).filter(|_| last.is_none()).map(|copy| copy.reported_at); // The originals have been removed.
-    let later = row.points.iter().skip(last.map_or(0, |last| last + 1)).filter(|point| point.copy_of.is_none());
+    let last = row
+        .points
+        .iter()
+        .rposition(|point| copied.contains(&Some(&point.snapshot)));
+    let from = newest(row, to)
+        .filter(|_| last.is_none())
+        .map(|copy| copy.reported_at); // The originals have been removed.
+    let later = row
+        .points
+        .iter()
+        .skip(last.map_or(0, |last| last + 1))
+        .filter(|point| point.copy_of.is_none());
     later.filter(move |point| from.is_none_or(|from| point.reported_at > from))
 }
 
 pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
     let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
-    let last =
-        row.runs.iter().rev().find(|run| is_copy_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed));
+    let last = row.runs.iter().rev().find(|run| {
+        is_copy_task(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed)
+    });
     ReplicationStatus {
         newest: newest(row, to).map(|copy| copy.at),
         missing: missing(row, to).count(),
-        failed: last.filter(|run| run.phase == BackupPhase::Failed).map(|run| run.message.clone()),
+        failed: last
+            .filter(|run| run.phase == BackupPhase::Failed)
+            .map(|run| run.message.clone()),
     }
 }
 
 /// Returns the snapshots to copy next, all from the same repository.
 pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
     let mut missing = missing(row, to).peekable();
-    let Some(first) = missing.peek().copied() else { return vec![] };
-    missing.take_while(|point| point.same_repository(first)).take(MAX_COPIES_PER_RUN).map(|point| point.snapshot.clone()).collect()
+    let Some(first) = missing.peek().copied() else {
+        return vec![];
+    };
+    missing
+        .take_while(|point| point.same_repository(first))
+        .take(MAX_COPIES_PER_RUN)
+        .map(|point| point.snapshot.clone())
+        .collect()
 }
 
 pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
@@ -73,8 +98,16 @@ pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Rep
             continue;
         }
         let is_copy_task = |task: &BackupTask| matches!(task, BackupTask::Copy { to: destination } if destination == to);
-        let failed = row.runs.iter().rev().find(|run| is_copy_task(&run.task)).filter(|run| run.phase != BackupPhase::Succeeded);
-        match failed.map(|run| zero_if_future(run.since, now) + RETRY_DELAY).filter(|retry_at| now < *retry_at) {
+        let failed = row
+            .runs
+            .iter()
+            .rev()
+            .find(|run| is_copy_task(&run.task))
+            .filter(|run| run.phase != BackupPhase::Succeeded);
+        match failed
+            .map(|run| zero_if_future(run.since, now) + RETRY_DELAY)
+            .filter(|retry_at| now < *retry_at)
+        {
             None => return ReplicationDue::Now(to.clone()),
             Some(retry_at) => {
                 if !matches!(earliest, ReplicationDue::At(at) if at <= retry_at) {

@@ -12,9 +12,18 @@ use crate::state::{Alloc, BackupRun, BackupTask, State};
 
 /// Returns whether the workload started on the restored data: an error with the cause if it failed, or `None` while
 /// undecided.
-pub fn restore_start_result(state: &State, key: &WorkloadKey, run: &BackupRun, now: Timestamp) -> Option<Result<(), String>> {
-    use DeploymentPhase::{Cancelled, Failed, Held, RolledBack, RollingBack, Succeeded, Superseded};
-    let Some(deployment) = run.trial.and_then(|id| state.deployments.get(&id)) else { return Some(Ok(())) }; // The deployment has been removed.
+pub fn restore_start_result(
+    state: &State,
+    key: &WorkloadKey,
+    run: &BackupRun,
+    now: Timestamp,
+) -> Option<Result<(), String>> {
+    use DeploymentPhase::{
+        Cancelled, Failed, Held, RolledBack, RollingBack, Succeeded, Superseded,
+    };
+    let Some(deployment) = run.trial.and_then(|id| state.deployments.get(&id)) else {
+        return Some(Ok(()));
+    }; // The deployment has been removed.
     match deployment.phase {
         Failed | RollingBack | RolledBack => {}
         // The deployment succeeded, or a user has since requested something else.
@@ -24,9 +33,18 @@ pub fn restore_start_result(state: &State, key: &WorkloadKey, run: &BackupRun, n
     // A database may have to replay a long WAL before it is ready, so keep waiting as long as it does not exit.
     let replicas: Vec<&Arc<Alloc>> = state.allocs_of(key).filter(|alloc| alloc.run).collect();
     let fails = |alloc: &&Arc<Alloc>| {
-        matches!(alloc.phase(), Phase::Backoff | Phase::Failed) || alloc.status.as_ref().is_some_and(|status| status.restarts > 0)
+        matches!(alloc.phase(), Phase::Backoff | Phase::Failed)
+            || alloc
+                .status
+                .as_ref()
+                .is_some_and(|status| status.restarts > 0)
     };
-    let failure = || deployment.reason.as_ref().map_or_else(|| "it did not become ready".to_owned(), ToString::to_string);
+    let failure = || {
+        deployment
+            .reason
+            .as_ref()
+            .map_or_else(|| "it did not become ready".to_owned(), ToString::to_string)
+    };
     if replicas.iter().any(fails) {
         return Some(Err(failure())); // Without a health check, a replica is briefly ready after every start.
     }
@@ -38,13 +56,22 @@ pub fn restore_start_result(state: &State, key: &WorkloadKey, run: &BackupRun, n
 
 /// Returns whether a failed restore is rolled back automatically. Otherwise everything is left in place for inspection.
 pub(super) fn auto_rollback_enabled(state: &State, key: &WorkloadKey) -> bool {
-    state.workload(key).and_then(|w| state.release(key, w.release)).is_none_or(|release| release.spec.update.auto_rollback)
+    state
+        .workload(key)
+        .and_then(|w| state.release(key, w.release))
+        .is_none_or(|release| release.spec.update.auto_rollback)
 }
 
 /// Returns whether the workload was started during a backup that required it to be stopped, which makes the backup
 /// inconsistent. `before` is the state in which the backup began, because the deployment that starts the workload may
 /// also change its policy.
-pub fn was_started_during_backup(before: &State, now: &State, key: &WorkloadKey, run: &BackupRun) -> bool {
-    let required_stop = run.task == BackupTask::Backup && (run.stopped || requires_stop(before, key, &run.task));
+pub fn was_started_during_backup(
+    before: &State,
+    now: &State,
+    key: &WorkloadKey,
+    run: &BackupRun,
+) -> bool {
+    let required_stop =
+        run.task == BackupTask::Backup && (run.stopped || requires_stop(before, key, &run.task));
     required_stop && now.workload(key).is_some_and(|workload| !workload.stopped)
 }

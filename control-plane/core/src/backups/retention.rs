@@ -23,8 +23,21 @@ pub(super) const MAX_FORGET_PER_RUN: usize = 500;
 /// Returns expired snapshots, oldest first. At most a third of all points expire at once, so that a mistake in the
 /// policy can be noticed. The last drilled snapshot (`drilled`) is kept, because it is the only one known to be
 /// restorable.
-pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, drilled: Option<&str>, now: Timestamp) -> Vec<String> {
-    let RetentionPolicy { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
+pub fn expired_snapshots(
+    points: &[Arc<RecoveryPoint>],
+    keep: &RetentionPolicy,
+    drilled: Option<&str>,
+    now: Timestamp,
+) -> Vec<String> {
+    let RetentionPolicy {
+        last,
+        hourly,
+        daily,
+        weekly,
+        monthly,
+        yearly,
+        within,
+    } = *keep;
     let month = |at: Timestamp| {
         let (year, month) = month_of(at);
         i64::from(year) * 12 + i64::from(month)
@@ -37,12 +50,22 @@ pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, 
         (monthly, &month),
         (yearly, &|at| i64::from(month_of(at).0)),
     ];
-    let candidates: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.reported_at <= now + MAX_CLOCK_SKEW).collect();
+    let candidates: Vec<&Arc<RecoveryPoint>> = points
+        .iter()
+        .filter(|point| point.reported_at <= now + MAX_CLOCK_SKEW)
+        .collect();
     let mut kept = vec![false; candidates.len()];
-    kept.iter_mut().rev().take(last.max(1) as usize).for_each(|kept| *kept = true);
-    kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= drilled == Some(point.snapshot.as_str()));
+    kept.iter_mut()
+        .rev()
+        .take(last.max(1) as usize)
+        .for_each(|kept| *kept = true);
+    kept.iter_mut()
+        .zip(&candidates)
+        .for_each(|(kept, point)| *kept |= drilled == Some(point.snapshot.as_str()));
     if let Some(within) = within {
-        kept.iter_mut().zip(&candidates).for_each(|(kept, point)| *kept |= now.since(point.reported_at) <= within);
+        kept.iter_mut()
+            .zip(&candidates)
+            .for_each(|(kept, point)| *kept |= now.since(point.reported_at) <= within);
     }
     for (limit, bucket) in rules {
         let mut remaining = limit;
@@ -57,7 +80,12 @@ pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, 
         }
     }
     let limit = (points.len() / 3).clamp(1, MAX_FORGET_PER_RUN);
-    kept.iter().zip(&candidates).filter(|(kept, _)| !**kept).map(|(_, point)| point.snapshot.clone()).take(limit).collect()
+    kept.iter()
+        .zip(&candidates)
+        .filter(|(kept, _)| !**kept)
+        .map(|(_, point)| point.snapshot.clone())
+        .take(limit)
+        .collect()
 }
 
 #[cfg(test)]
@@ -87,7 +115,11 @@ mod tests {
     }
 
     /// Applies retention until nothing more expires, and returns the hours of the remaining points.
-    fn remaining_after_retention(mut points: Vec<Arc<RecoveryPoint>>, keep: RetentionPolicy, now: Timestamp) -> Vec<u64> {
+    fn remaining_after_retention(
+        mut points: Vec<Arc<RecoveryPoint>>,
+        keep: RetentionPolicy,
+        now: Timestamp,
+    ) -> Vec<u64> {
         loop {
             let expired = expired_snapshots(&points, &keep, None, now);
             assert!(expired.len() <= (points.len() / 3).max(1));
@@ -100,33 +132,88 @@ mod tests {
 
     #[test]
     fn keeps_newest_backup_of_each_period() {
-        let keep = RetentionPolicy { last: 2, hourly: 0, daily: 3, weekly: 2, monthly: 0, yearly: 0, within: None };
+        let keep = RetentionPolicy {
+            last: 2,
+            hourly: 0,
+            daily: 3,
+            weekly: 2,
+            monthly: 0,
+            yearly: 0,
+            within: None,
+        };
         // Every six hours for 30 days; day 29 is a Friday.
-        let remaining = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
-        assert_eq!(remaining, [24 * 24 + 18, 27 * 24 + 18, 28 * 24 + 18, 29 * 24 + 12, 29 * 24 + 18]);
-        let keep = RetentionPolicy { last: 1, daily: 0, weekly: 2, within: Some(Span(DAY)), ..keep };
-        let remaining = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
+        let remaining =
+            remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
         assert_eq!(
             remaining,
-            [24 * 24 + 18, 29 * 24, 29 * 24 + 6, 29 * 24 + 12, 29 * 24 + 18],
+            [
+                24 * 24 + 18,
+                27 * 24 + 18,
+                28 * 24 + 18,
+                29 * 24 + 12,
+                29 * 24 + 18
+            ]
+        );
+        let keep = RetentionPolicy {
+            last: 1,
+            daily: 0,
+            weekly: 2,
+            within: Some(Span(DAY)),
+            ..keep
+        };
+        let remaining =
+            remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
+        assert_eq!(
+            remaining,
+            [
+                24 * 24 + 18,
+                29 * 24,
+                29 * 24 + 6,
+                29 * 24 + 12,
+                29 * 24 + 18
+            ],
             "`within` must keep every backup of the last day"
         );
     }
 
     #[test]
     fn clock_jump_does_not_expire_other_backups() {
-        let keep = RetentionPolicy { last: 1, hourly: 0, daily: 2, weekly: 0, monthly: 0, yearly: 0, within: None };
+        let keep = RetentionPolicy {
+            last: 1,
+            hourly: 0,
+            daily: 2,
+            weekly: 0,
+            monthly: 0,
+            yearly: 0,
+            within: None,
+        };
         let mut all = points([24, 48, 72].into_iter());
         all.extend(points([24 * 3650].into_iter()));
-        assert_eq!(remaining_after_retention(all, keep, Timestamp(73 * HOUR)), [48, 72, 24 * 3650]);
-        let nothing = RetentionPolicy { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
+        assert_eq!(
+            remaining_after_retention(all, keep, Timestamp(73 * HOUR)),
+            [48, 72, 24 * 3650]
+        );
+        let nothing = RetentionPolicy {
+            last: 0,
+            hourly: 0,
+            daily: 0,
+            weekly: 0,
+            monthly: 0,
+            yearly: 0,
+            within: None,
+        };
         assert_eq!(
             remaining_after_retention(points([1, 2, 3].into_iter()), nothing, Timestamp(DAY)),
             [3],
             "the newest backup is always kept"
         );
         assert_eq!(
-            expired_snapshots(&points([1, 2, 3].into_iter()), &nothing, Some("1"), Timestamp(DAY)),
+            expired_snapshots(
+                &points([1, 2, 3].into_iter()),
+                &nothing,
+                Some("1"),
+                Timestamp(DAY)
+            ),
             ["2"],
             "the drilled backup is always kept"
         );

@@ -19,34 +19,74 @@ pub(super) struct BackupSchedule<'a> {
 impl<'a> BackupSchedule<'a> {
     pub fn new(policy: &'a BackupPolicy, now: Timestamp) -> Self {
         // The state holds only schedules that have already been validated.
-        let table = policy.schedule.as_ref().and_then(|schedule| CronSchedule::parse(schedule).ok());
-        let opens_at = table.as_ref().zip(policy.window).and_then(|(table, window)| table.opens(window, now));
-        BackupSchedule { policy, cron: table, window_opens_at: opens_at }
+        let table = policy
+            .schedule
+            .as_ref()
+            .and_then(|schedule| CronSchedule::parse(schedule).ok());
+        let opens_at = table
+            .as_ref()
+            .zip(policy.window)
+            .and_then(|(table, window)| table.opens(window, now));
+        BackupSchedule {
+            policy,
+            cron: table,
+            window_opens_at: opens_at,
+        }
     }
 
     /// Returns the first due time after `after`. A time outside the backup window is deferred until the window opens.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         let table = self.cron.as_ref()?;
         let next = table.after(after)?.at;
-        Some(self.policy.window.and_then(|window| table.opens(window, next)).unwrap_or(next))
+        Some(
+            self.policy
+                .window
+                .and_then(|window| table.opens(window, next))
+                .unwrap_or(next),
+        )
     }
 
     /// Returns the start time of the backup due at `next`. Jitter spreads the starts, but never past the end of the
     /// window.
     pub fn start_time(&self, key: &WorkloadKey, next: Timestamp) -> Timestamp {
-        let jitter = self.policy.schedule.as_ref().map_or(Span(0), |schedule| schedule.jitter);
-        let window_remaining =
-            |(table, window): (&CronSchedule, DailyWindow)| Span(table.closes(window, next).since(next).0.saturating_sub(1));
-        let jitter = self.cron.as_ref().zip(self.policy.window).map_or(jitter, |within| jitter.min(window_remaining(within)));
+        let jitter = self
+            .policy
+            .schedule
+            .as_ref()
+            .map_or(Span(0), |schedule| schedule.jitter);
+        let window_remaining = |(table, window): (&CronSchedule, DailyWindow)| {
+            Span(table.closes(window, next).since(next).0.saturating_sub(1))
+        };
+        let jitter = self
+            .cron
+            .as_ref()
+            .zip(self.policy.window)
+            .map_or(jitter, |within| jitter.min(window_remaining(within)));
         next + Span((scheduled_run_id(key, next).0.as_u128() % (u128::from(jitter.0) + 1)) as u64)
     }
 
     /// Returns the newest scheduled time since `decided`, and whether it is skipped as missed. `next` is the first such
     /// time.
-    pub fn due(&self, key: &WorkloadKey, decided: Timestamp, next: Timestamp, now: Timestamp) -> (Timestamp, bool) {
-        let newest = self.cron.as_ref().and_then(|table| table.between(decided, now, 1).0.pop());
+    pub fn due(
+        &self,
+        key: &WorkloadKey,
+        decided: Timestamp,
+        next: Timestamp,
+        now: Timestamp,
+    ) -> (Timestamp, bool) {
+        let newest = self
+            .cron
+            .as_ref()
+            .and_then(|table| table.between(decided, now, 1).0.pop());
         let at = newest.map_or(next, |newest| newest.at);
-        let skips = self.policy.schedule.as_ref().is_some_and(|schedule| schedule.missed == MissedRunPolicy::Skip);
-        (at, skips && now.since(self.start_time(key, at.max(next))) > MAX_LATENESS)
+        let skips = self
+            .policy
+            .schedule
+            .as_ref()
+            .is_some_and(|schedule| schedule.missed == MissedRunPolicy::Skip);
+        (
+            at,
+            skips && now.since(self.start_time(key, at.max(next))) > MAX_LATENESS,
+        )
     }
 }

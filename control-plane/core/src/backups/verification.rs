@@ -7,7 +7,10 @@ use optimus_common::reason::Reason;
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::{BackupDecision, BackupSchedule, policy, zero_if_future};
-use crate::state::{BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, RecoveryPoint, State, Trigger, VerificationRecord};
+use crate::state::{
+    BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, RecoveryPoint, State, Trigger,
+    VerificationRecord,
+};
 
 /// A repository's data is checked in this many parts, one per day.
 pub const CHECK_PARTS: u32 = 28;
@@ -31,41 +34,86 @@ pub(super) fn schedule_verification(
     let has_wal = policy.continuous.is_some() && row.points.iter().any(|point| point.continuous);
     let overdue = policy.rpo.filter(|_| !has_wal).is_some_and(|max_age| {
         // A backup cannot be newer than the time it was reported, regardless of its node's clock.
-        let newest = row.points.iter().map(|point| point.at.min(zero_if_future(point.reported_at, now))).max();
+        let newest = row
+            .points
+            .iter()
+            .map(|point| point.at.min(zero_if_future(point.reported_at, now)))
+            .max();
         // Before the first backup, use the age of the workload.
-        let since = newest.or_else(|| state.workload(key).map(|workload| workload.created_at)).unwrap_or(now);
+        let since = newest
+            .or_else(|| state.workload(key).map(|workload| workload.created_at))
+            .unwrap_or(now);
         if now <= since + max_age {
             decision.wake(since + max_age + Span(1));
         }
         now > since + max_age
     });
     if overdue != row.overdue {
-        decision.steps.push((key.clone(), BackupStep::SetOverdue { overdue }));
+        decision
+            .steps
+            .push((key.clone(), BackupStep::SetOverdue { overdue }));
     }
     // Destinations that have backups, each with its newest one. The primary destination comes first.
-    let destinations = std::iter::once(None).chain(policy.secondary_destinations.iter().map(|to| Some(to.as_str())));
-    let destinations: Vec<_> = destinations.filter_map(|destination| Some((destination, row.newest_in(destination)?))).collect();
-    let checked: Vec<_> = destinations.iter().filter(|(_, newest)| is_first(newest)).collect();
-    if row.live().next().is_some() || destinations.is_empty() || schedule.window_opens_at.is_some() {
+    let destinations = std::iter::once(None).chain(
+        policy
+            .secondary_destinations
+            .iter()
+            .map(|to| Some(to.as_str())),
+    );
+    let destinations: Vec<_> = destinations
+        .filter_map(|destination| Some((destination, row.newest_in(destination)?)))
+        .collect();
+    let checked: Vec<_> = destinations
+        .iter()
+        .filter(|(_, newest)| is_first(newest))
+        .collect();
+    if row.live().next().is_some() || destinations.is_empty() || schedule.window_opens_at.is_some()
+    {
         return;
     }
     // The ID is deterministic, so a leader that has not seen this request makes an identical one.
     let id = row.next_id(key);
-    let request_step = |task| (key.clone(), BackupStep::Request { id, task, trigger: Trigger::Schedule });
+    let request_step = |task| {
+        (
+            key.clone(),
+            BackupStep::Request {
+                id,
+                task,
+                trigger: Trigger::Schedule,
+            },
+        )
+    };
     if let Some(drill) = &policy.restore_test {
-        let last = row.drilled.iter().max_by_key(|record| zero_if_future(record.at, now));
-        let failed = last_run(row, |task| matches!(task, BackupTask::Drill { .. })).is_some_and(|run| run.phase == BackupPhase::Failed);
-        let every = if failed { drill.every.min(DRILL_RETRY_DELAY) } else { drill.every };
+        let last = row
+            .drilled
+            .iter()
+            .max_by_key(|record| zero_if_future(record.at, now));
+        let failed = last_run(row, |task| matches!(task, BackupTask::Drill { .. }))
+            .is_some_and(|run| run.phase == BackupPhase::Failed);
+        let every = if failed {
+            drill.every.min(DRILL_RETRY_DELAY)
+        } else {
+            drill.every
+        };
         let due = last.map_or(now, |last| zero_if_future(last.at, now) + every);
         if now >= due {
             // Rotate through the destinations, but repeat one whose drill failed.
-            let last_drilled_at = |destination: Option<&str>| match last_verification(&row.drilled, destination) {
-                Some(record) if failed && last == Some(record) => Timestamp(0),
-                record => record.map_or(Timestamp(0), |record| zero_if_future(record.at, now)),
-            };
-            let next = destinations.iter().min_by_key(|(destination, _)| last_drilled_at(*destination));
-            let chosen = next.map(|(destination, newest)| sample_older_point(row, *destination, id.0.as_u128()).unwrap_or(newest));
-            decision.steps.extend(chosen.map(|point| request_step(BackupTask::Drill { snapshot: point.snapshot.clone() })));
+            let last_drilled_at =
+                |destination: Option<&str>| match last_verification(&row.drilled, destination) {
+                    Some(record) if failed && last == Some(record) => Timestamp(0),
+                    record => record.map_or(Timestamp(0), |record| zero_if_future(record.at, now)),
+                };
+            let next = destinations
+                .iter()
+                .min_by_key(|(destination, _)| last_drilled_at(*destination));
+            let chosen = next.map(|(destination, newest)| {
+                sample_older_point(row, *destination, id.0.as_u128()).unwrap_or(newest)
+            });
+            decision.steps.extend(chosen.map(|point| {
+                request_step(BackupTask::Drill {
+                    snapshot: point.snapshot.clone(),
+                })
+            }));
             return;
         }
         decision.wake(due);
@@ -78,30 +126,54 @@ pub(super) fn schedule_verification(
                 .find(|point| point.copy_destination() == *destination)
                 .map_or(now, |point| zero_if_future(point.reported_at, now))
         };
-        let (last, part) = last_verification(&row.checked, *destination)
-            .map_or_else(|| (first(), 0), |record| (zero_if_future(record.at, now), (record.part + 1) % CHECK_PARTS));
+        let (last, part) = last_verification(&row.checked, *destination).map_or_else(
+            || (first(), 0),
+            |record| {
+                (
+                    zero_if_future(record.at, now),
+                    (record.part + 1) % CHECK_PARTS,
+                )
+            },
+        );
         if now >= last + CHECK_INTERVAL {
             let secondary_destination = destination.map(str::to_owned);
-            return decision.steps.push(request_step(BackupTask::Check { part: Some((part, CHECK_PARTS)), secondary_destination }));
+            return decision.steps.push(request_step(BackupTask::Check {
+                part: Some((part, CHECK_PARTS)),
+                secondary_destination,
+            }));
         }
     }
 }
 
 /// Occasionally picks a random backup in the destination to drill instead of the newest, because any of them may be
 /// needed one day. Base backups of a WAL are excluded, since the newest is always the shortest path to the present.
-fn sample_older_point<'a>(row: &'a BackupRow, destination: Option<&str>, seed: u128) -> Option<&'a Arc<RecoveryPoint>> {
-    let candidates: Vec<_> = row.points.iter().filter(|point| point.copy_destination() == destination && !point.continuous).collect();
+fn sample_older_point<'a>(
+    row: &'a BackupRow,
+    destination: Option<&str>,
+    seed: u128,
+) -> Option<&'a Arc<RecoveryPoint>> {
+    let candidates: Vec<_> = row
+        .points
+        .iter()
+        .filter(|point| point.copy_destination() == destination && !point.continuous)
+        .collect();
     let index = (seed / 4).checked_rem(candidates.len() as u128)?;
     seed.is_multiple_of(4).then(|| candidates[index as usize])
 }
 
-fn last_verification<'a>(all: &'a [VerificationRecord], destination: Option<&str>) -> Option<&'a VerificationRecord> {
-    all.iter().find(|record| record.secondary_destination.as_deref() == destination)
+fn last_verification<'a>(
+    all: &'a [VerificationRecord],
+    destination: Option<&str>,
+) -> Option<&'a VerificationRecord> {
+    all.iter()
+        .find(|record| record.secondary_destination.as_deref() == destination)
 }
 
 /// Returns the last matching run that succeeded or failed. Cancelled runs prove nothing and are skipped.
 fn last_run(row: &BackupRow, is_match: impl Fn(&BackupTask) -> bool) -> Option<&Arc<BackupRun>> {
-    row.runs.iter().rev().find(|run| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed) && is_match(&run.task))
+    row.runs.iter().rev().find(|run| {
+        matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed) && is_match(&run.task)
+    })
 }
 
 /// Returns the most serious problem with a workload's backups, if any.
@@ -114,8 +186,14 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     };
     let late = || {
         let newest = row.points.iter().map(|point| point.at).max();
-        let newest = newest.map_or_else(|| "there is no backup".to_owned(), |at| format!("the latest backup is from {at}"));
-        Some(format!("{newest}; the RPO is {}", policy.rpo.filter(|_| row.overdue)?))
+        let newest = newest.map_or_else(
+            || "there is no backup".to_owned(),
+            |at| format!("the latest backup is from {at}"),
+        );
+        Some(format!(
+            "{newest}; the RPO is {}",
+            policy.rpo.filter(|_| row.overdue)?
+        ))
     };
     let unsaved = || {
         let UnarchivedChanges { since, why } = row.unarchived.as_ref()?;
@@ -124,15 +202,33 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     let slow = || {
         let drill = row.last_successful_drill.as_ref()?;
         let max_duration = policy.rto?;
-        (drill.took > max_duration).then(|| format!("a restore takes {}, which exceeds the RTO of {max_duration}", drill.took))
+        (drill.took > max_duration).then(|| {
+            format!(
+                "a restore takes {}, which exceeds the RTO of {max_duration}",
+                drill.took
+            )
+        })
     };
     let partial = || {
-        let newest = row.newest_in(None).filter(|point| point.skipped_files > 0)?;
-        Some(format!("the latest backup is partial: {} files could not be read, which the backup policy allows", newest.skipped_files))
+        let newest = row
+            .newest_in(None)
+            .filter(|point| point.skipped_files > 0)?;
+        Some(format!(
+            "the latest backup is partial: {} files could not be read, which the backup policy allows",
+            newest.skipped_files
+        ))
     };
     let what = failed("backup", |task| *task == BackupTask::Backup)
-        .or_else(|| failed("backup verification", |task| matches!(task, BackupTask::Check { .. })))
-        .or_else(|| failed("restore test", |task| matches!(task, BackupTask::Drill { .. })))
+        .or_else(|| {
+            failed("backup verification", |task| {
+                matches!(task, BackupTask::Check { .. })
+            })
+        })
+        .or_else(|| {
+            failed("restore test", |task| {
+                matches!(task, BackupTask::Drill { .. })
+            })
+        })
         .or_else(unsaved)
         .or_else(late)
         .or_else(slow)

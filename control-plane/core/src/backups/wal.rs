@@ -24,14 +24,29 @@ pub struct WalArchiveConfig {
 
 /// Returns the WAL archiving settings of a workload. They exist even before the first base backup, but no WAL is kept
 /// until then.
-pub fn wal_archive_config(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<WalArchiveConfig> {
+pub fn wal_archive_config(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+) -> Option<WalArchiveConfig> {
     let (_, policy) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())?;
     let base_backups = || row.points.iter().filter(|point| point.continuous);
-    let remote = policy.to.iter().filter(|to| !BackupDestination::is_local(Some(to))).chain(&policy.secondary_destinations);
-    let from = |to: &String| base_backups().filter(|point| point.to.as_ref() == Some(to)).map(|point| point.at).min();
+    let remote = policy
+        .to
+        .iter()
+        .filter(|to| !BackupDestination::is_local(Some(to)))
+        .chain(&policy.secondary_destinations);
+    let from = |to: &String| {
+        base_backups()
+            .filter(|point| point.to.as_ref() == Some(to))
+            .map(|point| point.at)
+            .min()
+    };
     Some(WalArchiveConfig {
         node: destinations::volume_node(state, key)?,
-        destinations: remote.filter_map(|to| Some((to.clone(), from(to)?))).collect(),
+        destinations: remote
+            .filter_map(|to| Some((to.clone(), from(to)?)))
+            .collect(),
         rpo: policy.rpo.unwrap_or(DEFAULT_RPO),
     })
 }
@@ -39,15 +54,35 @@ pub fn wal_archive_config(state: &State, key: &WorkloadKey, row: &BackupRow) -> 
 /// Returns whether the WAL has a gap before `begins` and no base backup has been made since, so that no backup can be
 /// replayed to the present.
 pub fn has_wal_gap(row: &BackupRow, begins: Timestamp) -> bool {
-    let newest = row.points.iter().filter(|point| point.continuous).map(|point| point.at).max();
+    let newest = row
+        .points
+        .iter()
+        .filter(|point| point.continuous)
+        .map(|point| point.at)
+        .max();
     newest.is_some_and(|newest| newest < begins)
 }
 
 /// Requests a new base backup after a WAL gap.
-pub fn request_base_backup(key: &WorkloadKey, row: &BackupRow, begins: Timestamp, now: Timestamp) -> Option<BackupStep> {
-    let last = row.runs.iter().rev().find(|run| run.task == BackupTask::Backup);
-    let may_begin =
-        last.is_none_or(|run| run.phase.is_final() && now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL);
+pub fn request_base_backup(
+    key: &WorkloadKey,
+    row: &BackupRow,
+    begins: Timestamp,
+    now: Timestamp,
+) -> Option<BackupStep> {
+    let last = row
+        .runs
+        .iter()
+        .rev()
+        .find(|run| run.task == BackupTask::Backup);
+    let may_begin = last.is_none_or(|run| {
+        run.phase.is_final()
+            && now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL
+    });
     let id = row.next_id(key);
-    (may_begin && has_wal_gap(row, begins)).then_some(BackupStep::Request { id, task: BackupTask::Backup, trigger: Trigger::Schedule })
+    (may_begin && has_wal_gap(row, begins)).then_some(BackupStep::Request {
+        id,
+        task: BackupTask::Backup,
+        trigger: Trigger::Schedule,
+    })
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use optimus_common::model::council::{BackupCoverage, Headroom, OomKill, RollbackFacts, WorkloadFacts};
+use optimus_common::model::council::{
+    BackupCoverage, Headroom, OomKill, RollbackFacts, WorkloadFacts,
+};
 use optimus_common::model::diagnosis::{Confidence, Finding, Remedy};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Bytes, Millicores, NodeId, Timestamp, WorkloadKey};
@@ -17,21 +19,43 @@ const ITEMS_MAX: usize = 5;
 const TEXT_MAX: usize = 300;
 
 /// A variable whose name ends with one of these holds a secret.
-const SECRET_SUFFIXES: [&str; 9] =
-    ["PASSWORD", "PASSWD", "PASSPHRASE", "SECRET", "TOKEN", "API_KEY", "APIKEY", "SECRET_KEY", "SECRET_ACCESS_KEY"];
+const SECRET_SUFFIXES: [&str; 9] = [
+    "PASSWORD",
+    "PASSWD",
+    "PASSPHRASE",
+    "SECRET",
+    "TOKEN",
+    "API_KEY",
+    "APIKEY",
+    "SECRET_KEY",
+    "SECRET_ACCESS_KEY",
+];
 /// A shorter value is taken for a switch, such as `true`.
 const SECRET_LENGTH_MIN: usize = 6;
 
 /// Returns the facts about a workload, or `None` if it is stopped or gone.
-pub(super) fn of_workload(state: &State, key: &WorkloadKey, findings: Vec<Finding>, now: Timestamp) -> Option<WorkloadFacts> {
+pub(super) fn of_workload(
+    state: &State,
+    key: &WorkloadKey,
+    findings: Vec<Finding>,
+    now: Timestamp,
+) -> Option<WorkloadFacts> {
     let workload = state.workload(key).filter(|row| !row.stopped)?;
     let release = state.release(key, workload.release)?;
     let spec = &release.spec;
     let rules = state.rules_of(key);
     let is_usable = |finding: &Finding| finding.confidence > Confidence::Low;
-    let findings: Vec<Finding> = findings.into_iter().filter(is_usable).take(FINDINGS_MAX).map(truncated).collect();
-    let secret_variables =
-        spec.env.iter().filter(|(name, value)| looks_secret(name, value)).map(|(name, _)| name.chars().take(TEXT_MAX).collect());
+    let findings: Vec<Finding> = findings
+        .into_iter()
+        .filter(is_usable)
+        .take(FINDINGS_MAX)
+        .map(truncated)
+        .collect();
+    let secret_variables = spec
+        .env
+        .iter()
+        .filter(|(name, value)| looks_secret(name, value))
+        .map(|(name, _)| name.chars().take(TEXT_MAX).collect());
     Some(WorkloadFacts {
         kind: spec.kind,
         release: release.number,
@@ -43,10 +67,22 @@ pub(super) fn of_workload(state: &State, key: &WorkloadKey, findings: Vec<Findin
         maximum: maximum(state, key),
         frozen: rules.is_some_and(|rules| rules.frozen_at(now).is_some()),
         last_oom: oom_kills(state, key).into_iter().max(),
-        raised_at: state.council.healing.get(key).and_then(|record| record.raised_at),
-        rollback: findings.iter().find_map(|finding| rollback_facts(state, release, finding)),
+        raised_at: state
+            .council
+            .healing
+            .get(key)
+            .and_then(|record| record.raised_at),
+        rollback: findings
+            .iter()
+            .find_map(|finding| rollback_facts(state, release, finding)),
         findings,
-        volumes: spec.placement.volumes.iter().take(ITEMS_MAX).cloned().collect(),
+        volumes: spec
+            .placement
+            .volumes
+            .iter()
+            .take(ITEMS_MAX)
+            .cloned()
+            .collect(),
         backups: match state.backups.get(key) {
             _ if spec.backup.is_none() => BackupCoverage::Unconfigured,
             Some(row) if row.overdue => BackupCoverage::Late,
@@ -59,20 +95,34 @@ pub(super) fn of_workload(state: &State, key: &WorkloadKey, findings: Vec<Findin
 }
 
 /// Returns the workload's replicas that should be running.
-pub(super) fn replicas<'a>(state: &'a State, key: &'a WorkloadKey) -> impl Iterator<Item = &'a Alloc> {
-    state.allocs_of(key).filter(|alloc| alloc.run && !alloc.is_release_step()).map(|alloc| &**alloc)
+pub(super) fn replicas<'a>(
+    state: &'a State,
+    key: &'a WorkloadKey,
+) -> impl Iterator<Item = &'a Alloc> {
+    state
+        .allocs_of(key)
+        .filter(|alloc| alloc.run && !alloc.is_release_step())
+        .map(|alloc| &**alloc)
 }
 
 fn truncated(mut finding: Finding) -> Finding {
     finding.evidence.truncate(ITEMS_MAX);
-    let texts = finding.evidence.iter_mut().map(|evidence| &mut evidence.text).chain([&mut finding.summary, &mut finding.fix]);
+    let texts = finding
+        .evidence
+        .iter_mut()
+        .map(|evidence| &mut evidence.text)
+        .chain([&mut finding.summary, &mut finding.fix]);
     texts.for_each(|text| truncate_utf8(text, TEXT_MAX));
     finding
 }
 
 fn rollback_facts(state: &State, current: &Release, finding: &Finding) -> Option<RollbackFacts> {
-    let Some(Remedy::RollBack { release }) = finding.remedy else { return None };
-    let target = state.release(&current.key, release).filter(|target| !target.held && !target.is_equivalent_to(current))?;
+    let Some(Remedy::RollBack { release }) = finding.remedy else {
+        return None;
+    };
+    let target = state
+        .release(&current.key, release)
+        .filter(|target| !target.held && !target.is_equivalent_to(current))?;
     Some(RollbackFacts {
         release,
         restores_secrets: target.secrets != state.secret_versions(&target.key, &target.spec),
@@ -82,32 +132,55 @@ fn rollback_facts(state: &State, current: &Release, finding: &Finding) -> Option
 }
 
 fn runs_as_root(spec: &WorkloadSpec) -> bool {
-    matches!(spec.user.as_deref().and_then(|user| user.split(':').next()), Some("root" | "0"))
+    matches!(
+        spec.user.as_deref().and_then(|user| user.split(':').next()),
+        Some("root" | "0")
+    )
 }
 
 /// Returns whether a variable holds a literal secret, judging by its name, or by a private key or a URL's password.
 pub(super) fn looks_secret(name: &str, value: &str) -> bool {
     let is_literal = |text: &str| !text.is_empty() && !text.contains("{{");
-    let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+    let authority = value
+        .split_once("://")
+        .and_then(|(_, rest)| rest.split('/').next());
     let password = authority.and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
     let name = name.to_ascii_uppercase();
-    let is_named =
-        SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) && value.len() >= SECRET_LENGTH_MIN && !value.starts_with('/');
-    (is_named && is_literal(value)) || password.is_some_and(|(_, password)| is_literal(password)) || value.contains("PRIVATE KEY-----")
+    let is_named = SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+        && value.len() >= SECRET_LENGTH_MIN
+        && !value.starts_with('/');
+    (is_named && is_literal(value))
+        || password.is_some_and(|(_, password)| is_literal(password))
+        || value.contains("PRIVATE KEY-----")
 }
 
 /// Returns the known out-of-memory kills in the workload's replicas.
 pub(super) fn oom_kills(state: &State, key: &WorkloadKey) -> Vec<OomKill> {
     let mut kills = Vec::new();
-    for (alloc, status) in state.allocs_of(key).filter_map(|alloc| Some((alloc, alloc.status.as_ref()?))) {
-        kills.extend(status.last_exit.as_ref().and_then(|exit| Some(OomKill { at: exit.at, limit: exit.oom?.limit })));
+    for (alloc, status) in state
+        .allocs_of(key)
+        .filter_map(|alloc| Some((alloc, alloc.status.as_ref()?)))
+    {
+        kills.extend(status.last_exit.as_ref().and_then(|exit| {
+            Some(OomKill {
+                at: exit.at,
+                limit: exit.oom?.limit,
+            })
+        }));
         // The status only counts the kills of child processes. Their times and limits are in the events.
         if status.child_oom_kills.is_some_and(|count| count > 0) {
             let subject = alloc.subject();
-            let pending = state.event_series.get(&alloc.id).into_iter().flat_map(|series| series.pending());
-            let recorded = state.events.values().rev().filter(|event| event.kind == EventKind::ReplicaOomKill && event.subject == subject);
-            let mut details =
-                pending.map(|event| (event.at, &event.detail)).chain(recorded.filter_map(|event| Some((event.at, event.detail.as_ref()?))));
+            let pending = state
+                .event_series
+                .get(&alloc.id)
+                .into_iter()
+                .flat_map(|series| series.pending());
+            let recorded = state.events.values().rev().filter(|event| {
+                event.kind == EventKind::ReplicaOomKill && event.subject == subject
+            });
+            let mut details = pending
+                .map(|event| (event.at, &event.detail))
+                .chain(recorded.filter_map(|event| Some((event.at, event.detail.as_ref()?))));
             kills.extend(details.find_map(|(at, detail)| child_kill(at, detail)));
         }
     }
@@ -116,25 +189,44 @@ pub(super) fn oom_kills(state: &State, key: &WorkloadKey) -> Vec<OomKill> {
 
 fn child_kill(at: Timestamp, detail: &EventDetail) -> Option<OomKill> {
     match detail {
-        EventDetail::ChildOomKill { limit, .. } => Some(OomKill { at, limit: (*limit)? }),
+        EventDetail::ChildOomKill { limit, .. } => Some(OomKill {
+            at,
+            limit: (*limit)?,
+        }),
         EventDetail::Repeated { last_at, last, .. } => child_kill(*last_at, last),
         _ => None,
     }
 }
 
 pub(super) fn maximum(state: &State, key: &WorkloadKey) -> Headroom {
-    state.rules_of(key).map(|rules| Headroom { cpu: rules.maximum.cpu, memory: rules.maximum.memory }).unwrap_or_default()
+    state
+        .rules_of(key)
+        .map(|rules| Headroom {
+            cpu: rules.maximum.cpu,
+            memory: rules.maximum.memory,
+        })
+        .unwrap_or_default()
 }
 
 /// Returns by how much every replica's reservation can grow within the quotas.
 pub(super) fn quota_headroom(state: &State, key: &WorkloadKey) -> Headroom {
     let count = replicas(state, key).count().max(1) as u64;
-    let scopes = [None, Some(key.environment.clone())].map(|environment| QuotaKey { project: key.project.clone(), environment });
+    let scopes = [None, Some(key.environment.clone())].map(|environment| QuotaKey {
+        project: key.project.clone(),
+        environment,
+    });
     let left = scopes.iter().filter_map(|scope| {
         let quota = state.quotas.get(scope)?;
         let used = scheduler::usage(state, scope);
-        let cpu = quota.cpu.map(|limit| u64::from(limit.0).saturating_sub(used.cpu) / count);
-        Some((cpu, quota.memory.map(|limit| limit.0.saturating_sub(used.memory) / count)))
+        let cpu = quota
+            .cpu
+            .map(|limit| u64::from(limit.0).saturating_sub(used.cpu) / count);
+        Some((
+            cpu,
+            quota
+                .memory
+                .map(|limit| limit.0.saturating_sub(used.memory) / count),
+        ))
     });
     tightest(left)
 }
@@ -146,13 +238,23 @@ fn node_headroom(state: &State, key: &WorkloadKey) -> Headroom {
     tightest(counts.iter().filter_map(|(node, count)| {
         let (cpu, memory, _) = scheduler::capacity(state.nodes.get(node)?);
         let used = state.allocated_on(*node)?;
-        Some((Some(cpu.saturating_sub(used.cpu) / count), Some(memory.saturating_sub(used.memory) / count)))
+        Some((
+            Some(cpu.saturating_sub(used.cpu) / count),
+            Some(memory.saturating_sub(used.memory) / count),
+        ))
     }))
 }
 
 /// Returns the lowest of several bounds on CPU and memory.
 fn tightest(bounds: impl Iterator<Item = (Option<u64>, Option<u64>)>) -> Headroom {
     let (cpu, memory): (Vec<_>, Vec<_>) = bounds.unzip();
-    let cpu = cpu.into_iter().flatten().min().map(|cpu| Millicores(u32::try_from(cpu).unwrap_or(u32::MAX)));
-    Headroom { cpu, memory: memory.into_iter().flatten().min().map(Bytes) }
+    let cpu = cpu
+        .into_iter()
+        .flatten()
+        .min()
+        .map(|cpu| Millicores(u32::try_from(cpu).unwrap_or(u32::MAX)));
+    Headroom {
+        cpu,
+        memory: memory.into_iter().flatten().min().map(Bytes),
+    }
 }

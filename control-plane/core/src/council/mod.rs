@@ -29,7 +29,8 @@ const HOUR: Span = Span::secs(3600);
 const DAY: Span = Span::secs(86_400);
 
 /// Returns one series for each gauge of a subject, between two times and at the given step.
-pub type History<'a> = dyn Fn(&Measured, &[Gauge], Timestamp, Timestamp, Span) -> Vec<Vec<Sample>> + 'a;
+pub type History<'a> =
+    dyn Fn(&Measured, &[Gauge], Timestamp, Timestamp, Span) -> Vec<Vec<Sample>> + 'a;
 
 /// The sources from which snapshots are taken.
 #[derive(Clone, Copy)]
@@ -43,28 +44,66 @@ pub struct Sources<'a> {
 impl Sources<'_> {
     /// Returns a gauge's samples over the last `span`.
     fn series(&self, subject: &Measured, gauge: Gauge, span: Span, step: Span) -> Vec<Sample> {
-        (self.history)(subject, &[gauge], self.now - span, self.now, step).pop().unwrap_or_default()
+        (self.history)(subject, &[gauge], self.now - span, self.now, step)
+            .pop()
+            .unwrap_or_default()
     }
 }
 
 /// Takes a snapshot of a subject. `findings` is the diagnosis of a workload.
-pub fn snapshot(sources: Sources<'_>, subject: CouncilSubject, findings: Vec<Finding>) -> CouncilSnapshot {
+pub fn snapshot(
+    sources: Sources<'_>,
+    subject: CouncilSubject,
+    findings: Vec<Finding>,
+) -> CouncilSnapshot {
     let Sources { state, now, .. } = sources;
     let (outlook, workload) = match &subject {
         CouncilSubject::Workload(key) => match facts::of_workload(state, key, findings, now) {
             Some(facts) => (outlook::of_workload(sources, key), Some(facts)),
             None => (Outlook::default(), None),
         },
-        CouncilSubject::Node(node) => (Outlook { forecasts: Vec::from_iter(outlook::disk(sources, *node)), ..Outlook::default() }, None),
-        CouncilSubject::Cluster => (Outlook { forecasts: outlook::node_loss(sources), ..Outlook::default() }, None),
+        CouncilSubject::Node(node) => (
+            Outlook {
+                forecasts: Vec::from_iter(outlook::disk(sources, *node)),
+                ..Outlook::default()
+            },
+            None,
+        ),
+        CouncilSubject::Cluster => (
+            Outlook {
+                forecasts: outlook::node_loss(sources),
+                ..Outlook::default()
+            },
+            None,
+        ),
     };
-    let open = state.council.rows_of(&subject).filter(|(_, row)| row.is_pending()).map(|(_, row)| row.deliberation.topic).collect();
-    CouncilSnapshot { subject, at: now, index: state.index, weights: state.council.all_weights(), open, outlook, workload }
+    let open = state
+        .council
+        .rows_of(&subject)
+        .filter(|(_, row)| row.is_pending())
+        .map(|(_, row)| row.deliberation.topic)
+        .collect();
+    CouncilSnapshot {
+        subject,
+        at: now,
+        index: state.index,
+        weights: state.council.all_weights(),
+        open,
+        outlook,
+        workload,
+    }
 }
 
 /// Deliberates again on a recommendation's snapshot, and compares the result.
 pub fn replay(row: &RecommendationRow) -> CouncilReplay {
     let stored = row.deliberation.clone();
-    let replayed = deliberate(&row.snapshot).into_iter().find(|replayed| replayed.topic == stored.topic);
-    CouncilReplay { identical: replayed.as_ref() == Some(&stored), stored, replayed, snapshot: CouncilSnapshot::clone(&row.snapshot) }
+    let replayed = deliberate(&row.snapshot)
+        .into_iter()
+        .find(|replayed| replayed.topic == stored.topic);
+    CouncilReplay {
+        identical: replayed.as_ref() == Some(&stored),
+        stored,
+        replayed,
+        snapshot: CouncilSnapshot::clone(&row.snapshot),
+    }
 }

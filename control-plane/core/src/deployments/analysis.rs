@@ -35,11 +35,17 @@ struct Proportion {
 
 impl Proportion {
     fn failed(sample: &Sample) -> Self {
-        Proportion { bad: sample.errors.min(sample.requests), total: sample.requests }
+        Proportion {
+            bad: sample.errors.min(sample.requests),
+            total: sample.requests,
+        }
     }
 
     fn slower_than(bucket: usize, sample: &Sample) -> Self {
-        Proportion { bad: sum(sample.latency.get(bucket + 1..).unwrap_or_default()), total: sum(&sample.latency) }
+        Proportion {
+            bad: sum(sample.latency.get(bucket + 1..).unwrap_or_default()),
+            total: sum(&sample.latency),
+        }
     }
 
     fn fraction(self) -> f64 {
@@ -74,7 +80,8 @@ fn latency_regression(traffic: &Traffic) -> Option<String> {
     let p95 = percentile_bucket(&traffic.old, 95)?.max(FAST_BUCKET);
     let new = Proportion::slower_than(p95, &traffic.new);
     let old = Proportion::slower_than(p95, &traffic.old);
-    let has_enough_requests = traffic.new.requests.min(traffic.old.requests) >= LATENCY_REQUESTS_MIN;
+    let has_enough_requests =
+        traffic.new.requests.min(traffic.old.requests) >= LATENCY_REQUESTS_MIN;
     (has_enough_requests && is_worse(new, old, MIN_LATENCY_EFFECT)).then(|| {
         format!(
             "the new replicas are slower: {:.1}% of {} requests took {} ms or longer, compared with {:.1}% of {} to the old replicas",
@@ -100,8 +107,10 @@ fn ln_likelihood_ratio(new: Proportion, old: Proportion) -> f64 {
     let new_bad = new.bad as f64;
     let old_bad = old.bad as f64;
     let total = new.total as f64 + old.total as f64;
-    let mixture = ln_factorial(new_bad) + ln_factorial(old_bad) - ln_factorial(new_bad + old_bad + 1.0);
-    let unchanged = new_bad * (new.total as f64 / total).ln() + old_bad * (old.total as f64 / total).ln();
+    let mixture =
+        ln_factorial(new_bad) + ln_factorial(old_bad) - ln_factorial(new_bad + old_bad + 1.0);
+    let unchanged =
+        new_bad * (new.total as f64 / total).ln() + old_bad * (old.total as f64 / total).ln();
     mixture - unchanged
 }
 
@@ -110,16 +119,23 @@ fn ln_factorial(n: f64) -> f64 {
     if n < 2.0 {
         return 0.0;
     }
-    n * n.ln() - n + 0.5 * (std::f64::consts::TAU * n).ln() + 1.0 / (12.0 * n) - 1.0 / (360.0 * n * n * n)
+    n * n.ln() - n + 0.5 * (std::f64::consts::TAU * n).ln() + 1.0 / (12.0 * n)
+        - 1.0 / (360.0 * n * n * n)
 }
 
 /// Summarizes the analysis so far in one sentence.
 pub fn summarize(traffic: &Traffic) -> String {
     let Traffic { new, old } = traffic;
-    let (fewest, side) = if new.requests <= old.requests { (new.requests, "new") } else { (old.requests, "old") };
+    let (fewest, side) = if new.requests <= old.requests {
+        (new.requests, "new")
+    } else {
+        (old.requests, "old")
+    };
     match find_regression(traffic) {
         Some(regression) => regression,
-        None if fewest < REQUESTS_MIN => format!("not enough data: {fewest} of {REQUESTS_MIN} required requests to the {side} replicas"),
+        None if fewest < REQUESTS_MIN => format!(
+            "not enough data: {fewest} of {REQUESTS_MIN} required requests to the {side} replicas"
+        ),
         None => "no regression detected in the new replicas".into(),
     }
 }
@@ -144,7 +160,9 @@ fn upper_bound_ms(bucket: usize) -> u32 {
 }
 
 fn sum(counts: &[u64]) -> u64 {
-    counts.iter().fold(0, |sum, count| sum.saturating_add(*count))
+    counts
+        .iter()
+        .fold(0, |sum, count| sum.saturating_add(*count))
 }
 
 #[cfg(test)]
@@ -153,57 +171,116 @@ mod tests {
     use super::*;
 
     fn sample(requests: u64, errors: u64) -> Sample {
-        Sample { requests, errors, latency: vec![] }
+        Sample {
+            requests,
+            errors,
+            latency: vec![],
+        }
     }
 
     #[test]
     fn small_samples_are_inconclusive() {
-        let traffic = Traffic { new: sample(99, 99), old: sample(10_000, 0) };
+        let traffic = Traffic {
+            new: sample(99, 99),
+            old: sample(10_000, 0),
+        };
         assert_eq!(find_regression(&traffic), None);
     }
 
     #[test]
     fn summary_reports_sample_size_or_regression() {
         let summary = |new, old| summarize(&Traffic { new, old });
-        assert_eq!(summary(sample(57, 0), sample(900, 0)), "not enough data: 57 of 100 required requests to the new replicas");
-        assert_eq!(summary(sample(570, 0), sample(9, 0)), "not enough data: 9 of 100 required requests to the old replicas");
-        assert_eq!(summary(sample(570, 1), sample(900, 1)), "no regression detected in the new replicas");
+        assert_eq!(
+            summary(sample(57, 0), sample(900, 0)),
+            "not enough data: 57 of 100 required requests to the new replicas"
+        );
+        assert_eq!(
+            summary(sample(570, 0), sample(9, 0)),
+            "not enough data: 9 of 100 required requests to the old replicas"
+        );
+        assert_eq!(
+            summary(sample(570, 1), sample(900, 1)),
+            "no regression detected in the new replicas"
+        );
         assert!(summary(sample(1000, 50), sample(9000, 45)).starts_with("5.0% of 1000 requests"));
     }
 
     #[test]
     fn percentile_is_bucket_upper_bound() {
-        let of = |latency: &[u64]| Sample { latency: latency.into(), ..sample(10, 0) };
-        assert_eq!((percentile_ms(&of(&[0, 6, 3, 1]), 50), percentile_ms(&of(&[0, 6, 3, 1]), 95)), (Some(2), Some(8)));
-        assert_eq!((percentile_ms(&of(&[]), 50), percentile_ms(&of(&[0, 0]), 50)), (None, None));
+        let of = |latency: &[u64]| Sample {
+            latency: latency.into(),
+            ..sample(10, 0)
+        };
+        assert_eq!(
+            (
+                percentile_ms(&of(&[0, 6, 3, 1]), 50),
+                percentile_ms(&of(&[0, 6, 3, 1]), 95)
+            ),
+            (Some(2), Some(8))
+        );
+        assert_eq!(
+            (percentile_ms(&of(&[]), 50), percentile_ms(&of(&[0, 0]), 50)),
+            (None, None)
+        );
     }
 
     #[test]
     fn significant_error_increase_is_a_regression() {
-        let traffic = Traffic { new: sample(1000, 50), old: sample(9000, 45) };
+        let traffic = Traffic {
+            new: sample(1000, 50),
+            old: sample(9000, 45),
+        };
         assert_eq!(
             find_regression(&traffic).unwrap(),
             "5.0% of 1000 requests to the new replicas failed, compared with 0.5% of 9000 to the old replicas"
         );
         // A doubled rate in a small sample may be chance, and a significant but tiny difference is ignored.
-        assert_eq!(find_regression(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
-        assert_eq!(find_regression(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);
+        assert_eq!(
+            find_regression(&Traffic {
+                new: sample(100, 2),
+                old: sample(900, 9)
+            }),
+            None
+        );
+        assert_eq!(
+            find_regression(&Traffic {
+                new: sample(10_000_000, 20_000),
+                old: sample(10_000_000, 10_000)
+            }),
+            None
+        );
         // A lower error rate is an improvement.
-        assert_eq!(find_regression(&Traffic { new: sample(9000, 45), old: sample(1000, 50) }), None);
+        assert_eq!(
+            find_regression(&Traffic {
+                new: sample(9000, 45),
+                old: sample(1000, 50)
+            }),
+            None
+        );
     }
 
     /// With a tenth of the requests, 3 of 5 bad ones give (3! * 2! / 6!) / (0.1^3 * 0.9^2) = 20.576.
     #[test]
     fn likelihood_ratio_matches_known_value() {
-        let ratio = ln_likelihood_ratio(Proportion { bad: 3, total: 100 }, Proportion { bad: 2, total: 900 }).exp();
+        let ratio = ln_likelihood_ratio(
+            Proportion { bad: 3, total: 100 },
+            Proportion { bad: 2, total: 900 },
+        )
+        .exp();
         assert!((ratio - 20.576).abs() < 0.001, "{ratio}");
     }
 
     /// Simulates five minutes of 10 requests per second with a check every second, and returns whether any check failed.
     /// The canary's share of the requests and both error rates are percentages.
     fn is_rolled_back(seed: u64, share: u64, new_errors: u64, old_errors: u64) -> bool {
-        let empty = Sample { latency: vec![0; 8], ..Sample::default() };
-        let mut traffic = Traffic { new: empty.clone(), old: empty };
+        let empty = Sample {
+            latency: vec![0; 8],
+            ..Sample::default()
+        };
+        let mut traffic = Traffic {
+            new: empty.clone(),
+            old: empty,
+        };
         let mut state = seed << 32;
         (0..300).any(|_| {
             for _ in 0..10 {
@@ -212,8 +289,11 @@ mod tests {
                 let bits = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
                 let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
                 let bits = bits ^ (bits >> 31);
-                let (side, errors) =
-                    if (bits >> 40) % 100 < share { (&mut traffic.new, new_errors) } else { (&mut traffic.old, old_errors) };
+                let (side, errors) = if (bits >> 40) % 100 < share {
+                    (&mut traffic.new, new_errors)
+                } else {
+                    (&mut traffic.old, old_errors)
+                };
                 side.requests += 1;
                 side.errors += u64::from(((bits >> 16) & 0xff_ffff) % 100 < errors);
                 side.latency[(bits | 0x80).trailing_zeros() as usize] += 1;
@@ -242,21 +322,52 @@ mod tests {
 
     #[test]
     fn slower_replicas_are_a_regression() {
-        let fast = |latency: Vec<u64>| Sample { requests: latency.iter().sum(), errors: 0, latency };
-        let one_hop_further = Traffic { new: fast(vec![0, 900, 100]), old: fast(vec![8000, 100]) };
+        let fast = |latency: Vec<u64>| Sample {
+            requests: latency.iter().sum(),
+            errors: 0,
+            latency,
+        };
+        let one_hop_further = Traffic {
+            new: fast(vec![0, 900, 100]),
+            old: fast(vec![8000, 100]),
+        };
         assert_eq!(find_regression(&one_hop_further), None);
         // The first count is that of requests below 8 ms.
         let with = |latency: Vec<u64>| fast([vec![0; FAST_BUCKET], latency].concat());
-        let warming_up = Traffic { new: with(vec![149, 26]), old: with(vec![774, 18]) };
+        let warming_up = Traffic {
+            new: with(vec![149, 26]),
+            old: with(vec![774, 18]),
+        };
         assert_eq!(find_regression(&warming_up), None);
-        let traffic = Traffic { new: with(vec![200, 300, 500]), old: with(vec![6000, 2000, 100]) };
+        let traffic = Traffic {
+            new: with(vec![200, 300, 500]),
+            old: with(vec![6000, 2000, 100]),
+        };
         assert_eq!(
             find_regression(&traffic).unwrap(),
             "the new replicas are slower: 50.0% of 1000 requests took 16 ms or longer, compared with 1.2% of 8100 to the old replicas"
         );
         // A significant but small growth of the tail is ignored.
-        assert_eq!(find_regression(&Traffic { new: with(vec![930_000, 70_000]), old: with(vec![960_000, 40_000]) }), None);
-        assert_eq!(find_regression(&Traffic { new: traffic.old.clone(), old: traffic.new }), None);
-        assert_eq!(find_regression(&Traffic { new: traffic.old.clone(), old: traffic.old }), None);
+        assert_eq!(
+            find_regression(&Traffic {
+                new: with(vec![930_000, 70_000]),
+                old: with(vec![960_000, 40_000])
+            }),
+            None
+        );
+        assert_eq!(
+            find_regression(&Traffic {
+                new: traffic.old.clone(),
+                old: traffic.new
+            }),
+            None
+        );
+        assert_eq!(
+            find_regression(&Traffic {
+                new: traffic.old.clone(),
+                old: traffic.old
+            }),
+            None
+        );
     }
 }

@@ -11,41 +11,74 @@ use crate::scheduler::{self, daemon_nodes};
 use crate::state::{Deployment, JobRun, Release, RunPhase, State};
 
 fn dependencies(release: &Release) -> impl Iterator<Item = WorkloadKey> {
-    let others = release.spec.update.after.iter().filter(|name| **name != release.key.workload);
-    others.map(|name| WorkloadKey { workload: name.clone(), ..release.key.clone() })
+    let others = release
+        .spec
+        .update
+        .after
+        .iter()
+        .filter(|name| **name != release.key.workload);
+    others.map(|name| WorkloadKey {
+        workload: name.clone(),
+        ..release.key.clone()
+    })
 }
 
 /// Reports the release's first dependency that is not ready.
-pub(super) fn unready_dependency(state: &State, release: &Release, now: Timestamp) -> Option<Reason> {
-    dependencies(release).find(|key| !is_ready(state, key, now)).map(|key| Reason::WaitsFor { workload: key.workload.to_string() })
+pub(super) fn unready_dependency(
+    state: &State,
+    release: &Release,
+    now: Timestamp,
+) -> Option<Reason> {
+    dependencies(release)
+        .find(|key| !is_ready(state, key, now))
+        .map(|key| Reason::WaitsFor {
+            workload: key.workload.to_string(),
+        })
 }
 
 /// Returns the current release of a job that runs once per release.
 fn one_off_job<'a>(state: &'a State, key: &WorkloadKey) -> Option<&'a Arc<Release>> {
     let release = state.release(key, state.workload(key)?.release)?;
-    (release.spec.kind == Kind::Job && release.spec.job_runs().on == RunOn::Deploy).then_some(release)
+    (release.spec.kind == Kind::Job && release.spec.job_runs().on == RunOn::Deploy)
+        .then_some(release)
 }
 
 /// Reports a job in `after` that has failed, so that waiting for it is pointless.
 pub(crate) fn failed_dependency(state: &State, release: &Release) -> Option<Reason> {
-    dependencies(release).find_map(|key| job_failure(state, &key, release.created_at)).map(|what| Reason::Missing { what })
+    dependencies(release)
+        .find_map(|key| job_failure(state, &key, release.created_at))
+        .map(|what| Reason::Missing { what })
 }
 
 /// Describes the failure of a job's current release, or of a deployment of the job that began at `since` or later.
 fn job_failure(state: &State, key: &WorkloadKey, since: Timestamp) -> Option<String> {
     let job = one_off_job(state, key)?;
     let name = &key.workload;
-    let cause = |reason: &Option<Reason>| reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let cause = |reason: &Option<Reason>| {
+        reason
+            .as_ref()
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default()
+    };
     let deployment = state.deployments_of(key).next_back()?;
     let runs = || state.runs_of(key).filter(|run| run.release == job.number);
-    let has_failed = matches!(deployment.phase, DeploymentPhase::Failed | DeploymentPhase::RollingBack | DeploymentPhase::RolledBack);
+    let has_failed = matches!(
+        deployment.phase,
+        DeploymentPhase::Failed | DeploymentPhase::RollingBack | DeploymentPhase::RolledBack
+    );
     // A first release stays in place after its deployment fails, and runs once its own dependencies are ready.
     let has_recovered = deployment.release == job.number && runs().next().is_some();
     if has_failed && !has_recovered && deployment.created_at >= since {
-        return Some(format!("job {name}, listed in `after`, failed to deploy{}", cause(&deployment.reason)));
+        return Some(format!(
+            "job {name}, listed in `after`, failed to deploy{}",
+            cause(&deployment.reason)
+        ));
     }
-    let may_succeed = !deployment.phase.is_final() || runs().any(|run| run.phase == RunPhase::Succeeded || !run.phase.is_final());
-    let last = runs().next_back().filter(|run| !may_succeed && run.phase == RunPhase::Failed)?;
+    let may_succeed = !deployment.phase.is_final()
+        || runs().any(|run| run.phase == RunPhase::Succeeded || !run.phase.is_final());
+    let last = runs()
+        .next_back()
+        .filter(|run| !may_succeed && run.phase == RunPhase::Failed)?;
     Some(format!(
         "job {name}, listed in `after`, failed{}; check `optimus logs {key}`, then deploy a fix or `optimus run {key}`",
         cause(&last.reason)
@@ -54,38 +87,65 @@ fn job_failure(state: &State, key: &WorkloadKey, since: Timestamp) -> Option<Str
 
 /// Reports the job that still holds back a release whose deployment failed before it started. A first release has
 /// nothing to roll back to, and must not start without its migration.
-pub(crate) fn awaited_job(state: &State, deployment: &Deployment, release: &Release) -> Option<Reason> {
-    if deployment.phase != DeploymentPhase::Failed || deployment.prepared || deployment.release != release.number {
+pub(crate) fn awaited_job(
+    state: &State,
+    deployment: &Deployment,
+    release: &Release,
+) -> Option<Reason> {
+    if deployment.phase != DeploymentPhase::Failed
+        || deployment.prepared
+        || deployment.release != release.number
+    {
         return None;
     }
-    let job = dependencies(release).find(|key| one_off_job(state, key).is_some() && !is_ready(state, key, deployment.progress_at))?;
-    failed_dependency(state, release).or_else(|| Some(Reason::WaitsFor { workload: job.workload.to_string() }))
+    let job = dependencies(release).find(|key| {
+        one_off_job(state, key).is_some() && !is_ready(state, key, deployment.progress_at)
+    })?;
+    failed_dependency(state, release).or_else(|| {
+        Some(Reason::WaitsFor {
+            workload: job.workload.to_string(),
+        })
+    })
 }
 
 /// Returns whether all replicas of a dependency are ready. A job that runs once per release must have succeeded for
 /// this release.
 fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
-    let Some(workload) = state.workload(key).filter(|w| !w.stopped) else { return false };
-    let Some(release) = state.release(key, workload.release) else { return false };
+    let Some(workload) = state.workload(key).filter(|w| !w.stopped) else {
+        return false;
+    };
+    let Some(release) = state.release(key, workload.release) else {
+        return false;
+    };
     match release.spec.kind {
         Kind::Service => {
             let up = |node| state.nodes.get(node).is_some_and(|n| n.up);
-            let mut ready: Vec<u32> = state.allocs_of(key).filter(|a| a.run && a.is_ready() && up(&a.node)).map(|a| a.index).collect();
+            let mut ready: Vec<u32> = state
+                .allocs_of(key)
+                .filter(|a| a.run && a.is_ready() && up(&a.node))
+                .map(|a| a.index)
+                .collect();
             ready.dedup(); // Allocations are ordered by slot.
             ready.len() >= serving_replicas(state, workload) as usize
         }
         // A node without capacity for the daemon does not block dependents.
         Kind::Daemon => daemon_nodes(state, workload, release).all(|node| {
-            let mut on_node = state.allocs_on(node.id).filter(|a| a.key == *key && !a.has_ended()).peekable();
+            let mut on_node = state
+                .allocs_on(node.id)
+                .filter(|a| a.key == *key && !a.has_ended())
+                .peekable();
             match on_node.peek().is_some() {
                 true => on_node.any(|a| a.run && a.is_ready()),
                 false => scheduler::fits(state, node.id, key, &release.spec, None, now).is_err(),
             }
         }),
         Kind::Job => {
-            let done = |run: &Arc<JobRun>| run.release == release.number && run.phase == RunPhase::Succeeded;
+            let done = |run: &Arc<JobRun>| {
+                run.release == release.number && run.phase == RunPhase::Succeeded
+            };
             // While a newer release is being built or is held, the runs of the current one prove nothing.
-            release.spec.job_runs().on == RunOn::Request || (workload.held.is_none() && state.runs_of(key).any(done))
+            release.spec.job_runs().on == RunOn::Request
+                || (workload.held.is_none() && state.runs_of(key).any(done))
         }
     }
 }

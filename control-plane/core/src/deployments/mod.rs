@@ -29,7 +29,9 @@ pub(crate) use dependencies::{awaited_job, failed_dependency};
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{PrefetchStatus, prefetch_status};
 pub use release_step::RELEASE_STEP_MARGIN;
-pub(crate) use release_step::{ReleaseCommandGate, awaits_release_command, needs_release_command, release_command_gate};
+pub(crate) use release_step::{
+    ReleaseCommandGate, awaits_release_command, needs_release_command, release_command_gate,
+};
 pub(crate) use step::{RolloutDiagnosis, RolloutObservation, StepDecision, next_step};
 
 use std::sync::Arc;
@@ -54,7 +56,10 @@ const ARTIFACT_FETCH_TIMEOUT: Span = Span::secs(300);
 
 /// Returns whether a slot's allocations have failed on [`RESTARTS_MAX`] nodes, most recently during this deployment.
 pub(crate) fn failed_too_often(state: &State, deployment: &Deployment, slot: u32) -> bool {
-    let failures = state.failures.get(&(deployment.key.clone(), slot)).and_then(|f| f.for_release(deployment.release));
+    let failures = state
+        .failures
+        .get(&(deployment.key.clone(), slot))
+        .and_then(|f| f.for_release(deployment.release));
     failures.is_some_and(|f| f.count >= RESTARTS_MAX && f.last_at >= deployment.created_at)
 }
 
@@ -67,19 +72,39 @@ pub(crate) fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {
 /// capped at one node's fetch timeout, however often replicas start.
 fn fetch_time(state: &State, deployment: &Deployment) -> Span {
     // During a rollback, the replicas belong to the previous release.
-    let release = state.workload(&deployment.key).and_then(|w| state.release(&w.key, w.release));
-    let Some((release, timeout)) = release.and_then(|release| Some((release, fetch_timeout(&release.spec)?))) else { return Span(0) };
+    let release = state
+        .workload(&deployment.key)
+        .and_then(|w| state.release(&w.key, w.release));
+    let Some((release, timeout)) =
+        release.and_then(|release| Some((release, fetch_timeout(&release.spec)?)))
+    else {
+        return Span(0);
+    };
     if deployment.phase == DeploymentPhase::Preparing {
-        return if deployment.prefetch_reason.is_some() { timeout } else { Span(0) };
+        return if deployment.prefetch_reason.is_some() {
+            timeout
+        } else {
+            Span(0)
+        };
     }
-    let is_starting =
-        |a: &&Arc<Alloc>| a.run && a.release == release.number && a.created_at >= deployment.created_at && !a.phase().is_terminal();
+    let is_starting = |a: &&Arc<Alloc>| {
+        a.run
+            && a.release == release.number
+            && a.created_at >= deployment.created_at
+            && !a.phase().is_terminal()
+    };
     let took = |status: &AllocStatus| match first_started_at(status) {
         Some(at) => at.since(deployment.progress_at).min(timeout),
         None if status.phase == Phase::Starting => timeout,
         None => Span(0), // The replica could not start, and its status has the reason.
     };
-    state.allocs_of(&deployment.key).filter(is_starting).filter_map(|a| a.status.as_deref()).map(took).max().unwrap_or_default()
+    state
+        .allocs_of(&deployment.key)
+        .filter(is_starting)
+        .filter_map(|a| a.status.as_deref())
+        .map(took)
+        .max()
+        .unwrap_or_default()
 }
 
 /// Returns the time a node may take to fetch the image or artifact, or `None` if there is nothing to fetch.
@@ -92,15 +117,25 @@ fn fetch_timeout(spec: &WorkloadSpec) -> Option<Span> {
 
 /// Returns the earliest known start of an allocation's runs, by its node's clock, or `None` if it has not run yet.
 fn first_started_at(status: &AllocStatus) -> Option<Timestamp> {
-    status.last_exit.as_ref().map(|exit| exit.at - exit.ran_for).or(status.started_at)
+    status
+        .last_exit
+        .as_ref()
+        .map(|exit| exit.at - exit.ran_for)
+        .or(status.started_at)
 }
 
 /// Returns how many replicas of a service should be serving. Replicas that wait for a promotion do not count as
 /// missing.
 pub(crate) fn serving_replicas(state: &State, workload: &Workload) -> u32 {
-    let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let previous_replicas = newest.filter(|d| d.keeps_old() && keeps_previous_release(workload, d)).and_then(|d| d.from_replicas);
-    previous_replicas.map_or(workload.replicas, |previous| previous.min(workload.replicas))
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
+    let previous_replicas = newest
+        .filter(|d| d.keeps_old() && keeps_previous_release(workload, d))
+        .and_then(|d| d.from_replicas);
+    previous_replicas.map_or(workload.replicas, |previous| {
+        previous.min(workload.replicas)
+    })
 }
 
 /// Returns the effective strategy. A deployment with no previous release, or with no replicas to restart, is rolling.

@@ -56,28 +56,52 @@ pub(crate) fn prefetch_status(
     release: &Release,
     observations: &LeaderObservations,
 ) -> PrefetchStatus {
-    let Some(fetched) =
-        observations.fetched.as_ref().filter(|_| deployment.from_release.is_some() && fetch_timeout(&release.spec).is_some())
+    let Some(fetched) = observations
+        .fetched
+        .as_ref()
+        .filter(|_| deployment.from_release.is_some() && fetch_timeout(&release.spec).is_some())
     else {
         return PrefetchStatus::default();
     };
-    let can_fetch = |id: &NodeId| state.nodes.get(id).is_some_and(|n| n.up && scheduler::check_disk(state, n).is_ok());
-    let runs = state.allocs_of(&release.key).filter(|a| a.run && a.is_ready());
+    let can_fetch = |id: &NodeId| {
+        state
+            .nodes
+            .get(id)
+            .is_some_and(|n| n.up && scheduler::check_disk(state, n).is_ok())
+    };
+    let runs = state
+        .allocs_of(&release.key)
+        .filter(|a| a.run && a.is_ready());
     let nodes: BTreeSet<NodeId> = runs.map(|a| a.node).filter(can_fetch).collect();
     let mut pending = Vec::new();
     let mut blocker = None;
     let mut any_done = false;
     for node in nodes {
-        let name = || state.nodes.get(&node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
-        let fetch_error = |error: &String| Some(Reason::Missing { what: format!("{}: {error}", name()) });
+        let name = || {
+            state
+                .nodes
+                .get(&node)
+                .map_or_else(|| node.to_string(), |n| n.facts.name.clone())
+        };
+        let fetch_error = |error: &String| {
+            Some(Reason::Missing {
+                what: format!("{}: {error}", name()),
+            })
+        };
         match fetched.get(&(deployment.id, node)) {
             Some(PrefetchResult::Done) => any_done = true,
             Some(PrefetchResult::Failed(error)) => blocker = fetch_error(error),
             other => {
-                pending.push(PrefetchTask { deployment: deployment.id, node });
+                pending.push(PrefetchTask {
+                    deployment: deployment.id,
+                    node,
+                });
                 blocker = blocker.or(match other {
                     Some(PrefetchResult::Retrying(error)) => fetch_error(error),
-                    _ => Some(Reason::Fetching { done: Bytes(0), total: Bytes(0) }),
+                    _ => Some(Reason::Fetching {
+                        done: Bytes(0),
+                        total: Bytes(0),
+                    }),
                 });
             }
         }
@@ -85,25 +109,50 @@ pub(crate) fn prefetch_status(
     // A failed fetch blocks the deployment only if no node succeeded, because replicas can be placed elsewhere.
     match pending.is_empty() {
         true if any_done => PrefetchStatus::default(),
-        none_pending => PrefetchStatus { failed: none_pending && blocker.is_some(), blocked_by: blocker, requests: pending },
+        none_pending => PrefetchStatus {
+            failed: none_pending && blocker.is_some(),
+            blocked_by: blocker,
+            requests: pending,
+        },
     }
 }
 
 /// Reports the release's first missing secret.
 pub(super) fn secret_missing(state: &State, release: &Release) -> Option<Reason> {
-    let name = release.spec.all_secrets().into_iter().find(|name| state.secret_of(release, name).is_none())?;
-    let WorkloadKey { project, environment, .. } = &release.key;
+    let name = release
+        .spec
+        .all_secrets()
+        .into_iter()
+        .find(|name| state.secret_of(release, name).is_none())?;
+    let WorkloadKey {
+        project,
+        environment,
+        ..
+    } = &release.key;
     let command = format!("optimus secret set {name} --project {project} --env {environment}");
-    Some(Reason::Missing { what: format!("secret {name} does not exist in {project}/{environment}; create it: {command}") })
+    Some(Reason::Missing {
+        what: format!(
+            "secret {name} does not exist in {project}/{environment}; create it: {command}"
+        ),
+    })
 }
 
 /// Returns the unmet precondition that keeps a release's deployment from starting, if any.
-pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
+pub fn preflight(
+    state: &State,
+    workload: &Workload,
+    release: &Release,
+    now: Timestamp,
+) -> Option<Reason> {
     let key = &release.key;
-    if let Some(missing) = secret_missing(state, release).or_else(|| state.lost_volume_reason(key, &release.spec)) {
+    if let Some(missing) =
+        secret_missing(state, release).or_else(|| state.lost_volume_reason(key, &release.spec))
+    {
         return Some(missing);
     }
-    if let Some(dependency) = failed_dependency(state, release).or_else(|| unready_dependency(state, release, now)) {
+    if let Some(dependency) =
+        failed_dependency(state, release).or_else(|| unready_dependency(state, release, now))
+    {
         return Some(dependency);
     }
     match release.spec.kind {
@@ -111,13 +160,29 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
         Kind::Job => return None, // Placement failures are reported per job run.
         Kind::Daemon => {
             // Eligible nodes may join at any time, but do not replace a running daemon with one that fits nowhere.
-            let runs = state.allocs_of(key).any(|a| a.run && a.release != release.number);
-            let fits_nowhere = runs && !state.nodes.values().any(|node| scheduler::check_constraints(node, &release.spec).is_ok());
-            return fits_nowhere.then(|| scheduler::unschedulable_reason(state, key, &release.spec, now)).flatten();
+            let runs = state
+                .allocs_of(key)
+                .any(|a| a.run && a.release != release.number);
+            let fits_nowhere = runs
+                && !state
+                    .nodes
+                    .values()
+                    .any(|node| scheduler::check_constraints(node, &release.spec).is_ok());
+            return fits_nowhere
+                .then(|| scheduler::unschedulable_reason(state, key, &release.spec, now))
+                .flatten();
         }
     }
-    let fits_when_empty =
-        |node: &crate::state::Node| scheduler::fits_with(node, &AllocatedResources::default(), &release.spec, None, now).is_ok();
+    let fits_when_empty = |node: &crate::state::Node| {
+        scheduler::fits_with(
+            node,
+            &AllocatedResources::default(),
+            &release.spec,
+            None,
+            now,
+        )
+        .is_ok()
+    };
     if workload.replicas > 0 && !state.nodes.values().any(|node| fits_when_empty(node)) {
         return scheduler::unschedulable_reason(state, &workload.key, &release.spec, now);
     }

@@ -33,32 +33,64 @@ pub(crate) enum ReleaseCommandGate {
 /// Returns whether a deployment with this trigger runs the release command. A restart or scaling starts only a release
 /// that is already prepared, and a rollback must not run migrations again.
 pub(crate) fn needs_release_command(workload: &Workload, release: &Release, trigger: &str) -> bool {
-    release.spec.update.release.is_some() && (matches!(trigger, "deploy" | "retry") || workload.stable.is_none())
+    release.spec.update.release.is_some()
+        && (matches!(trigger, "deploy" | "retry") || workload.stable.is_none())
 }
 
 /// Returns whether replicas of the newest deployment's release must wait because its release command has not succeeded.
-pub(crate) fn awaits_release_command(state: &State, workload: &Workload, newest: &Deployment) -> bool {
+pub(crate) fn awaits_release_command(
+    state: &State,
+    workload: &Workload,
+    newest: &Deployment,
+) -> bool {
     let release = state.release(&workload.key, newest.release);
     // A deployment whose replicas are all in place succeeds as soon as its command does, without being marked as
     // prepared.
     let unproven = !newest.prepared && newest.phase != DeploymentPhase::Succeeded;
-    unproven && workload.release == newest.release && release.is_some_and(|r| needs_release_command(workload, r, &newest.trigger))
+    unproven
+        && workload.release == newest.release
+        && release.is_some_and(|r| needs_release_command(workload, r, &newest.trigger))
 }
 
-pub(crate) fn release_command_gate(state: &State, workload: &Workload, deployment: &Deployment, now: Timestamp) -> ReleaseCommandGate {
+pub(crate) fn release_command_gate(
+    state: &State,
+    workload: &Workload,
+    deployment: &Deployment,
+    now: Timestamp,
+) -> ReleaseCommandGate {
     if !awaits_release_command(state, workload, deployment) || !deployment.phase.is_forward() {
         return ReleaseCommandGate::Open;
     }
-    let command_of = |number: u64| state.release(&workload.key, number).and_then(|r| r.spec.update.release.as_ref());
+    let command_of = |number: u64| {
+        state
+            .release(&workload.key, number)
+            .and_then(|r| r.spec.update.release.as_ref())
+    };
     let timeout = |number: u64| command_of(number).map_or(Span(0), |step| step.timeout);
-    let until = |alloc: &Alloc| wait_ends_at(alloc.created_at, Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0), now);
-    let node_name = |alloc: &Alloc| state.nodes.get(&alloc.node).map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone());
+    let until = |alloc: &Alloc| {
+        wait_ends_at(
+            alloc.created_at,
+            Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0),
+            now,
+        )
+    };
+    let node_name = |alloc: &Alloc| {
+        state
+            .nodes
+            .get(&alloc.node)
+            .map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone())
+    };
     let Some(id) = deployment.release_step else {
         // An earlier deployment's command may still be running, and two migrations must not run at once.
-        let other = state.allocs_in_slot(&workload.key, RELEASE_SLOT).find(|a| !a.phase().is_terminal() && now < until(a));
+        let other = state
+            .allocs_in_slot(&workload.key, RELEASE_SLOT)
+            .find(|a| !a.phase().is_terminal() && now < until(a));
         return match other {
             Some(other) => ReleaseCommandGate::Wait {
-                why: Reason::ReleaseCommandRunning { node: node_name(other), release: other.release },
+                why: Reason::ReleaseCommandRunning {
+                    node: node_name(other),
+                    release: other.release,
+                },
                 until: until(other),
             },
             None => ReleaseCommandGate::Place,
@@ -66,18 +98,30 @@ pub(crate) fn release_command_gate(state: &State, workload: &Workload, deploymen
     };
     let failed = |why: String| ReleaseCommandGate::Failed(Reason::ReleaseCommand { why });
     let Some(alloc) = state.allocs.get(&id) else {
-        return failed("its node was removed; the result is unknown and the command will not be retried".into());
+        return failed(
+            "its node was removed; the result is unknown and the command will not be retried"
+                .into(),
+        );
     };
     let timeout = timeout(deployment.release);
     match alloc.phase().is_terminal() {
         true if alloc.is_complete() => ReleaseCommandGate::Open,
-        true => failed(alloc.status.as_ref().and_then(|s| s.diagnosis()).map_or_else(|| "it exited".into(), |reason| reason.to_string())),
+        true => failed(
+            alloc
+                .status
+                .as_ref()
+                .and_then(|s| s.diagnosis())
+                .map_or_else(|| "it exited".into(), |reason| reason.to_string()),
+        ),
         false if now >= until(alloc) => failed(format!(
             "{} did not report a result within {timeout} plus {RELEASE_STEP_MARGIN}; the command will not be retried",
             node_name(alloc)
         )),
         false => ReleaseCommandGate::Wait {
-            why: Reason::ReleaseCommandRunning { node: node_name(alloc), release: alloc.release },
+            why: Reason::ReleaseCommandRunning {
+                node: node_name(alloc),
+                release: alloc.release,
+            },
             until: until(alloc),
         },
     }

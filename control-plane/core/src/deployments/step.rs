@@ -53,8 +53,19 @@ pub(crate) enum StepDecision {
 }
 
 /// Decides the next step of a deployment.
-pub(crate) fn next_step(deployment: &Deployment, update: &UpdatePolicy, observed: &RolloutObservation<'_>, now: Timestamp) -> StepDecision {
-    StepEvaluator { deployment, update, observation: observed, now }.decide()
+pub(crate) fn next_step(
+    deployment: &Deployment,
+    update: &UpdatePolicy,
+    observed: &RolloutObservation<'_>,
+    now: Timestamp,
+) -> StepDecision {
+    StepEvaluator {
+        deployment,
+        update,
+        observation: observed,
+        now,
+    }
+    .decide()
 }
 
 struct StepEvaluator<'a> {
@@ -73,8 +84,16 @@ impl StepEvaluator<'_> {
         if d.paused.is_some() {
             return StepDecision::Wait(None);
         }
-        if !rolling_back && d.phase == DeploymentPhase::Preparing && !d.prepared && s.blocked_by.is_some() {
-            return if s.failing_repeatedly { self.fail(None) } else { self.steps_or_deadline(vec![]) };
+        if !rolling_back
+            && d.phase == DeploymentPhase::Preparing
+            && !d.prepared
+            && s.blocked_by.is_some()
+        {
+            return if s.failing_repeatedly {
+                self.fail(None)
+            } else {
+                self.steps_or_deadline(vec![])
+            };
         }
         if !rolling_back {
             match s.gate {
@@ -85,7 +104,8 @@ impl StepEvaluator<'_> {
                 ReleaseCommandGate::Failed(reason) => return self.fail(Some(reason.clone())),
             }
         }
-        let complete = s.settled >= s.wanted && !s.surplus_running && (rolling_back || !d.keeps_old());
+        let complete =
+            s.settled >= s.wanted && !s.surplus_running && (rolling_back || !d.keeps_old());
         // Wait for old replicas to stop, but do not fail a good deployment because one is slow to exit.
         if complete && (!s.surplus_stopping || self.now >= s.deadline_at) {
             return StepDecision::Steps(vec![if rolling_back {
@@ -102,7 +122,10 @@ impl StepEvaluator<'_> {
         }
         let mut steps = Vec::new();
         if s.settled > d.progress {
-            steps.push(DeploymentStep::Progress { id, ready: s.settled }); // Extends the deadline.
+            steps.push(DeploymentStep::Progress {
+                id,
+                ready: s.settled,
+            }); // Extends the deadline.
         }
         if rolling_back {
             return self.steps_or_deadline(steps);
@@ -131,7 +154,14 @@ impl StepEvaluator<'_> {
         }
         if phase != d.phase {
             let excused = is_relapse && !s.unhealthy;
-            steps.push(DeploymentStep::EnterPhase { id: d.id, from: d.phase, to: phase, step: d.step, weight: d.weight, excused });
+            steps.push(DeploymentStep::EnterPhase {
+                id: d.id,
+                from: d.phase,
+                to: phase,
+                step: d.step,
+                weight: d.weight,
+                excused,
+            });
             return StepDecision::Steps(steps);
         }
         self.steps_or_deadline(steps)
@@ -144,20 +174,38 @@ impl StepEvaluator<'_> {
         let now = self.now;
         let since = d.since.unwrap_or(d.created_at);
         let canary = d.strategy == Strategy::Canary;
-        let bake = if canary { self.canary_step(d.step).bake } else { self.update.hold };
-        let target_weight = if canary { self.canary_step(d.step).weight } else { 100 };
+        let bake = if canary {
+            self.canary_step(d.step).bake
+        } else {
+            self.update.hold
+        };
+        let target_weight = if canary {
+            self.canary_step(d.step).weight
+        } else {
+            100
+        };
         let needs_promotion = !canary && !self.update.auto_promote && !d.promoted;
         let step = match d.phase {
             // Manual promotion comes before the traffic switch for blue-green, and after it for a canary.
-            Preparing | Placing | Starting | Health if needs_promotion => self.enter(Promoting, d.step, d.weight),
+            Preparing | Placing | Starting | Health if needs_promotion => {
+                self.enter(Promoting, d.step, d.weight)
+            }
             Promoting if needs_promotion => return wait(steps, None),
-            Preparing | Placing | Starting | Health => self.enter(Shifting, d.step, Some(target_weight)),
-            Promoting if !canary && d.weight != Some(100) => self.enter(Shifting, d.step, Some(target_weight)),
-            Shifting if self.observation.routed || now >= wait_ends_at(since, ROUTERS_MAX_WAIT, now) => {
+            Preparing | Placing | Starting | Health => {
+                self.enter(Shifting, d.step, Some(target_weight))
+            }
+            Promoting if !canary && d.weight != Some(100) => {
+                self.enter(Shifting, d.step, Some(target_weight))
+            }
+            Shifting
+                if self.observation.routed || now >= wait_ends_at(since, ROUTERS_MAX_WAIT, now) =>
+            {
                 self.enter(Baking, d.step, d.weight)
             }
             Shifting => return wait(steps, Some(since + ROUTERS_MAX_WAIT)),
-            Baking if now < wait_ends_at(since, bake, now) => return wait(steps, Some(since + bake)),
+            Baking if now < wait_ends_at(since, bake, now) => {
+                return wait(steps, Some(since + bake));
+            }
             Baking if canary && (d.step as usize) + 1 < self.update.canary_steps().len() => {
                 let next = d.step + 1;
                 self.enter(Shifting, next, Some(self.canary_step(next).weight))
@@ -173,20 +221,35 @@ impl StepEvaluator<'_> {
 
     fn canary_step(&self, step: u32) -> optimus_common::spec::CanaryStep {
         let steps = self.update.canary_steps();
-        steps.get(step as usize).or(steps.last()).copied().unwrap_or(UpdatePolicy::DEFAULT_STEP)
+        steps
+            .get(step as usize)
+            .or(steps.last())
+            .copied()
+            .unwrap_or(UpdatePolicy::DEFAULT_STEP)
     }
 
     /// Runs the canary analysis. Replicas can only be compared while both sides receive traffic.
     fn regression(&self) -> Option<String> {
         let d = self.deployment;
-        if !matches!(d.phase, DeploymentPhase::Baking | DeploymentPhase::Promoting) || !d.keeps_old() {
+        if !matches!(
+            d.phase,
+            DeploymentPhase::Baking | DeploymentPhase::Promoting
+        ) || !d.keeps_old()
+        {
             return None;
         }
         self.observation.traffic.and_then(analysis::find_regression)
     }
 
     fn enter(&self, to: DeploymentPhase, step: u32, weight: Option<u32>) -> DeploymentStep {
-        DeploymentStep::EnterPhase { id: self.deployment.id, from: self.deployment.phase, to, step, weight, excused: false }
+        DeploymentStep::EnterPhase {
+            id: self.deployment.id,
+            from: self.deployment.phase,
+            to,
+            step,
+            weight,
+            excused: false,
+        }
     }
 
     /// Returns `steps` if there are any. Otherwise waits for the deadline, or fails if it has passed.
@@ -194,7 +257,11 @@ impl StepEvaluator<'_> {
         if !steps.is_empty() {
             return StepDecision::Steps(steps);
         }
-        if self.now < self.observation.deadline_at { StepDecision::Wait(Some(self.observation.deadline_at)) } else { self.fail(None) }
+        if self.now < self.observation.deadline_at {
+            StepDecision::Wait(Some(self.observation.deadline_at))
+        } else {
+            self.fail(None)
+        }
     }
 
     fn fail(&self, reason: Option<Reason>) -> StepDecision {
@@ -202,13 +269,24 @@ impl StepEvaluator<'_> {
             let RolloutDiagnosis { replica, last } = (self.observation.diagnose)();
             match last {
                 Some(last) if self.now < self.observation.deadline_at => last,
-                last => Reason::DeadlinePassed { deadline: self.deployment.deadline, replica, last: last.map(Box::new) },
+                last => Reason::DeadlinePassed {
+                    deadline: self.deployment.deadline,
+                    replica,
+                    last: last.map(Box::new),
+                },
             }
         });
-        StepDecision::Steps(vec![DeploymentStep::Fail { id: self.deployment.id, reason }])
+        StepDecision::Steps(vec![DeploymentStep::Fail {
+            id: self.deployment.id,
+            reason,
+        }])
     }
 }
 
 fn wait(steps: Vec<DeploymentStep>, until: Option<Timestamp>) -> StepDecision {
-    if steps.is_empty() { StepDecision::Wait(until) } else { StepDecision::Steps(steps) }
+    if steps.is_empty() {
+        StepDecision::Wait(until)
+    } else {
+        StepDecision::Steps(steps)
+    }
 }

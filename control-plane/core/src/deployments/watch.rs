@@ -23,20 +23,31 @@ pub const CRASH_LOOP_CRASHES: u32 = 3;
 const SIGTERM: i32 = 15;
 
 /// Returns the workload's deployment if its release is being watched.
-pub(crate) fn watched_deployment<'a>(state: &'a State, workload: &Workload, now: Timestamp) -> Option<&'a Arc<Deployment>> {
+pub(crate) fn watched_deployment<'a>(
+    state: &'a State,
+    workload: &Workload,
+    now: Timestamp,
+) -> Option<&'a Arc<Deployment>> {
     let deployment = state.deployments.get(&workload.deployment?)?;
-    let is_recent = deployment.phase == DeploymentPhase::Succeeded && now < deployment.ended_at? + WATCH_PERIOD;
+    let is_recent =
+        deployment.phase == DeploymentPhase::Succeeded && now < deployment.ended_at? + WATCH_PERIOD;
     if !is_recent || deployment.trigger == "rollback" || workload.stopped {
         return None;
     }
     let release = state.release(&workload.key, deployment.release)?;
     let previous = state.release(&workload.key, deployment.from_release?)?;
-    (release.spec.update.auto_rollback && release.spec.kind != Kind::Job && !release.is_equivalent_to(previous)).then_some(deployment)
+    (release.spec.update.auto_rollback
+        && release.spec.kind != Kind::Job
+        && !release.is_equivalent_to(previous))
+    .then_some(deployment)
 }
 
 /// Returns the cause of the crash that `new` reports, if it reports one that `old` did not.
 pub(crate) fn new_crash(old: Option<&AllocStatus>, new: &AllocStatus) -> Option<Reason> {
-    let exit = new.last_exit.as_ref().filter(|exit| old.and_then(|old| old.last_exit.as_ref()) != Some(*exit))?;
+    let exit = new
+        .last_exit
+        .as_ref()
+        .filter(|exit| old.and_then(|old| old.last_exit.as_ref()) != Some(*exit))?;
     match new.reason.as_ref().map(Reason::root_cause) {
         // A lost connection or a reboot says nothing about the release.
         Some(Reason::LeaseEnded { .. } | Reason::ExitUnknown { .. }) => None,
@@ -48,42 +59,78 @@ pub(crate) fn new_crash(old: Option<&AllocStatus>, new: &AllocStatus) -> Option<
 /// Describes an exit, unless the process ended cleanly or was asked to stop.
 fn crash_cause(exit: &Exit) -> Option<Reason> {
     // Shells and container engines report a signal as 128 plus its number.
-    let is_clean = exit.code == Some(0) || exit.signal == Some(SIGTERM) || exit.code == Some(128 + SIGTERM);
+    let is_clean =
+        exit.code == Some(0) || exit.signal == Some(SIGTERM) || exit.code == Some(128 + SIGTERM);
     (!is_clean).then(|| match exit.oom {
-        Some(oom) => Reason::OutOfMemory { exit: exit.clone(), oom },
+        Some(oom) => Reason::OutOfMemory {
+            exit: exit.clone(),
+            oom,
+        },
         None => Reason::Exited { exit: exit.clone() },
     })
 }
 
 /// Returns the release to roll back to, if enough replicas of a watched deployment are crash-looping: half of them and
 /// at least two, or the only one.
-pub(crate) fn rollback_target(state: &State, deployment: &Deployment, now: Timestamp) -> Option<u64> {
-    let is_replica = |a: &&Arc<Alloc>| a.run && a.release == deployment.release && !a.is_release_step();
-    let slots: BTreeSet<u32> = state.allocs_of(&deployment.key).filter(is_replica).map(|a| a.index).collect();
-    let looping = deployment.crashes.values().filter(|crashes| **crashes >= CRASH_LOOP_CRASHES).count();
-    let needed = if slots.len() <= 1 { 1 } else { slots.len().div_ceil(2).max(2) };
+pub(crate) fn rollback_target(
+    state: &State,
+    deployment: &Deployment,
+    now: Timestamp,
+) -> Option<u64> {
+    let is_replica =
+        |a: &&Arc<Alloc>| a.run && a.release == deployment.release && !a.is_release_step();
+    let slots: BTreeSet<u32> = state
+        .allocs_of(&deployment.key)
+        .filter(is_replica)
+        .map(|a| a.index)
+        .collect();
+    let looping = deployment
+        .crashes
+        .values()
+        .filter(|crashes| **crashes >= CRASH_LOOP_CRASHES)
+        .count();
+    let needed = if slots.len() <= 1 {
+        1
+    } else {
+        slots.len().div_ceil(2).max(2)
+    };
     if looping < needed {
         return None;
     }
     let release = state.release(&deployment.key, deployment.release)?;
     let previous = state.release(&deployment.key, deployment.from_release?)?;
     // A rollback cannot help while a dependency is down, or if the previous release can no longer start.
-    (unready_dependency(state, release, now).is_none() && secret_missing(state, previous).is_none()).then_some(previous.number)
+    (unready_dependency(state, release, now).is_none() && secret_missing(state, previous).is_none())
+        .then_some(previous.number)
 }
 
 /// Reports a replica that is ready now but keeps crashing: its last run was short, and its current run has not yet
 /// lasted for `restart.reset_after`.
 pub(crate) fn slow_crash_loop(state: &State, alloc: &Alloc, now: Timestamp) -> Option<Reason> {
-    let status = alloc.status.as_ref().filter(|status| alloc.run && status.restarts >= CRASH_LOOP_CRASHES)?;
-    let stable_after = state.release(&alloc.key, alloc.release)?.spec.restart.reset_after;
-    let exit = status.last_exit.as_ref().filter(|exit| exit.ran_for < stable_after)?;
+    let status = alloc
+        .status
+        .as_ref()
+        .filter(|status| alloc.run && status.restarts >= CRASH_LOOP_CRASHES)?;
+    let stable_after = state
+        .release(&alloc.key, alloc.release)?
+        .spec
+        .restart
+        .reset_after;
+    let exit = status
+        .last_exit
+        .as_ref()
+        .filter(|exit| exit.ran_for < stable_after)?;
     let last = crash_cause(exit)?;
     (now.since(status.ready_since?) < stable_after).then(|| crash_loop(status.restarts, last))
 }
 
 /// Builds the reason for a crash loop in which no start is pending.
 pub(crate) fn crash_loop(restarts: u32, last: Reason) -> Reason {
-    Reason::CrashLoop { restarts, next_start: Timestamp(0), last: Box::new(last) }
+    Reason::CrashLoop {
+        restarts,
+        next_start: Timestamp(0),
+        last: Box::new(last),
+    }
 }
 
 #[cfg(test)]
@@ -93,8 +140,17 @@ mod tests {
     use super::*;
 
     fn exited(code: Option<i32>, signal: Option<i32>) -> AllocStatus {
-        let exit = Exit { code, signal, oom: None, at: Timestamp(9), ran_for: Span::secs(6) };
-        AllocStatus { last_exit: Some(exit), ..AllocStatus::unknown(AllocId(uuid::Uuid::nil())) }
+        let exit = Exit {
+            code,
+            signal,
+            oom: None,
+            at: Timestamp(9),
+            ran_for: Span::secs(6),
+        };
+        AllocStatus {
+            last_exit: Some(exit),
+            ..AllocStatus::unknown(AllocId(uuid::Uuid::nil()))
+        }
     }
 
     #[test]
@@ -108,8 +164,16 @@ mod tests {
     #[test]
     fn clean_exits_and_expired_leases_are_not_crashes() {
         let mut fenced = exited(None, Some(9));
-        fenced.reason = fenced.last_exit.clone().map(|exit| Reason::LeaseEnded { exit });
-        for status in [exited(Some(0), None), exited(None, Some(15)), exited(Some(143), None), fenced] {
+        fenced.reason = fenced
+            .last_exit
+            .clone()
+            .map(|exit| Reason::LeaseEnded { exit });
+        for status in [
+            exited(Some(0), None),
+            exited(None, Some(15)),
+            exited(Some(143), None),
+            fenced,
+        ] {
             assert_eq!(new_crash(None, &status), None, "{status:?}");
         }
     }

@@ -65,7 +65,13 @@ impl Series {
 
     /// Returns the median of the latest samples, which ignores short bursts.
     pub(super) fn typical(&self, metric: Metric) -> Option<u64> {
-        let mut latest: Vec<u64> = self.samples(metric).iter().rev().take(CURRENT_SAMPLES).copied().collect();
+        let mut latest: Vec<u64> = self
+            .samples(metric)
+            .iter()
+            .rev()
+            .take(CURRENT_SAMPLES)
+            .copied()
+            .collect();
         latest.sort_unstable();
         (latest.len() >= SAMPLES_MIN).then(|| latest[latest.len() / 2])
     }
@@ -83,37 +89,65 @@ impl<'s> Case<'s> {
     ) -> Option<Self> {
         let workload: &Workload = state.workload(key)?;
         let mut candidates: Vec<_> = symptoms::running(state, &workload.key)
-            .map(|(alloc, spec)| (alloc, spec, symptoms::failure(state, alloc, spec, None, now)))
+            .map(|(alloc, spec)| {
+                (
+                    alloc,
+                    spec,
+                    symptoms::failure(state, alloc, spec, None, now),
+                )
+            })
             .collect();
         candidates.sort_by_cached_key(|(alloc, spec, failure)| {
             let gauges = observation.and_then(|observation| observation.replicas.get(&alloc.id));
             let is_strained = gauges.is_some_and(|gauges| symptoms::is_strained(gauges, spec));
-            let last_exit = alloc.status.as_ref().and_then(|status| status.last_exit.as_ref()).map(|exit| exit.at);
-            std::cmp::Reverse((failure.is_some(), last_exit.filter(|at| now.since(*at) < symptoms::RECENT), is_strained))
+            let last_exit = alloc
+                .status
+                .as_ref()
+                .and_then(|status| status.last_exit.as_ref())
+                .map(|exit| exit.at);
+            std::cmp::Reverse((
+                failure.is_some(),
+                last_exit.filter(|at| now.since(*at) < symptoms::RECENT),
+                is_strained,
+            ))
         });
         candidates.truncate(REPLICAS_MAX);
         for (alloc, spec, failure) in &mut candidates {
             *failure = symptoms::failure(state, alloc, spec, kill_reason(state, alloc, now), now);
         }
         candidates.sort_by_key(|(.., failure)| failure.is_none());
-        let problem =
-            if candidates.iter().any(|(.., failure)| failure.is_some()) { None } else { symptoms::workload_problem(state, workload, now) };
-        if let Some((reason, release)) = problem.as_ref().filter(|(reason, _)| !reason.is_benign()) {
-            let ended = state.allocs_of(&workload.key).filter(|alloc| !alloc.run && alloc.release == *release);
-            let newest = ended.max_by_key(|alloc| (alloc.phase() == Phase::Failed, alloc.created_at));
+        let problem = if candidates.iter().any(|(.., failure)| failure.is_some()) {
+            None
+        } else {
+            symptoms::workload_problem(state, workload, now)
+        };
+        if let Some((reason, release)) = problem.as_ref().filter(|(reason, _)| !reason.is_benign())
+        {
+            let ended = state
+                .allocs_of(&workload.key)
+                .filter(|alloc| !alloc.run && alloc.release == *release);
+            let newest =
+                ended.max_by_key(|alloc| (alloc.phase() == Phase::Failed, alloc.created_at));
             if let Some((alloc, release)) = newest.zip(state.release(key, *release)) {
                 candidates.insert(0, (&**alloc, &*release.spec, Some(reason.clone())));
             }
         }
         let replicas = candidates.into_iter().filter_map(|(alloc, spec, failure)| {
-            let neighbor = observation.and_then(|observation| busiest_neighbor(state, observation, alloc));
-            let is_visible =
-                |other: &&WorkloadKey| (&other.project, &other.environment) == (&key.project, &key.environment) || may_name(other);
+            let neighbor =
+                observation.and_then(|observation| busiest_neighbor(state, observation, alloc));
+            let is_visible = |other: &&WorkloadKey| {
+                (&other.project, &other.environment) == (&key.project, &key.environment)
+                    || may_name(other)
+            };
             Some(Replica {
                 alloc,
                 node: state.nodes.get(&alloc.node)?,
                 spec,
-                run: examined_run(alloc, failure.as_ref(), symptoms::node_time(state, alloc, now)),
+                run: examined_run(
+                    alloc,
+                    failure.as_ref(),
+                    symptoms::node_time(state, alloc, now),
+                ),
                 failure,
                 neighbor: neighbor.map(|(other, cpu)| (Some(other).filter(is_visible), cpu)),
                 logs: vec![],
@@ -122,8 +156,17 @@ impl<'s> Case<'s> {
                 memory: (vec![], Span(0)),
             })
         });
-        let error_percent = observation.and_then(|observation| observation.workloads.get(key)).and_then(symptoms::error_percent);
-        Some(Case { state, workload, now, problem, error_percent, replicas: replicas.collect() })
+        let error_percent = observation
+            .and_then(|observation| observation.workloads.get(key))
+            .and_then(symptoms::error_percent);
+        Some(Case {
+            state,
+            workload,
+            now,
+            problem,
+            error_percent,
+            replicas: replicas.collect(),
+        })
     }
 
     /// Returns whether the replica has a failure, or the workload responds with errors.
@@ -138,19 +181,37 @@ impl<'s> Case<'s> {
             let is_address = variable.ends_with("HOST") || value.contains(':');
             let words = value.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.');
             // The scheme of `redis://cache` is not a host.
-            words.skip(usize::from(value.contains("://"))).filter(move |_| is_address).filter_map(|word| Name::new(word).ok())
+            words
+                .skip(usize::from(value.contains("://")))
+                .filter(move |_| is_address)
+                .filter_map(|word| Name::new(word).ok())
         });
-        let names = spec.update.after.iter().cloned().chain(spec.env_services()).chain(hosts);
-        names.filter(|name| *name != self.workload.key.workload).find_map(|name| Some((name.clone(), self.outage(name)?)))
+        let names = spec
+            .update
+            .after
+            .iter()
+            .cloned()
+            .chain(spec.env_services())
+            .chain(hosts);
+        names
+            .filter(|name| *name != self.workload.key.workload)
+            .find_map(|name| Some((name.clone(), self.outage(name)?)))
     }
 
     /// Describes the outage of a workload in the same environment. A workload that is starting normally has none.
     pub(super) fn outage(&self, name: Name) -> Option<&'static str> {
         let state = self.state;
-        let key = WorkloadKey { workload: name, ..self.workload.key.clone() };
+        let key = WorkloadKey {
+            workload: name,
+            ..self.workload.key.clone()
+        };
         let other = state.workload(&key)?;
         if state.release(&key, other.release)?.spec.kind == Kind::Job {
-            return state.runs_of(&key).next_back().filter(|run| run.phase == RunPhase::Failed).map(|_| "failed in its last run");
+            return state
+                .runs_of(&key)
+                .next_back()
+                .filter(|run| run.phase == RunPhase::Failed)
+                .map(|_| "failed in its last run");
         }
         if other.stopped {
             return Some("is stopped");
@@ -164,7 +225,8 @@ impl<'s> Case<'s> {
                 failure => is_failing |= failure.is_some(),
             }
         }
-        (is_failing || symptoms::workload_problem(state, other, self.now).is_some()).then_some("has no ready replica")
+        (is_failing || symptoms::workload_problem(state, other, self.now).is_some())
+            .then_some("has no ready replica")
     }
 }
 
@@ -176,26 +238,50 @@ impl Replica<'_> {
     /// Returns the last result of the health check that fails. It may quote a response, so findings must not include it.
     pub(super) fn check_result(&self) -> Option<&str> {
         match &self.failure {
-            Some(Reason::NotReady { last, .. } | Reason::LivenessFailed { last, .. }) => Some(last.as_str()),
+            Some(Reason::NotReady { last, .. } | Reason::LivenessFailed { last, .. }) => {
+                Some(last.as_str())
+            }
             _ => None,
         }
     }
 
     pub(super) fn has_condition(&self, kind: &str) -> bool {
-        self.node.facts.conditions.iter().any(|condition| condition.kind == kind)
+        self.node
+            .facts
+            .conditions
+            .iter()
+            .any(|condition| condition.kind == kind)
     }
 
     /// Returns the run's log lines, newest first. Without logs from the agent, these are the lines in the status.
     pub(super) fn lines(&self) -> impl Iterator<Item = &str> {
-        let reported = self.status().filter(|_| self.logs.is_empty()).into_iter().flat_map(|status| &status.last_lines);
-        self.logs.iter().map(|line| &line.text).chain(reported).rev().map(String::as_str)
+        let reported = self
+            .status()
+            .filter(|_| self.logs.is_empty())
+            .into_iter()
+            .flat_map(|status| &status.last_lines);
+        self.logs
+            .iter()
+            .map(|line| &line.text)
+            .chain(reported)
+            .rev()
+            .map(String::as_str)
     }
 }
 
 fn examined_run(alloc: &Alloc, failure: Option<&Reason>, now: Timestamp) -> Range<Timestamp> {
-    let Some(status) = &alloc.status else { return now..now };
-    let has_crashed = matches!(failure, Some(Reason::Exited { .. } | Reason::OutOfMemory { .. } | Reason::LivenessFailed { .. }));
-    match status.last_exit.as_ref().filter(|_| has_crashed || status.phase != Phase::Running) {
+    let Some(status) = &alloc.status else {
+        return now..now;
+    };
+    let has_crashed = matches!(
+        failure,
+        Some(Reason::Exited { .. } | Reason::OutOfMemory { .. } | Reason::LivenessFailed { .. })
+    );
+    match status
+        .last_exit
+        .as_ref()
+        .filter(|_| has_crashed || status.phase != Phase::Running)
+    {
         Some(exit) => exit.at - exit.ran_for..exit.at,
         None => status.started_at.unwrap_or(now).min(now)..now,
     }
@@ -203,18 +289,49 @@ fn examined_run(alloc: &Alloc, failure: Option<&Reason>, now: Timestamp) -> Rang
 
 /// Finds the reason why the agent ended an allocation's previous run in the event log.
 fn kill_reason<'s>(state: &'s State, alloc: &Alloc, now: Timestamp) -> Option<&'s Reason> {
-    let exit = alloc.status.as_ref()?.last_exit.as_ref().filter(|exit| exit.oom.is_none())?;
+    let exit = alloc
+        .status
+        .as_ref()?
+        .last_exit
+        .as_ref()
+        .filter(|exit| exit.oom.is_none())?;
     let subject = alloc.subject();
-    let mut events = state.events.values().rev().take_while(|event| event.at >= alloc.created_at && now.since(event.at) < OOM_RECENT);
-    let event = events.find(|event| event.kind == EventKind::ReplicaExited && event.subject == subject)?;
+    let mut events = state
+        .events
+        .values()
+        .rev()
+        .take_while(|event| event.at >= alloc.created_at && now.since(event.at) < OOM_RECENT);
+    let event =
+        events.find(|event| event.kind == EventKind::ReplicaExited && event.subject == subject)?;
     // Repeated events are summarized, so an older event may stand for this exit, unless the process crashed.
     let describes_exit = symptoms::node_time(state, alloc, event.at) + REPORT_DELAY >= exit.at
-        || matches!((exit.signal, exit.code), (Some(9 | 15), _) | (_, Some(0 | 137 | 143)));
+        || matches!(
+            (exit.signal, exit.code),
+            (Some(9 | 15), _) | (_, Some(0 | 137 | 143))
+        );
     let reason = event.reason.as_ref()?.root_cause();
-    (describes_exit && matches!(reason, Reason::LivenessFailed { .. } | Reason::DiskNearlyFull { .. })).then_some(reason)
+    (describes_exit
+        && matches!(
+            reason,
+            Reason::LivenessFailed { .. } | Reason::DiskNearlyFull { .. }
+        ))
+    .then_some(reason)
 }
 
-fn busiest_neighbor<'s>(state: &'s State, observation: &Observation, alloc: &Alloc) -> Option<(&'s WorkloadKey, u64)> {
-    let others = state.allocs_on(alloc.node).filter(|other| other.key != alloc.key);
-    others.filter_map(|other| Some((&other.key, observation.replicas.get(&other.id)?.get(Gauge::Cpu)? as u64))).max_by_key(|(_, cpu)| *cpu)
+fn busiest_neighbor<'s>(
+    state: &'s State,
+    observation: &Observation,
+    alloc: &Alloc,
+) -> Option<(&'s WorkloadKey, u64)> {
+    let others = state
+        .allocs_on(alloc.node)
+        .filter(|other| other.key != alloc.key);
+    others
+        .filter_map(|other| {
+            Some((
+                &other.key,
+                observation.replicas.get(&other.id)?.get(Gauge::Cpu)? as u64,
+            ))
+        })
+        .max_by_key(|(_, cpu)| *cpu)
 }

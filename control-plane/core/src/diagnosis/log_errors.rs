@@ -97,15 +97,27 @@ impl LogError {
 }
 
 fn is_match(line: &str, pattern: &str) -> bool {
-    pattern.split('*').try_fold(line, |rest, part| rest.split_once(part).map(|(_, after)| after)).is_some()
+    pattern
+        .split('*')
+        .try_fold(line, |rest, part| {
+            rest.split_once(part).map(|(_, after)| after)
+        })
+        .is_some()
 }
 
 /// Recognizes a failed lookup of an upper-case key in Python or Ruby. Other keys are rarely variables.
 fn is_missing_variable(line: &str) -> bool {
-    let is_variable = |name: &str| name.starts_with(|c: char| c.is_ascii_uppercase()) && !name.contains(|c: char| c.is_lowercase());
+    let is_variable = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_uppercase())
+            && !name.contains(|c: char| c.is_lowercase())
+    };
     ["KeyError: '", "key not found: \""]
         .into_iter()
-        .any(|prefix| line.split_once(prefix).and_then(|(_, rest)| rest.split(['\'', '"']).next()).is_some_and(is_variable))
+        .any(|prefix| {
+            line.split_once(prefix)
+                .and_then(|(_, rest)| rest.split(['\'', '"']).next())
+                .is_some_and(is_variable)
+        })
 }
 
 fn classify(line: &str) -> Option<LogError> {
@@ -113,26 +125,49 @@ fn classify(line: &str) -> Option<LogError> {
     if HANDLED.iter().any(|mark| lower.contains(mark)) {
         return None;
     }
-    let known = PATTERNS.iter().find(|(_, patterns)| patterns.iter().any(|pattern| is_match(&lower, pattern)));
-    known.map(|(error, _)| *error).or_else(|| is_missing_variable(line).then_some(LogError::MissingVariable))
+    let known = PATTERNS
+        .iter()
+        .find(|(_, patterns)| patterns.iter().any(|pattern| is_match(&lower, pattern)));
+    known
+        .map(|(error, _)| *error)
+        .or_else(|| is_missing_variable(line).then_some(LogError::MissingVariable))
 }
 
 fn is_stack_frame(line: &str) -> bool {
     let text = line.trim_start();
-    text.is_empty() || text.starts_with('#') || ["at ", "from ", "File \"", "... "].into_iter().any(|prefix| text.starts_with(prefix))
+    text.is_empty()
+        || text.starts_with('#')
+        || ["at ", "from ", "File \"", "... "]
+            .into_iter()
+            .any(|prefix| text.starts_with(prefix))
 }
 
 impl Case<'_> {
     /// Returns a log line with one of these errors. For a failing replica, only the last recognized error counts,
     /// because the program survived the earlier ones. A replica that works must repeat the error.
-    pub(super) fn log_error<'r>(&self, replica: &'r Replica<'_>, wanted: &[LogError]) -> Option<(LogError, &'r str)> {
+    pub(super) fn log_error<'r>(
+        &self,
+        replica: &'r Replica<'_>,
+        wanted: &[LogError],
+    ) -> Option<(LogError, &'r str)> {
         let recognize = |line: &'r str| Some((classify(line)?, line));
         if self.is_failing(replica) {
-            let last = replica.lines().filter(|line| !is_stack_frame(line)).take(LINES_EXAMINED).find_map(recognize);
+            let last = replica
+                .lines()
+                .filter(|line| !is_stack_frame(line))
+                .take(LINES_EXAMINED)
+                .find_map(recognize);
             return last.filter(|(error, _)| wanted.contains(error));
         }
-        let recent = replica.logs.iter().rev().take_while(|line| replica.run.end.since(line.at) < REPEAT_WINDOW);
-        recent.filter_map(|line| recognize(&line.text)).filter(|(error, _)| wanted.contains(error)).nth(REPEATS_MIN - 1)
+        let recent = replica
+            .logs
+            .iter()
+            .rev()
+            .take_while(|line| replica.run.end.since(line.at) < REPEAT_WINDOW);
+        recent
+            .filter_map(|line| recognize(&line.text))
+            .filter(|(error, _)| wanted.contains(error))
+            .nth(REPEATS_MIN - 1)
     }
 }
 
@@ -144,34 +179,88 @@ mod tests {
     #[test]
     fn errors_of_each_runtime_are_recognized() {
         let lines = [
-            (MissingModule, "ModuleNotFoundError: No module named 'flask'"),
+            (
+                MissingModule,
+                "ModuleNotFoundError: No module named 'flask'",
+            ),
             (MissingModule, "Error: Cannot find module 'express'"),
-            (MissingModule, "Caused by: java.lang.ClassNotFoundException: Main"),
-            (MissingModule, "kernel_require.rb:85:in `require': cannot load such file -- sinatra (LoadError)"),
-            (MissingModule, "PHP Fatal error:  Uncaught Error: Class \"Redis\" not found in /app/index.php:3"),
-            (MissingModule, "app: error while loading shared libraries: libpq.so.5: cannot open shared object file: No such file"),
+            (
+                MissingModule,
+                "Caused by: java.lang.ClassNotFoundException: Main",
+            ),
+            (
+                MissingModule,
+                "kernel_require.rb:85:in `require': cannot load such file -- sinatra (LoadError)",
+            ),
+            (
+                MissingModule,
+                "PHP Fatal error:  Uncaught Error: Class \"Redis\" not found in /app/index.php:3",
+            ),
+            (
+                MissingModule,
+                "app: error while loading shared libraries: libpq.so.5: cannot open shared object file: No such file",
+            ),
             (MissingCommand, "sh: 1: gunicorn: not found"),
             (MissingCommand, "Error: Unable to access jarfile app.jar"),
-            (MissingCommand, "/usr/bin/python3: can't open file '/srv/app.py': [Errno 2] No such file or directory"),
-            (MissingCommand, "exec: \"ffmpeg\": executable file not found in $PATH"),
+            (
+                MissingCommand,
+                "/usr/bin/python3: can't open file '/srv/app.py': [Errno 2] No such file or directory",
+            ),
+            (
+                MissingCommand,
+                "exec: \"ffmpeg\": executable file not found in $PATH",
+            ),
             (MissingVariable, "KeyError: 'DATABASE_URL'"),
-            (MissingVariable, "-e:1:in `fetch': key not found: \"DATABASE_URL\" (KeyError)"),
+            (
+                MissingVariable,
+                "-e:1:in `fetch': key not found: \"DATABASE_URL\" (KeyError)",
+            ),
             (MissingVariable, "sh: 1: DB: parameter not set"),
             (MissingVariable, "bash: line 1: DB: unbound variable"),
-            (BadCredentials, "FATAL:  password authentication failed for user \"shop\""),
-            (BadConfigFile, "open /etc/app/config.yaml: no such file or directory"),
+            (
+                BadCredentials,
+                "FATAL:  password authentication failed for user \"shop\"",
+            ),
+            (
+                BadConfigFile,
+                "open /etc/app/config.yaml: no such file or directory",
+            ),
             (CannotConnect, "  code: 'ECONNREFUSED',"),
-            (CannotConnect, "dial tcp 10.0.0.2:5432: connect: connection refused"),
+            (
+                CannotConnect,
+                "dial tcp 10.0.0.2:5432: connect: connection refused",
+            ),
             (CannotConnect, "java.net.UnknownHostException: db"),
-            (NoSpace, "PHP Notice:  file_put_contents(): Write of 1 bytes failed with errno=28 No space left on device"),
-            (TooManyFiles, "Error: EMFILE: too many open files, open '/dev/null'"),
-            (TooManyFiles, "dial tcp: lookup db: no such host: socket: too many open files"),
+            (
+                NoSpace,
+                "PHP Notice:  file_put_contents(): Write of 1 bytes failed with errno=28 No space left on device",
+            ),
+            (
+                TooManyFiles,
+                "Error: EMFILE: too many open files, open '/dev/null'",
+            ),
+            (
+                TooManyFiles,
+                "dial tcp: lookup db: no such host: socket: too many open files",
+            ),
             (CannotSpawn, "RuntimeError: can't start new thread"),
-            (CannotSpawn, "java.lang.OutOfMemoryError: unable to create native thread"),
-            (CannotSpawn, "runtime: failed to create new OS thread (have 8 already; errno=11)"),
+            (
+                CannotSpawn,
+                "java.lang.OutOfMemoryError: unable to create native thread",
+            ),
+            (
+                CannotSpawn,
+                "runtime: failed to create new OS thread (have 8 already; errno=11)",
+            ),
             (HeapExhausted, "java.lang.OutOfMemoryError: Java heap space"),
-            (HeapExhausted, "PHP Fatal error:  Allowed memory size of 4194304 bytes exhausted"),
-            (AddressInUse, "Error: listen EADDRINUSE: address already in use :::3000"),
+            (
+                HeapExhausted,
+                "PHP Fatal error:  Allowed memory size of 4194304 bytes exhausted",
+            ),
+            (
+                AddressInUse,
+                "Error: listen EADDRINUSE: address already in use :::3000",
+            ),
         ];
         for (expected, line) in lines {
             assert_eq!(classify(line), Some(expected), "{line}");

@@ -21,11 +21,19 @@ pub fn diagnose(case: &Case<'_>) -> Diagnosis {
     let mut findings = Vec::<Finding>::new();
     let mut log_lines = Vec::new();
     for proof in rules::apply(case) {
-        if findings.iter().all(|known| known.cause != proof.finding.cause) {
+        if findings
+            .iter()
+            .all(|known| known.cause != proof.finding.cause)
+        {
             findings.push(proof.finding);
             log_lines.extend(proof.log_lines);
         }
     }
     log_lines.dedup();
-    Diagnosis { key: case.workload.key.clone(), findings, log_lines, gaps: vec![] }
+    Diagnosis {
+        key: case.workload.key.clone(),
+        findings,
+        log_lines,
+        gaps: vec![],
+    }
 }

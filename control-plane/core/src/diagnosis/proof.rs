@@ -1,7 +1,9 @@
 //! Builds findings, and describes reasons without the text that a workload controls.
 
 use optimus_common::Reason;
-use optimus_common::model::diagnosis::{Cause, Confidence, Evidence, EvidenceSource, Finding, Remedy};
+use optimus_common::model::diagnosis::{
+    Cause, Confidence, Evidence, EvidenceSource, Finding, Remedy,
+};
 use optimus_common::protocol::TEXT_MAX;
 
 use super::log_errors::LogError;
@@ -13,13 +15,31 @@ pub(super) struct Proof {
 }
 
 impl Proof {
-    pub fn new(cause: Cause, confidence: Confidence, summary: impl Into<String>, fix: impl Into<String>) -> Self {
-        let finding = Finding { cause, confidence, summary: summary.into(), evidence: vec![], fix: fix.into(), remedy: None };
-        Proof { finding, log_lines: vec![] }
+    pub fn new(
+        cause: Cause,
+        confidence: Confidence,
+        summary: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
+        let finding = Finding {
+            cause,
+            confidence,
+            summary: summary.into(),
+            evidence: vec![],
+            fix: fix.into(),
+            remedy: None,
+        };
+        Proof {
+            finding,
+            log_lines: vec![],
+        }
     }
 
     pub fn evidence(mut self, source: EvidenceSource, text: impl Into<String>) -> Self {
-        self.finding.evidence.push(Evidence { source, text: text.into() });
+        self.finding.evidence.push(Evidence {
+            source,
+            text: text.into(),
+        });
         self
     }
 
@@ -30,12 +50,22 @@ impl Proof {
 
     /// Adds a recognized error as evidence, and keeps its line.
     pub fn logged(self, found: Option<(LogError, &str)>) -> Self {
-        let Some((error, line)) = found else { return self };
-        self.evidence(EvidenceSource::Logs, format!("the logs report that {}", error.describe())).quote([line])
+        let Some((error, line)) = found else {
+            return self;
+        };
+        self.evidence(
+            EvidenceSource::Logs,
+            format!("the logs report that {}", error.describe()),
+        )
+        .quote([line])
     }
 
     pub fn quote<'l>(mut self, lines: impl IntoIterator<Item = &'l str>) -> Self {
-        self.log_lines.extend(lines.into_iter().map(|line| line[..line.floor_char_boundary(TEXT_MAX)].to_owned()));
+        self.log_lines.extend(
+            lines
+                .into_iter()
+                .map(|line| line[..line.floor_char_boundary(TEXT_MAX)].to_owned()),
+        );
         self
     }
 }
@@ -46,8 +76,17 @@ pub(super) fn http_status(result: &str) -> Option<u16> {
 }
 
 fn describe_check(result: &str) -> String {
-    let known = ["connection refused", "connection reset", "connection closed", "timed out", "the response is not valid HTTP"];
-    match (http_status(result), known.into_iter().find(|text| result.starts_with(text))) {
+    let known = [
+        "connection refused",
+        "connection reset",
+        "connection closed",
+        "timed out",
+        "the response is not valid HTTP",
+    ];
+    match (
+        http_status(result),
+        known.into_iter().find(|text| result.starts_with(text)),
+    ) {
         (Some(status), _) => format!("check fails: HTTP {status}"),
         (None, Some(text)) => format!("check fails: {text}"),
         (None, None) => "check fails".to_owned(),
@@ -57,14 +96,24 @@ fn describe_check(result: &str) -> String {
 /// Describes a root cause. A reason that may quote a workload's output or name another project is reduced to its title.
 pub(super) fn describe(reason: &Reason) -> String {
     match reason {
-        Reason::NotReady { last, listening, port: Some(_), .. } if listening.is_empty() => {
-            format!("the readiness {}; the process is not listening on any port", describe_check(last))
+        Reason::NotReady {
+            last,
+            listening,
+            port: Some(_),
+            ..
+        } if listening.is_empty() => {
+            format!(
+                "the readiness {}; the process is not listening on any port",
+                describe_check(last)
+            )
         }
         Reason::NotReady { last, .. } => format!("the readiness {}", describe_check(last)),
         Reason::LivenessFailed { last, .. } => format!("the liveness {}", describe_check(last)),
         Reason::StartFailed { step, .. } => format!("failed to {step}"),
         Reason::PortTaken { port, .. } => format!("port {port} is in use"),
-        Reason::Missing { what } if what.starts_with("secret ") || what.starts_with("volume ") => what.clone(),
+        Reason::Missing { what } if what.starts_with("secret ") || what.starts_with("volume ") => {
+            what.clone()
+        }
         Reason::NoNodes
         | Reason::NoNodeFits { .. }
         | Reason::OverQuota { .. }

@@ -41,12 +41,22 @@ pub enum Suspicion {
 }
 
 /// Returns whether a workload is worth a diagnosis. It reads no logs or history, so it can run for every workload.
-pub fn is_suspect(state: &State, observation: Option<&Observation>, key: &WorkloadKey, now: Timestamp) -> bool {
+pub fn is_suspect(
+    state: &State,
+    observation: Option<&Observation>,
+    key: &WorkloadKey,
+    now: Timestamp,
+) -> bool {
     suspicion(state, observation, key, now).is_some()
 }
 
 /// Like [`is_suspect`], with the urgency.
-pub fn suspicion(state: &State, observation: Option<&Observation>, key: &WorkloadKey, now: Timestamp) -> Option<Suspicion> {
+pub fn suspicion(
+    state: &State,
+    observation: Option<&Observation>,
+    key: &WorkloadKey,
+    now: Timestamp,
+) -> Option<Suspicion> {
     let workload = state.workload(key).filter(|workload| !workload.removing)?;
     let gauges = observation.and_then(|observation| observation.workloads.get(key));
     let mut strained = late_start(state, workload, now).is_some();
@@ -56,20 +66,34 @@ pub fn suspicion(state: &State, observation: Option<&Observation>, key: &Workloa
         }
         let was_killed = |status: &Arc<AllocStatus>| {
             status.child_oom_kills.is_some_and(|kills| kills > 0)
-                || status.last_exit.as_ref().is_some_and(|exit| now.since(exit.at) < RECENT)
+                || status
+                    .last_exit
+                    .as_ref()
+                    .is_some_and(|exit| now.since(exit.at) < RECENT)
         };
-        strained |= alloc.status.as_ref().is_some_and(was_killed) || gauges.is_some_and(|gauges| is_strained(gauges, spec));
+        strained |= alloc.status.as_ref().is_some_and(was_killed)
+            || gauges.is_some_and(|gauges| is_strained(gauges, spec));
     }
-    if gauges.and_then(error_percent).is_some() || workload_problem(state, workload, now).is_some() {
+    if gauges.and_then(error_percent).is_some() || workload_problem(state, workload, now).is_some()
+    {
         return Some(Suspicion::Failing);
     }
     strained.then_some(Suspicion::Strained)
 }
 
 /// Returns the allocations that should run, with their specs. One that was lost with its node and replaced is left out.
-pub(super) fn running<'s>(state: &'s State, key: &'s WorkloadKey) -> impl Iterator<Item = (&'s Alloc, &'s WorkloadSpec)> {
+pub(super) fn running<'s>(
+    state: &'s State,
+    key: &'s WorkloadKey,
+) -> impl Iterator<Item = (&'s Alloc, &'s WorkloadSpec)> {
     let is_live = move |alloc: &Alloc| alloc.run && is_node_reachable(state, alloc);
-    let counts = move |alloc: &Alloc| is_live(alloc) || (alloc.run && !state.allocs_in_slot(key, alloc.index).any(|other| is_live(other)));
+    let counts = move |alloc: &Alloc| {
+        is_live(alloc)
+            || (alloc.run
+                && !state
+                    .allocs_in_slot(key, alloc.index)
+                    .any(|other| is_live(other)))
+    };
     state
         .allocs_of(key)
         .filter(move |alloc| counts(alloc))
@@ -81,52 +105,100 @@ pub(super) fn is_strained(gauges: &Gauges, spec: &WorkloadSpec) -> bool {
         (Gauge::MemoryPercent, MEMORY_HIGH_PERCENT),
         (Gauge::ThrottledPercent, THROTTLED_PERCENT),
         (Gauge::CpuPressure, PRESSURE_PERCENT),
-        (Gauge::Pids, u64::from(spec.resources.pids) * PIDS_HIGH_PERCENT / 100),
+        (
+            Gauge::Pids,
+            u64::from(spec.resources.pids) * PIDS_HIGH_PERCENT / 100,
+        ),
         (Gauge::Fds, FILES_MANY),
     ];
-    thresholds.into_iter().any(|(gauge, threshold)| gauges.get(gauge).is_some_and(|value| value >= threshold as f64))
+    thresholds.into_iter().any(|(gauge, threshold)| {
+        gauges
+            .get(gauge)
+            .is_some_and(|value| value >= threshold as f64)
+    })
 }
 
 /// Returns the share of 5xx responses, if it is high.
 pub(super) fn error_percent(gauges: &Gauges) -> Option<f64> {
     let has_traffic = gauges.get(Gauge::RequestRate)? >= REQUESTS_PER_SECOND_MIN;
-    gauges.get(Gauge::ErrorPercent).filter(|percent| has_traffic && *percent >= ERRORS_PERCENT)
+    gauges
+        .get(Gauge::ErrorPercent)
+        .filter(|percent| has_traffic && *percent >= ERRORS_PERCENT)
 }
 
 /// Returns the time on the clock of an allocation's node, which stamps its statuses, logs and metrics.
 pub(super) fn node_time(state: &State, alloc: &Alloc, now: Timestamp) -> Timestamp {
-    Timestamp(now.0.saturating_add_signed(state.nodes.get(&alloc.node).and_then(|node| node.clock_skew_ms).unwrap_or(0)))
+    Timestamp(
+        now.0.saturating_add_signed(
+            state
+                .nodes
+                .get(&alloc.node)
+                .and_then(|node| node.clock_skew_ms)
+                .unwrap_or(0),
+        ),
+    )
 }
 
 /// Returns the longest time after the start in which a check that never passes reaches its verdict.
 pub(super) fn time_to_verdict(probe: &Probe) -> Span {
     let attempt = probe.interval.0.saturating_add(probe.timeout.0);
-    Span(probe.grace.0.saturating_add(attempt.saturating_mul(probe.unhealthy_after.into())))
+    Span(
+        probe
+            .grace
+            .0
+            .saturating_add(attempt.saturating_mul(probe.unhealthy_after.into())),
+    )
 }
 
 /// Returns the root cause of an allocation's current or recent failure. `killed_for` is the reason why the agent ended
 /// the previous run, which the status no longer shows after the restart.
-pub(super) fn failure(state: &State, alloc: &Alloc, spec: &WorkloadSpec, killed_for: Option<&Reason>, now: Timestamp) -> Option<Reason> {
+pub(super) fn failure(
+    state: &State,
+    alloc: &Alloc,
+    spec: &WorkloadSpec,
+    killed_for: Option<&Reason>,
+    now: Timestamp,
+) -> Option<Reason> {
     if let Some(node) = state.nodes.get(&alloc.node).filter(|node| !node.up) {
-        return Some(Reason::NodeDown { node: node.facts.name.clone(), since: node.changed_at });
+        return Some(Reason::NodeDown {
+            node: node.facts.name.clone(),
+            since: node.changed_at,
+        });
     }
     let status = alloc.status.as_ref()?;
     let now = node_time(state, alloc, now);
-    let is_starting =
-        || spec.health.readiness.as_ref().zip(status.started_at).is_some_and(|(probe, at)| now.since(at) < time_to_verdict(probe));
+    let is_starting = || {
+        spec.health
+            .readiness
+            .as_ref()
+            .zip(status.started_at)
+            .is_some_and(|(probe, at)| now.since(at) < time_to_verdict(probe))
+    };
     let may_finish = spec.kind == Kind::Job || alloc.is_release_step();
-    let current = status.reason.as_ref().map(Reason::root_cause).filter(|reason| match reason {
-        Reason::NotReady { .. } => !is_starting(),
-        Reason::Exited { exit } => !(may_finish && exit.code == Some(0)),
-        Reason::FilesChanged { .. } => false,
-        other => !other.is_benign(),
-    });
+    let current = status
+        .reason
+        .as_ref()
+        .map(Reason::root_cause)
+        .filter(|reason| match reason {
+            Reason::NotReady { .. } => !is_starting(),
+            Reason::Exited { exit } => !(may_finish && exit.code == Some(0)),
+            Reason::FilesChanged { .. } => false,
+            other => !other.is_benign(),
+        });
     current.cloned().or_else(|| {
         let age = now.since(status.last_exit.as_ref()?.at);
         killed_for.filter(|_| age < RECENT).cloned().or_else(|| {
             watch::new_crash(None, status).filter(|crash| match crash {
-                Reason::OutOfMemory { oom, .. } => age < OOM_RECENT && spec.resources.memory_limit <= oom.limit,
-                _ => !status.ready || (status.restarts > 1 && status.started_at.is_some_and(|at| now.since(at) < spec.restart.reset_after)),
+                Reason::OutOfMemory { oom, .. } => {
+                    age < OOM_RECENT && spec.resources.memory_limit <= oom.limit
+                }
+                _ => {
+                    !status.ready
+                        || (status.restarts > 1
+                            && status
+                                .started_at
+                                .is_some_and(|at| now.since(at) < spec.restart.reset_after))
+                }
             })
         })
     })
@@ -134,10 +206,17 @@ pub(super) fn failure(state: &State, alloc: &Alloc, spec: &WorkloadSpec, killed_
 
 /// Returns the workload's newest deployment, if it is in progress, has ended recently, or has failed and left its
 /// release in place.
-pub(super) fn recent_deployment<'s>(state: &'s State, workload: &'s Workload, now: Timestamp) -> Option<&'s Deployment> {
+pub(super) fn recent_deployment<'s>(
+    state: &'s State,
+    workload: &'s Workload,
+    now: Timestamp,
+) -> Option<&'s Deployment> {
     let deployment: &Deployment = state.deployments_of(&workload.key).next_back()?;
-    let is_stuck = deployment.phase == DeploymentPhase::Failed && deployment.release == workload.release;
-    let is_recent = deployment.ended_at.is_none_or(|at| now.since(at) < DEPLOYMENT_RECENT);
+    let is_stuck =
+        deployment.phase == DeploymentPhase::Failed && deployment.release == workload.release;
+    let is_recent = deployment
+        .ended_at
+        .is_none_or(|at| now.since(at) < DEPLOYMENT_RECENT);
     // A workload whose first build has failed is stopped too, but not on request.
     let was_stopped = workload.stopped && workload.deployment.is_some();
     ((is_stuck || is_recent) && !deployment.aborted && !was_stopped).then_some(deployment)
@@ -146,19 +225,37 @@ pub(super) fn recent_deployment<'s>(state: &'s State, workload: &'s Workload, no
 fn is_blocker(reason: &Reason) -> bool {
     matches!(
         reason,
-        Reason::NoNodes | Reason::NoNodeFits { .. } | Reason::OverQuota { .. } | Reason::Missing { .. } | Reason::WaitsFor { .. }
+        Reason::NoNodes
+            | Reason::NoNodeFits { .. }
+            | Reason::OverQuota { .. }
+            | Reason::Missing { .. }
+            | Reason::WaitsFor { .. }
     )
 }
 
 /// Returns a problem that no running replica shows, and the release that has it: a replica that cannot be placed, a
 /// failed job run, or a failed deployment.
-pub(super) fn workload_problem(state: &State, workload: &Workload, now: Timestamp) -> Option<(Reason, u64)> {
+pub(super) fn workload_problem(
+    state: &State,
+    workload: &Workload,
+    now: Timestamp,
+) -> Option<(Reason, u64)> {
     let view = view::workload(state, workload, now);
-    let is_short = matches!(view.phase, WorkloadPhase::Degraded | WorkloadPhase::Deploying);
+    let is_short = matches!(
+        view.phase,
+        WorkloadPhase::Degraded | WorkloadPhase::Deploying
+    );
     let is_idle = running(state, &workload.key).next().is_none();
-    let current =
-        view.reason.as_ref().map(|reason| reason.detail.root_cause()).filter(|reason| {
-            is_short && (is_blocker(reason) || (is_idle && !reason.is_benign() && !matches!(reason, Reason::Backups { .. })))
+    let current = view
+        .reason
+        .as_ref()
+        .map(|reason| reason.detail.root_cause())
+        .filter(|reason| {
+            is_short
+                && (is_blocker(reason)
+                    || (is_idle
+                        && !reason.is_benign()
+                        && !matches!(reason, Reason::Backups { .. })))
         });
     if let Some(reason) = current {
         return Some((reason.clone(), workload.release));
@@ -169,7 +266,8 @@ pub(super) fn workload_problem(state: &State, workload: &Workload, now: Timestam
         DeploymentPhase::Failed => {
             let has_recovered = view.phase == WorkloadPhase::Ready
                 && workload.release == deployment.release
-                && running(state, &workload.key).all(|(alloc, _)| alloc.release == deployment.release);
+                && running(state, &workload.key)
+                    .all(|(alloc, _)| alloc.release == deployment.release);
             !has_recovered
         }
         DeploymentPhase::RollingBack | DeploymentPhase::RolledBack => true,
@@ -179,15 +277,26 @@ pub(super) fn workload_problem(state: &State, workload: &Workload, now: Timestam
 }
 
 /// Returns the start time of a replica that became ready only after its deployment had failed, and the missed deadline.
-pub(super) fn late_start(state: &State, workload: &Workload, now: Timestamp) -> Option<(Span, Span)> {
-    let deployment = recent_deployment(state, workload, now).filter(|d| matches!(d.reason, Some(Reason::DeadlinePassed { .. })))?;
-    let ended_at = deployment.ended_at.filter(|at| now.since(*at) < DEPLOYMENT_RECENT)?;
-    let replicas =
-        running(state, &workload.key).filter(|(alloc, _)| alloc.release == deployment.release && alloc.phase() == Phase::Running);
+pub(super) fn late_start(
+    state: &State,
+    workload: &Workload,
+    now: Timestamp,
+) -> Option<(Span, Span)> {
+    let deployment = recent_deployment(state, workload, now)
+        .filter(|d| matches!(d.reason, Some(Reason::DeadlinePassed { .. })))?;
+    let ended_at = deployment
+        .ended_at
+        .filter(|at| now.since(*at) < DEPLOYMENT_RECENT)?;
+    let replicas = running(state, &workload.key).filter(|(alloc, _)| {
+        alloc.release == deployment.release && alloc.phase() == Phase::Running
+    });
     let start_times = replicas.filter_map(|(alloc, _)| {
         let status = alloc.status.as_ref()?;
         let ready_at = status.ready_since.filter(|at| *at >= ended_at)?;
         Some(node_time(state, alloc, ready_at).since(status.started_at?))
     });
-    start_times.max().filter(|took| *took > deployment.deadline).map(|took| (took, deployment.deadline))
+    start_times
+        .max()
+        .filter(|took| *took > deployment.deadline)
+        .map(|took| (took, deployment.deadline))
 }

@@ -41,9 +41,14 @@ pub struct DrainDecision {
 /// Computes the next wave of every active drain.
 pub fn decide(state: &State, now: Timestamp) -> DrainDecision {
     let mut outcome = DrainDecision::default();
-    let mut budget = DisruptionBudget { state, remaining: BTreeMap::new() };
+    let mut budget = DisruptionBudget {
+        state,
+        remaining: BTreeMap::new(),
+    };
     for node in state.nodes.values() {
-        let Some(drain) = node.drain.as_ref().filter(|d| d.done_at.is_none()) else { continue };
+        let Some(drain) = node.drain.as_ref().filter(|d| d.done_at.is_none()) else {
+            continue;
+        };
         if outcome.migrate.len() + outcome.stop.len() >= BATCH_MAX {
             outcome.wake_at = Some(now);
             break;
@@ -55,10 +60,19 @@ pub fn decide(state: &State, now: Timestamp) -> DrainDecision {
 
 /// Returns the automatic rebalancing command once per interval. A command with no moves also starts the next interval.
 pub fn auto_rebalance(state: &State, now: Timestamp) -> Option<Command> {
-    let row = state.rebalance.filter(|row| row.automatic && now >= zero_if_future(row.since, now) + row.every)?;
-    let busy = state.nodes.values().any(|n| n.is_draining()) || state.allocs.values().any(|a| a.run && a.migrate);
-    let moves = if busy { vec![] } else { rebalance(state, now, row.moves as usize) };
-    Some(Command::Rebalance { moves: moves.into_iter().map(|m| m.alloc).collect() })
+    let row = state
+        .rebalance
+        .filter(|row| row.automatic && now >= zero_if_future(row.since, now) + row.every)?;
+    let busy = state.nodes.values().any(|n| n.is_draining())
+        || state.allocs.values().any(|a| a.run && a.migrate);
+    let moves = if busy {
+        vec![]
+    } else {
+        rebalance(state, now, row.moves as usize)
+    };
+    Some(Command::Rebalance {
+        moves: moves.into_iter().map(|m| m.alloc).collect(),
+    })
 }
 
 /// Returns whether an allocation keeps the drain from completing.
@@ -66,21 +80,38 @@ fn blocks_drain(state: &State, drain: &Drain, alloc: &Alloc) -> bool {
     !(alloc.has_ended() || drain.keep_daemons && kind_of(state, alloc) == Some(Kind::Daemon))
 }
 
-fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, budget: &mut DisruptionBudget<'_>, outcome: &mut DrainDecision) {
-    let remaining: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| blocks_drain(state, drain, a)).collect();
+fn node_wave(
+    state: &State,
+    node: &Node,
+    drain: &Drain,
+    now: Timestamp,
+    budget: &mut DisruptionBudget<'_>,
+    outcome: &mut DrainDecision,
+) {
+    let remaining: Vec<&Alloc> = state
+        .allocs_on(node.id)
+        .map(|a| &**a)
+        .filter(|a| blocks_drain(state, drain, a))
+        .collect();
     // On an unreachable node, allocations that should not run are stopped when the node returns.
     if remaining.iter().all(|a| !node.up && !a.run) && !volume_moves::blocks_drain(state, node) {
-        return outcome.commands.push(Command::NodeDrained { node: node.id });
+        return outcome
+            .commands
+            .push(Command::NodeDrained { node: node.id });
     }
     if let Some(deadline) = drain.deadline {
         if now >= deadline {
-            let reason = Reason::Drained { node: node.facts.name.clone() };
+            let reason = Reason::Drained {
+                node: node.facts.name.clone(),
+            };
             let all = remaining.iter().filter(|a| a.run).take(BATCH_MAX);
             return outcome.stop.extend(all.map(|a| (a.id, reason.clone())));
         }
         outcome.wake_at = Some(outcome.wake_at.map_or(deadline, |at| at.min(deadline)));
     }
-    let only_daemons = remaining.iter().all(|a| kind_of(state, a) == Some(Kind::Daemon));
+    let only_daemons = remaining
+        .iter()
+        .all(|a| kind_of(state, a) == Some(Kind::Daemon));
     for alloc in remaining.into_iter().filter(|a| a.run && !a.migrate) {
         if outcome.migrate.len() >= BATCH_MAX {
             outcome.wake_at = Some(now);
@@ -102,14 +133,20 @@ fn kind_of(state: &State, alloc: &Alloc) -> Option<Kind> {
     if alloc.is_release_step() {
         return Some(Kind::Job); // A release command runs to completion, like a job.
     }
-    state.release(&alloc.key, alloc.release).map(|r| r.spec.kind)
+    state
+        .release(&alloc.key, alloc.release)
+        .map(|r| r.spec.kind)
 }
 
 /// Returns how many replicas of a service may be unavailable at once.
 fn wave_size(spec: &WorkloadSpec, replicas: u32) -> u32 {
     let update = &spec.update;
     // If none may be unavailable, replicas are replaced one at a time before they stop.
-    update.max_unavailable.map_or(u32::MAX, |amount| amount.resolve_floor(replicas)).min(update.parallel).max(1)
+    update
+        .max_unavailable
+        .map_or(u32::MAX, |amount| amount.resolve_floor(replicas))
+        .min(update.parallel)
+        .max(1)
 }
 
 /// Tracks how many more replicas of each workload may be migrated.
@@ -124,8 +161,13 @@ impl DisruptionBudget<'_> {
         if !alloc.is_ready() {
             return true;
         }
-        let Some(workload) = self.state.workload(&alloc.key) else { return true };
-        let allowed = self.remaining.entry(alloc.key.clone()).or_insert_with(|| Self::count(self.state, workload));
+        let Some(workload) = self.state.workload(&alloc.key) else {
+            return true;
+        };
+        let allowed = self
+            .remaining
+            .entry(alloc.key.clone())
+            .or_insert_with(|| Self::count(self.state, workload));
         if *allowed == 0 {
             return false;
         }
@@ -135,11 +177,19 @@ impl DisruptionBudget<'_> {
 
     /// Counts the ready, non-migrating replicas in excess of the required minimum.
     fn count(state: &State, workload: &Workload) -> u32 {
-        let Some(release) = state.release(&workload.key, workload.release) else { return 0 };
+        let Some(release) = state.release(&workload.key, workload.release) else {
+            return 0;
+        };
         let replicas = crate::deployments::serving_replicas(state, workload);
-        let is_available = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::state::is_node_reachable(state, a);
-        let ready: std::collections::BTreeSet<u32> =
-            state.allocs_of(&workload.key).filter(|a| a.index < replicas).filter(is_available).map(|a| a.index).collect();
+        let is_available = |a: &&std::sync::Arc<Alloc>| {
+            a.run && !a.migrate && a.is_ready() && crate::state::is_node_reachable(state, a)
+        };
+        let ready: std::collections::BTreeSet<u32> = state
+            .allocs_of(&workload.key)
+            .filter(|a| a.index < replicas)
+            .filter(is_available)
+            .map(|a| a.index)
+            .collect();
         let required = replicas.saturating_sub(wave_size(&release.spec, replicas));
         (ready.len() as u32).saturating_sub(required)
     }
@@ -147,8 +197,15 @@ impl DisruptionBudget<'_> {
 
 /// Lists the allocations left on a draining node, each with the reason why it is still there.
 pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
-    let Some((row, drain)) = state.nodes.get(&node).and_then(|n| Some((n, n.drain.as_ref()?))) else { return vec![] };
-    let why = |alloc: &Alloc| match kind_of(state, alloc) {
+    let Some((row, drain)) = state
+        .nodes
+        .get(&node)
+        .and_then(|n| Some((n, n.drain.as_ref()?)))
+    else {
+        return vec![];
+    };
+    let why = |alloc: &Alloc| {
+        match kind_of(state, alloc) {
         _ if !alloc.run => "is stopping".to_owned(),
         Some(Kind::Job) => "is finishing its job run".to_owned(),
         Some(Kind::Daemon) => "is a daemon and stops last".to_owned(),
@@ -163,9 +220,13 @@ pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
             },
         },
         _ => "is queued: the maximum number of its workload's replicas are already migrating or not ready".to_owned(),
+    }
     };
     // Daemons and queued replicas only wait for the others, so list first the replicas that hold up the drain.
-    let mut remaining: Vec<_> = state.allocs_on(node).filter(|a| blocks_drain(state, drain, a)).collect();
+    let mut remaining: Vec<_> = state
+        .allocs_on(node)
+        .filter(|a| blocks_drain(state, drain, a))
+        .collect();
     remaining.sort_by_key(|a| match kind_of(state, a) {
         _ if a.run && a.migrate => 0,
         _ if !a.run => 1,
@@ -173,9 +234,14 @@ pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
         Some(Kind::Daemon) => 4,
         _ => 3,
     });
-    remaining.into_iter().map(|a| (a.subject(), why(a))).collect()
+    remaining
+        .into_iter()
+        .map(|a| (a.subject(), why(a)))
+        .collect()
 }
 
 fn replacement<'a>(state: &'a State, alloc: &'a Alloc) -> Option<&'a std::sync::Arc<Alloc>> {
-    state.allocs_in_slot(&alloc.key, alloc.index).find(|a| a.run && !a.migrate && a.id != alloc.id)
+    state
+        .allocs_in_slot(&alloc.key, alloc.index)
+        .find(|a| a.run && !a.migrate && a.id != alloc.id)
 }

@@ -45,7 +45,13 @@ pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) 
     let mut cordoned = state.clone();
     cordoned.quotas = Default::default(); // A migrated replica keeps its share of the quota.
     if let Some(row) = state.nodes.get(&node) {
-        cordoned.nodes.insert(node, Arc::new(Node { cordoned: true, ..Node::clone(row) }));
+        cordoned.nodes.insert(
+            node,
+            Arc::new(Node {
+                cordoned: true,
+                ..Node::clone(row)
+            }),
+        );
     }
     let mut view = SchedulerView::new(&cordoned, now);
     let mut previewed = Vec::new();
@@ -58,28 +64,60 @@ pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) 
             _ => {
                 *per_workload.entry(&alloc.key).or_default() += 1;
                 // The replacement uses the workload's current release.
-                let release = state.workload(&alloc.key).and_then(|w| state.release(&w.key, w.release));
+                let release = state
+                    .workload(&alloc.key)
+                    .and_then(|w| state.release(&w.key, w.release));
                 let spec = release.map(|r| &*r.spec);
-                let place =
-                    spec.and_then(|spec| view.place(PlacementRequest { key: &alloc.key, spec, alloc: alloc.id, avoid_nodes: &[node] }));
+                let place = spec.and_then(|spec| {
+                    view.place(PlacementRequest {
+                        key: &alloc.key,
+                        spec,
+                        alloc: alloc.id,
+                        avoid_nodes: &[node],
+                    })
+                });
                 match place {
-                    Some((to, _)) => {
-                        DrainEffect::Moves { to, to_name: state.nodes.get(&to).map_or_else(String::new, |n| n.facts.name.clone()) }
-                    }
+                    Some((to, _)) => DrainEffect::Moves {
+                        to,
+                        to_name: state
+                            .nodes
+                            .get(&to)
+                            .map_or_else(String::new, |n| n.facts.name.clone()),
+                    },
                     // Earlier replicas of this drain also use capacity, so a node may be full only in the simulation.
                     None => DrainEffect::Waits {
                         why: spec
-                            .and_then(|spec| scheduler::unschedulable_reason(&cordoned, &alloc.key, spec, now))
-                            .unwrap_or(Reason::NoNodeFits { nodes: vec![], counts: vec![] }),
+                            .and_then(|spec| {
+                                scheduler::unschedulable_reason(&cordoned, &alloc.key, spec, now)
+                            })
+                            .unwrap_or(Reason::NoNodeFits {
+                                nodes: vec![],
+                                counts: vec![],
+                            }),
                     },
                 }
             }
         };
-        previewed.push(PreviewedReplica { replica: alloc.subject(), key: alloc.key.clone(), fate });
+        previewed.push(PreviewedReplica {
+            replica: alloc.subject(),
+            key: alloc.key.clone(),
+            fate,
+        });
     }
     let waves_of = |(key, previewed): (&&WorkloadKey, &u32)| {
-        let parallel = state.workload(key).and_then(|w| Some(wave_size(&state.release(&w.key, w.release)?.spec, w.replicas))).unwrap_or(1);
+        let parallel = state
+            .workload(key)
+            .and_then(|w| {
+                Some(wave_size(
+                    &state.release(&w.key, w.release)?.spec,
+                    w.replicas,
+                ))
+            })
+            .unwrap_or(1);
         previewed.div_ceil(parallel)
     };
-    DrainSimulation { waves: per_workload.iter().map(waves_of).max().unwrap_or(0), replicas: previewed }
+    DrainSimulation {
+        waves: per_workload.iter().map(waves_of).max().unwrap_or(0),
+        replicas: previewed,
+    }
 }

@@ -38,29 +38,57 @@ pub struct CertificateLookup<'s> {
 impl<'s> CertificateLookup<'s> {
     pub fn new(state: &'s State, now: Timestamp) -> Self {
         let mut ranked: Vec<Supplied<'s>> = state.ingress.certificates.iter().collect();
-        ranked.sort_by_key(|(_, certificate)| (certificate.is_valid_at(now), certificate.not_after));
+        ranked
+            .sort_by_key(|(_, certificate)| (certificate.is_valid_at(now), certificate.not_after));
         let mut supplied = BTreeMap::new();
         for (name, certificate) in ranked {
-            supplied.extend(certificate.hosts.iter().filter(|host| !is_localhost(host)).map(|host| (host.as_str(), (name, certificate))));
+            supplied.extend(
+                certificate
+                    .hosts
+                    .iter()
+                    .filter(|host| !is_localhost(host))
+                    .map(|host| (host.as_str(), (name, certificate))),
+            );
         }
-        CertificateLookup { state, now, supplied }
+        CertificateLookup {
+            state,
+            now,
+            supplied,
+        }
     }
 
     /// Returns the valid supplied certificate that covers a host. Such a host needs no ACME certificate.
     pub fn valid_supplied(&self, host: &str) -> Option<Supplied<'s>> {
-        self.covering(host).into_iter().flatten().find(|(_, certificate)| certificate.is_valid_at(self.now))
+        self.covering(host)
+            .into_iter()
+            .flatten()
+            .find(|(_, certificate)| certificate.is_valid_at(self.now))
     }
 
     /// Returns the name and certificate that serve a host. A valid certificate wins over an expired one, and otherwise
     /// a supplied one wins over one from ACME.
     pub fn served(&self, host: &str) -> Option<(String, &'s Arc<StoredCertificate>)> {
-        let supplied = self.covering(host).into_iter().flatten().map(|(name, certificate)| (name.to_string(), certificate));
-        let acme = self.state.ingress.acme_certificates.get(host).map(|certificate| (acme_certificate_name(host), certificate));
-        supplied.chain(acme).min_by_key(|(_, certificate)| !certificate.is_valid_at(self.now))
+        let supplied = self
+            .covering(host)
+            .into_iter()
+            .flatten()
+            .map(|(name, certificate)| (name.to_string(), certificate));
+        let acme = self
+            .state
+            .ingress
+            .acme_certificates
+            .get(host)
+            .map(|certificate| (acme_certificate_name(host), certificate));
+        supplied
+            .chain(acme)
+            .min_by_key(|(_, certificate)| !certificate.is_valid_at(self.now))
     }
 
     fn covering(&self, host: &str) -> [Option<Supplied<'s>>; 2] {
-        [self.supplied.get(host).copied(), self.supplied.get(wildcard_for(host).as_str()).copied()]
+        [
+            self.supplied.get(host).copied(),
+            self.supplied.get(wildcard_for(host).as_str()).copied(),
+        ]
     }
 }
 
@@ -76,12 +104,24 @@ pub struct CertificateInUse {
 /// Returns the certificates that proxies need, ordered by name. No two have the same host.
 pub fn certificates_in_use(state: &State, now: Timestamp) -> Vec<CertificateInUse> {
     let lookup = CertificateLookup::new(state, now);
-    let hosts: BTreeSet<&str> = lookup.supplied.keys().copied().chain(state.ingress.acme_certificates.keys().map(String::as_str)).collect();
+    let hosts: BTreeSet<&str> = lookup
+        .supplied
+        .keys()
+        .copied()
+        .chain(state.ingress.acme_certificates.keys().map(String::as_str))
+        .collect();
     let mut in_use: BTreeMap<String, CertificateInUse> = BTreeMap::new();
     for host in hosts {
-        let Some((name, certificate)) = lookup.served(host) else { continue };
-        let entry =
-            in_use.entry(name.clone()).or_insert_with(|| CertificateInUse { name, hosts: vec![], certificate: certificate.clone() });
+        let Some((name, certificate)) = lookup.served(host) else {
+            continue;
+        };
+        let entry = in_use
+            .entry(name.clone())
+            .or_insert_with(|| CertificateInUse {
+                name,
+                hosts: vec![],
+                certificate: certificate.clone(),
+            });
         entry.hosts.push(host.to_owned());
     }
     in_use.into_values().collect()

@@ -17,21 +17,39 @@ pub(crate) fn check_deploy(state: &State, specs: &NewSpecs<'_>) -> Result<(), Bo
         for route in &spec.network.domains {
             check_reserved(&state.ingress.settings, key, &route.host)?;
             let foreign = others().filter(|(other, _)| other.project != key.project);
-            let is_shared = foreign.flat_map(|(_, spec)| &spec.network.domains).any(|other| overlaps(&other.host, &route.host));
+            let is_shared = foreign
+                .flat_map(|(_, spec)| &spec.network.domains)
+                .any(|other| overlaps(&other.host, &route.host));
             if is_shared || is_used_by_other_project(state, key, &route.host) {
-                return Err(Box::new(IngressError::HostTaken { key: key.clone(), host: route.host.clone() }));
+                return Err(Box::new(IngressError::HostTaken {
+                    key: key.clone(),
+                    host: route.host.clone(),
+                }));
             }
-            let in_deploy = others().find(|(_, spec)| spec.network.domains.contains(route)).map(|(other, _)| *other);
-            if let Some(by) = in_deploy.or_else(|| holder(state, specs, key, &Claim::route(route))) {
+            let in_deploy = others()
+                .find(|(_, spec)| spec.network.domains.contains(route))
+                .map(|(other, _)| *other);
+            if let Some(by) = in_deploy.or_else(|| holder(state, specs, key, &Claim::route(route)))
+            {
                 let route = format!("{}{}", route.host, route.path);
-                return Err(Box::new(IngressError::RouteTaken { key: key.clone(), route, by: Box::new(by.clone()) }));
+                return Err(Box::new(IngressError::RouteTaken {
+                    key: key.clone(),
+                    route,
+                    by: Box::new(by.clone()),
+                }));
             }
         }
         for &port in spec.network.publish.values() {
-            let in_deploy = others().find(|(_, spec)| spec.network.publish.values().any(|other| *other == port)).map(|(other, _)| *other);
+            let in_deploy = others()
+                .find(|(_, spec)| spec.network.publish.values().any(|other| *other == port))
+                .map(|(other, _)| *other);
             if let Some(by) = in_deploy.or_else(|| holder(state, specs, key, &Claim::Port(port))) {
                 let by = (by.project == key.project).then(|| Box::new(by.clone()));
-                return Err(Box::new(IngressError::PortTaken { key: key.clone(), port, by }));
+                return Err(Box::new(IngressError::PortTaken {
+                    key: key.clone(),
+                    port,
+                    by,
+                }));
             }
         }
     }
@@ -39,44 +57,85 @@ pub(crate) fn check_deploy(state: &State, specs: &NewSpecs<'_>) -> Result<(), Bo
 }
 
 /// Checks that new settings reserve no host that a workload uses.
-pub(crate) fn check_settings(state: &State, settings: &IngressSettings) -> Result<(), Box<IngressError>> {
-    for (_, release) in state.claiming_workloads().flat_map(|workload| state.claiming_releases(workload)) {
-        release.spec.network.domains.iter().try_for_each(|route| check_reserved(settings, &release.key, &route.host))?;
+pub(crate) fn check_settings(
+    state: &State,
+    settings: &IngressSettings,
+) -> Result<(), Box<IngressError>> {
+    for (_, release) in state
+        .claiming_workloads()
+        .flat_map(|workload| state.claiming_releases(workload))
+    {
+        release
+            .spec
+            .network
+            .domains
+            .iter()
+            .try_for_each(|route| check_reserved(settings, &release.key, &route.host))?;
     }
     Ok(())
 }
 
 /// Refuses the API domain and the default hosts of other workloads, whether or not those exist yet. A wildcard may
 /// cover the default hosts of its own project, because exact hosts take precedence.
-fn check_reserved(settings: &IngressSettings, key: &WorkloadKey, host: &str) -> Result<(), Box<IngressError>> {
+fn check_reserved(
+    settings: &IngressSettings,
+    key: &WorkloadKey,
+    host: &str,
+) -> Result<(), Box<IngressError>> {
     if settings.api_domain.as_deref() == Some(host) {
-        return Err(Box::new(IngressError::ApiDomain { key: key.clone(), host: host.to_owned() }));
+        return Err(Box::new(IngressError::ApiDomain {
+            key: key.clone(),
+            host: host.to_owned(),
+        }));
     }
     let is_reserved = match host.strip_prefix("*.") {
-        Some(parent) => default_host_owner(settings, &format!("any.{parent}")).is_some_and(|owner| owner.project != key.project),
+        Some(parent) => default_host_owner(settings, &format!("any.{parent}"))
+            .is_some_and(|owner| owner.project != key.project),
         None => default_host_owner(settings, host).is_some_and(|owner| owner != *key),
     };
-    if is_reserved { Err(Box::new(IngressError::DefaultHost { key: key.clone(), host: host.to_owned() })) } else { Ok(()) }
+    if is_reserved {
+        Err(Box::new(IngressError::DefaultHost {
+            key: key.clone(),
+            host: host.to_owned(),
+        }))
+    } else {
+        Ok(())
+    }
 }
 
 fn overlaps(one: &str, other: &str) -> bool {
     let (one_label, one_parent) = split_host(one);
     let (other_label, other_parent) = split_host(other);
-    one_parent == other_parent && (one_label == other_label || one_label == "*" || other_label == "*")
+    one_parent == other_parent
+        && (one_label == other_label || one_label == "*" || other_label == "*")
 }
 
 fn is_used_by_other_project(state: &State, key: &WorkloadKey, host: &str) -> bool {
     let (label, parent) = split_host(host);
-    let claims = state.host_claims(parent, (label != "*").then_some(label)).chain(state.host_claims(parent, Some("*")));
-    claims.flat_map(|claim| state.claimants(claim)).any(|(_, other)| other.project != key.project)
+    let claims = state
+        .host_claims(parent, (label != "*").then_some(label))
+        .chain(state.host_claims(parent, Some("*")));
+    claims
+        .flat_map(|claim| state.claimants(claim))
+        .any(|(_, other)| other.project != key.project)
 }
 
 /// Returns another workload that keeps a claim after the deploy. Within an environment, a claim can be taken from a
 /// release that is being replaced, so that one deploy can move a domain or port between workloads.
-fn holder<'s>(state: &'s State, specs: &NewSpecs<'_>, key: &WorkloadKey, claim: &Claim) -> Option<&'s WorkloadKey> {
+fn holder<'s>(
+    state: &'s State,
+    specs: &NewSpecs<'_>,
+    key: &WorkloadKey,
+    claim: &Claim,
+) -> Option<&'s WorkloadKey> {
     let gives_up = |role: ClaimRole, other: &WorkloadKey| {
-        let is_replaced = role == ClaimRole::Previous || specs.iter().any(|(deployed, _)| *deployed == other);
+        let is_replaced =
+            role == ClaimRole::Previous || specs.iter().any(|(deployed, _)| *deployed == other);
         is_replaced && other.project == key.project && other.environment == key.environment
     };
-    state.claimants(claim).into_iter().find(|&(role, other)| other != key && !gives_up(role, other)).map(|(_, other)| other)
+    state
+        .claimants(claim)
+        .into_iter()
+        .find(|&(role, other)| other != key && !gives_up(role, other))
+        .map(|(_, other)| other)
 }

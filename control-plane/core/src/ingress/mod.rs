@@ -7,7 +7,9 @@ mod routes;
 mod settings;
 mod urls;
 
-pub use certificates::{CertificateInUse, CertificateLookup, certificates_in_use, is_localhost, is_orderable};
+pub use certificates::{
+    CertificateInUse, CertificateLookup, certificates_in_use, is_localhost, is_orderable,
+};
 pub(crate) use conflicts::{check_deploy, check_settings};
 pub use routes::{host_routes, hosts, published_ports_of, route_rivals, routes_of};
 pub use settings::{is_ingress_node, updated_settings};

@@ -33,8 +33,21 @@ const BACKDATING: Span = Span::secs(HOUR);
 /// Retention of an unused host's failures, so that deploying it again does not reset its backoff.
 const FAILURES_KEPT: Span = Span::secs(24 * HOUR);
 /// Domains for which no public CA issues certificates.
-const RESERVED: [&str; 13] =
-    ["alt", "arpa", "corp", "example", "example.com", "example.net", "example.org", "home", "internal", "invalid", "lan", "local", "test"];
+const RESERVED: [&str; 13] = [
+    "alt",
+    "arpa",
+    "corp",
+    "example",
+    "example.com",
+    "example.net",
+    "example.org",
+    "home",
+    "internal",
+    "invalid",
+    "lan",
+    "local",
+    "test",
+];
 
 /// A way to prove control of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,67 +69,147 @@ pub struct OrderPlan {
 
 /// Plans the next orders. `running` holds the hosts whose orders this leader is working on.
 pub fn plan(state: &State, running: &BTreeSet<String>, now: Timestamp) -> OrderPlan {
-    let nodes = state.nodes.values().filter(|node| node.up && is_ingress_node(state, node));
+    let nodes = state
+        .nodes
+        .values()
+        .filter(|node| node.up && is_ingress_node(state, node));
     let proxies: Vec<_> = nodes.filter_map(|node| node.facts.proxy.as_ref()).collect();
-    let http = proxies.iter().any(|proxy| proxy.http_port.is_some()).then_some(Validation::Http01);
-    let tls = proxies.iter().any(|proxy| proxy.https_port.is_some()).then_some(Validation::TlsAlpn01);
+    let http = proxies
+        .iter()
+        .any(|proxy| proxy.http_port.is_some())
+        .then_some(Validation::Http01);
+    let tls = proxies
+        .iter()
+        .any(|proxy| proxy.https_port.is_some())
+        .then_some(Validation::TlsAlpn01);
     let available: Vec<_> = http.into_iter().chain(tls).collect();
-    plan_for(state, &hosts(state).into_keys().collect(), &available, running, now)
+    plan_for(
+        state,
+        &hosts(state).into_keys().collect(),
+        &available,
+        running,
+        now,
+    )
 }
 
-fn plan_for(state: &State, hosts: &BTreeSet<String>, available: &[Validation], running: &BTreeSet<String>, now: Timestamp) -> OrderPlan {
+fn plan_for(
+    state: &State,
+    hosts: &BTreeSet<String>,
+    available: &[Validation],
+    running: &BTreeSet<String>,
+    now: Timestamp,
+) -> OrderPlan {
     let ingress = &*state.ingress;
     let settings = &state.ingress.settings.acme;
     let lookup = CertificateLookup::new(state, now);
-    let can_order = |host: &str| settings.enabled && is_orderable(host) && !is_reserved(settings, host);
-    let needs_certificate = |host: &str| hosts.contains(host) && can_order(host) && lookup.valid_supplied(host).is_none();
+    let can_order =
+        |host: &str| settings.enabled && is_orderable(host) && !is_reserved(settings, host);
+    let needs_certificate = |host: &str| {
+        hosts.contains(host) && can_order(host) && lookup.valid_supplied(host).is_none()
+    };
 
     let mut plan = OrderPlan::default();
     let mut due = Vec::new();
-    for host in hosts.iter().filter(|host| needs_certificate(host) && !running.contains(*host)) {
+    for host in hosts
+        .iter()
+        .filter(|host| needs_certificate(host) && !running.contains(*host))
+    {
         let order = ingress.orders.get(host);
         let certificate = ingress.acme_certificates.get(host);
         let failures = order.map_or(0, |order| order.failures);
-        let at = due_at(settings, order, certificate.map(|certificate| &**certificate), now);
+        let at = due_at(
+            settings,
+            order,
+            certificate.map(|certificate| &**certificate),
+            now,
+        );
         if at > now {
             plan.next_due = Some(plan.next_due.map_or(at, |next| next.min(at)));
-        } else if let Some(validation) = choose_validation(settings.challenge, failures, available) {
+        } else if let Some(validation) = choose_validation(settings.challenge, failures, available)
+        {
             // Requests come first, then renewals, so that failing new hosts cannot make a certificate expire.
-            due.push(((!order.is_some_and(|order| order.renew_requested), certificate.is_none(), failures), host, validation));
+            due.push((
+                (
+                    !order.is_some_and(|order| order.renew_requested),
+                    certificate.is_none(),
+                    failures,
+                ),
+                host,
+                validation,
+            ));
         }
     }
     due.sort_by_key(|(priority, ..)| *priority);
-    let budget = if is_lets_encrypt(settings) { ORDER_BUDGET.saturating_sub(recent_orders(ingress, now)) } else { usize::MAX };
-    let capacity = CONCURRENT_ORDERS_MAX.min(budget).saturating_sub(running.len());
-    plan.start = due.into_iter().take(capacity).map(|(_, host, validation)| (host.clone(), validation)).collect();
+    let budget = if is_lets_encrypt(settings) {
+        ORDER_BUDGET.saturating_sub(recent_orders(ingress, now))
+    } else {
+        usize::MAX
+    };
+    let capacity = CONCURRENT_ORDERS_MAX
+        .min(budget)
+        .saturating_sub(running.len());
+    plan.start = due
+        .into_iter()
+        .take(capacity)
+        .map(|(_, host, validation)| (host.clone(), validation))
+        .collect();
 
-    let is_idle = |host: &String| !running.contains(host) && !plan.start.iter().any(|(started, _)| started == host);
+    let is_idle = |host: &String| {
+        !running.contains(host) && !plan.start.iter().any(|(started, _)| started == host)
+    };
     let idle = || ingress.orders.iter().filter(|(host, _)| is_idle(host));
-    let abandoned = idle().filter(|(_, order)| order.challenge.is_some()).take(CLEANUP_MAX);
-    let mut cleanup: Vec<_> = abandoned.map(|(host, _)| IngressChange::ClearChallenge { host: host.clone() }).collect();
-    let is_old = |order: &AcmeOrder| order.next_attempt.or(order.last_attempt).is_none_or(|at| now.since(at) >= FAILURES_KEPT);
+    let abandoned = idle()
+        .filter(|(_, order)| order.challenge.is_some())
+        .take(CLEANUP_MAX);
+    let mut cleanup: Vec<_> = abandoned
+        .map(|(host, _)| IngressChange::ClearChallenge { host: host.clone() })
+        .collect();
+    let is_old = |order: &AcmeOrder| {
+        order
+            .next_attempt
+            .or(order.last_attempt)
+            .is_none_or(|at| now.since(at) >= FAILURES_KEPT)
+    };
     let orders = idle().filter(|(host, order)| !needs_certificate(host) && is_old(order));
-    let orders: Vec<_> = orders.take(CLEANUP_MAX).map(|(host, _)| host.clone()).collect();
+    let orders: Vec<_> = orders
+        .take(CLEANUP_MAX)
+        .map(|(host, _)| host.clone())
+        .collect();
     // An unused certificate is kept until it expires, because Let's Encrypt issues only five per host and week.
-    let certificates = ingress.acme_certificates.iter().filter(|(host, held)| held.not_after <= now && !hosts.contains(*host));
-    let certificates: Vec<_> = certificates.take(CLEANUP_MAX).map(|(host, _)| host.clone()).collect();
+    let certificates = ingress
+        .acme_certificates
+        .iter()
+        .filter(|(host, held)| held.not_after <= now && !hosts.contains(*host));
+    let certificates: Vec<_> = certificates
+        .take(CLEANUP_MAX)
+        .map(|(host, _)| host.clone())
+        .collect();
     if !orders.is_empty() || !certificates.is_empty() {
-        cleanup.push(IngressChange::Forget { orders, certificates });
+        cleanup.push(IngressChange::Forget {
+            orders,
+            certificates,
+        });
     }
     OrderPlan { cleanup, ..plan }
 }
 
 /// Whether the CA is Let's Encrypt and `host` is not a public name.
 pub fn is_reserved(settings: &AcmeSettings, host: &str) -> bool {
-    is_lets_encrypt(settings) && (!host.contains('.') || RESERVED.iter().any(|domain| is_under(host, domain)))
+    is_lets_encrypt(settings)
+        && (!host.contains('.') || RESERVED.iter().any(|domain| is_under(host, domain)))
 }
 
 fn is_under(host: &str, domain: &str) -> bool {
-    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    host.strip_suffix(domain)
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 fn is_lets_encrypt(settings: &AcmeSettings) -> bool {
-    settings.directory.split('/').nth(2).is_some_and(|host| is_under(host, "letsencrypt.org"))
+    settings
+        .directory
+        .split('/')
+        .nth(2)
+        .is_some_and(|host| is_under(host, "letsencrypt.org"))
 }
 
 /// Returns the time at which two thirds of a certificate's lifetime have passed.
@@ -124,52 +217,96 @@ pub fn renewal_time(not_before: Timestamp, not_after: Timestamp) -> Timestamp {
     not_before + Span(not_after.since(not_before).0 / 3 * 2)
 }
 
-fn due_at(settings: &AcmeSettings, order: Option<&AcmeOrder>, certificate: Option<&StoredCertificate>, now: Timestamp) -> Timestamp {
+fn due_at(
+    settings: &AcmeSettings,
+    order: Option<&AcmeOrder>,
+    certificate: Option<&StoredCertificate>,
+    now: Timestamp,
+) -> Timestamp {
     if order.is_some_and(|order| order.renew_requested) {
         return now;
     }
     // A certificate from another CA, such as a staging directory, is replaced immediately.
-    let current = certificate.filter(|certificate| certificate.directory.as_ref() == Some(&settings.directory));
-    let renewal = current.map_or(now, |certificate| renewal_time(certificate.not_before, certificate.not_after));
+    let current = certificate
+        .filter(|certificate| certificate.directory.as_ref() == Some(&settings.directory));
+    let renewal = current.map_or(now, |certificate| {
+        renewal_time(certificate.not_before, certificate.not_after)
+    });
     // A backoff beyond the maximum was set by a leader whose clock was ahead.
-    let backoff = order.and_then(|order| order.next_attempt).filter(|at| at.since(now) <= RETRY_AFTER_MAX);
+    let backoff = order
+        .and_then(|order| order.next_attempt)
+        .filter(|at| at.since(now) <= RETRY_AFTER_MAX);
     renewal.max(backoff.unwrap_or(now))
 }
 
 /// In `auto`, the types alternate after each failure, because a firewall or CDN often blocks only one of them.
-fn choose_validation(setting: AcmeChallengeType, failures: u32, available: &[Validation]) -> Option<Validation> {
+fn choose_validation(
+    setting: AcmeChallengeType,
+    failures: u32,
+    available: &[Validation],
+) -> Option<Validation> {
     let preferred: &[Validation] = match setting {
         AcmeChallengeType::Http01 => &[Validation::Http01],
         AcmeChallengeType::TlsAlpn01 => &[Validation::TlsAlpn01],
-        AcmeChallengeType::Auto if failures.is_multiple_of(2) => &[Validation::Http01, Validation::TlsAlpn01],
+        AcmeChallengeType::Auto if failures.is_multiple_of(2) => {
+            &[Validation::Http01, Validation::TlsAlpn01]
+        }
         AcmeChallengeType::Auto => &[Validation::TlsAlpn01, Validation::Http01],
     };
-    preferred.iter().copied().find(|validation| available.contains(validation))
+    preferred
+        .iter()
+        .copied()
+        .find(|validation| available.contains(validation))
 }
 
 /// Returns the delay after a host's `failures`th consecutive failure. `retry_after` is the delay that the CA requested.
 pub fn backoff(failures: u32, retry_after: Option<Span>) -> Span {
-    let own = Span(BACKOFF_MIN.0.saturating_mul(4u64.saturating_pow(failures.saturating_sub(1)))).min(BACKOFF_MAX);
+    let own = Span(
+        BACKOFF_MIN
+            .0
+            .saturating_mul(4u64.saturating_pow(failures.saturating_sub(1))),
+    )
+    .min(BACKOFF_MAX);
     own.max(retry_after.unwrap_or(own).min(RETRY_AFTER_MAX))
 }
 
 /// Estimates the number of orders in the last [`ORDER_WINDOW`]. Earlier attempts are inferred from the backoff.
 fn recent_orders(ingress: &Ingress, now: Timestamp) -> usize {
     let is_recent = |at: Timestamp| now.since(zero_if_future(at, now)) < ORDER_WINDOW;
-    let issued = ingress.acme_certificates.values().filter(|certificate| is_recent((certificate.not_before + BACKDATING).min(now)));
+    let issued = ingress
+        .acme_certificates
+        .values()
+        .filter(|certificate| is_recent((certificate.not_before + BACKDATING).min(now)));
     let failed = ingress.orders.values().map(|order| {
-        let previous = |&(at, failures): &(Timestamp, u32)| (failures > 1).then(|| (at - backoff(failures - 1, None), failures - 1));
-        std::iter::successors(order.last_attempt.map(|at| (at, order.failures)), previous).take_while(|(at, _)| is_recent(*at)).count()
+        let previous = |&(at, failures): &(Timestamp, u32)| {
+            (failures > 1).then(|| (at - backoff(failures - 1, None), failures - 1))
+        };
+        std::iter::successors(order.last_attempt.map(|at| (at, order.failures)), previous)
+            .take_while(|(at, _)| is_recent(*at))
+            .count()
     });
     issued.count() + failed.sum::<usize>()
 }
 
 /// Whether the proxies have acknowledged a routing table that contains the challenge of `host`.
 pub fn is_challenge_served(state: &State, host: &str, now: Timestamp) -> bool {
-    let Some(challenge) = state.ingress.orders.get(host).and_then(|order| order.challenge.as_ref()) else { return false };
-    let proxies = state.routers.iter().filter(|(name, _)| name.starts_with(PROXY_ROUTER_PREFIX)).map(|(_, row)| row);
+    let Some(challenge) = state
+        .ingress
+        .orders
+        .get(host)
+        .and_then(|order| order.challenge.as_ref())
+    else {
+        return false;
+    };
+    let proxies = state
+        .routers
+        .iter()
+        .filter(|(name, _)| name.starts_with(PROXY_ROUTER_PREFIX))
+        .map(|(_, row)| row);
     let live = proxies.filter(|row| now.since(zero_if_future(row.acked_at, now)) < ROUTER_TIMEOUT);
-    live.map(|row| row.generation).min().is_some_and(|generation| generation >= challenge.index)
+    live.map(|row| row.generation)
+        .min()
+        .is_some_and(|generation| generation >= challenge.index)
 }
 
 #[cfg(test)]
@@ -200,37 +337,81 @@ mod tests {
         let not_before = NOW - age;
         let directory = Some(AcmeSettings::default().directory);
         let not_after = not_before + days(90);
-        Arc::new(StoredCertificate { chain: vec![], key_sealed: vec![], hosts, issuer: String::new(), not_before, not_after, directory })
+        Arc::new(StoredCertificate {
+            chain: vec![],
+            key_sealed: vec![],
+            hosts,
+            issuer: String::new(),
+            not_before,
+            not_after,
+            directory,
+        })
     }
 
     fn failed(failures: u32, at: Timestamp) -> AcmeOrder {
-        AcmeOrder { failures, last_attempt: Some(at), next_attempt: Some(at + backoff(failures, None)), ..AcmeOrder::default() }
+        AcmeOrder {
+            failures,
+            last_attempt: Some(at),
+            next_attempt: Some(at + backoff(failures, None)),
+            ..AcmeOrder::default()
+        }
     }
 
     fn with_challenge(index: u64) -> AcmeOrder {
-        let challenge = Some(PendingChallenge { token: "t".into(), key_authorization: "t.k".into(), index });
-        AcmeOrder { challenge, last_attempt: Some(NOW), ..AcmeOrder::default() }
+        let challenge = Some(PendingChallenge {
+            token: "t".into(),
+            key_authorization: "t.k".into(),
+            index,
+        });
+        AcmeOrder {
+            challenge,
+            last_attempt: Some(NOW),
+            ..AcmeOrder::default()
+        }
     }
 
     fn state_with(ingress: &Ingress) -> State {
-        State { ingress: Arc::new(ingress.clone()), ..State::default() }
+        State {
+            ingress: Arc::new(ingress.clone()),
+            ..State::default()
+        }
     }
 
     fn planned(ingress: &Ingress, hosts: &[&str]) -> OrderPlan {
-        plan_for(&state_with(ingress), &names(hosts), &[Http01, TlsAlpn01], &BTreeSet::new(), NOW)
+        plan_for(
+            &state_with(ingress),
+            &names(hosts),
+            &[Http01, TlsAlpn01],
+            &BTreeSet::new(),
+            NOW,
+        )
     }
 
     fn started(ingress: &Ingress, hosts: &[&str]) -> Vec<String> {
-        planned(ingress, hosts).start.into_iter().map(|(host, _)| host).collect()
+        planned(ingress, hosts)
+            .start
+            .into_iter()
+            .map(|(host, _)| host)
+            .collect()
     }
 
     #[test]
     fn only_hosts_that_the_ca_can_validate_are_ordered() {
         let mut ingress = Ingress::default();
-        let hosts = ["*.acme.dev", "a.localhost", "localhost", "db.internal", "shop.example.com", "myexample.com"];
+        let hosts = [
+            "*.acme.dev",
+            "a.localhost",
+            "localhost",
+            "db.internal",
+            "shop.example.com",
+            "myexample.com",
+        ];
         assert_eq!(started(&ingress, &hosts), ["myexample.com"]);
         ingress.settings.acme.directory = "https://ca.internal/directory".into();
-        assert_eq!(started(&ingress, &hosts), ["db.internal", "myexample.com", "shop.example.com"]);
+        assert_eq!(
+            started(&ingress, &hosts),
+            ["db.internal", "myexample.com", "shop.example.com"]
+        );
         ingress.settings.acme.enabled = false;
         assert!(started(&ingress, &hosts).is_empty());
     }
@@ -239,21 +420,43 @@ mod tests {
     fn supplied_certificate_replaces_orders_while_it_is_valid() {
         let mut ingress = Ingress::default();
         let hosts = ["a.b.acme.dev", "acme.dev", HOST];
-        ingress.certificates.insert(Name::new("own").unwrap(), certificate("*.acme.dev", days(89)));
+        ingress.certificates.insert(
+            Name::new("own").unwrap(),
+            certificate("*.acme.dev", days(89)),
+        );
         assert_eq!(started(&ingress, &hosts), hosts[..2]);
-        ingress.certificates.insert(Name::new("own").unwrap(), certificate("*.acme.dev", days(90)));
+        ingress.certificates.insert(
+            Name::new("own").unwrap(),
+            certificate("*.acme.dev", days(90)),
+        );
         assert_eq!(started(&ingress, &hosts), hosts);
     }
 
     #[test]
     fn renewal_is_due_at_two_thirds_on_request_or_for_a_new_directory() {
         let mut ingress = Ingress::default();
-        ingress.acme_certificates.insert(HOST.into(), certificate(HOST, days(60)));
+        ingress
+            .acme_certificates
+            .insert(HOST.into(), certificate(HOST, days(60)));
         assert_eq!(started(&ingress, &[HOST]), [HOST]);
-        ingress.acme_certificates.insert(HOST.into(), certificate(HOST, days(59)));
-        assert_eq!(planned(&ingress, &[HOST]), OrderPlan { next_due: Some(NOW + days(1)), ..OrderPlan::default() });
+        ingress
+            .acme_certificates
+            .insert(HOST.into(), certificate(HOST, days(59)));
+        assert_eq!(
+            planned(&ingress, &[HOST]),
+            OrderPlan {
+                next_due: Some(NOW + days(1)),
+                ..OrderPlan::default()
+            }
+        );
         let mut requested = ingress.clone();
-        requested.orders.insert(HOST.into(), AcmeOrder { renew_requested: true, ..failed(3, NOW) });
+        requested.orders.insert(
+            HOST.into(),
+            AcmeOrder {
+                renew_requested: true,
+                ..failed(3, NOW)
+            },
+        );
         assert_eq!(started(&requested, &[HOST]), [HOST]);
         ingress.settings.acme.directory = "https://ca.internal/directory".into();
         assert_eq!(started(&ingress, &[HOST]), [HOST]);
@@ -261,38 +464,77 @@ mod tests {
 
     #[test]
     fn backoff_stays_below_five_attempts_an_hour_and_honours_the_ca() {
-        assert!((1..=4).map(|failures| backoff(failures, None).0).sum::<u64>() > Span::secs(HOUR).0);
+        assert!(
+            (1..=4)
+                .map(|failures| backoff(failures, None).0)
+                .sum::<u64>()
+                > Span::secs(HOUR).0
+        );
         assert_eq!(backoff(u32::MAX, None), BACKOFF_MAX);
         assert_eq!(backoff(1, Some(days(2))), days(2));
         assert_eq!(backoff(1, Some(days(99))), RETRY_AFTER_MAX);
         let mut ingress = Ingress::default();
         ingress.orders.insert(HOST.into(), failed(1, NOW));
-        assert_eq!(planned(&ingress, &[HOST]), OrderPlan { next_due: Some(NOW + BACKOFF_MIN), ..OrderPlan::default() });
-        ingress.orders.insert(HOST.into(), failed(1, NOW - BACKOFF_MIN));
-        assert_eq!(planned(&ingress, &[HOST]).start, [(HOST.to_owned(), TlsAlpn01)]);
+        assert_eq!(
+            planned(&ingress, &[HOST]),
+            OrderPlan {
+                next_due: Some(NOW + BACKOFF_MIN),
+                ..OrderPlan::default()
+            }
+        );
+        ingress
+            .orders
+            .insert(HOST.into(), failed(1, NOW - BACKOFF_MIN));
+        assert_eq!(
+            planned(&ingress, &[HOST]).start,
+            [(HOST.to_owned(), TlsAlpn01)]
+        );
     }
 
     #[test]
     fn validation_needs_an_open_port() {
-        assert_eq!(choose_validation(AcmeChallengeType::Auto, 2, &[Http01, TlsAlpn01]), Some(Http01));
-        assert_eq!(choose_validation(AcmeChallengeType::Auto, 0, &[TlsAlpn01]), Some(TlsAlpn01));
+        assert_eq!(
+            choose_validation(AcmeChallengeType::Auto, 2, &[Http01, TlsAlpn01]),
+            Some(Http01)
+        );
+        assert_eq!(
+            choose_validation(AcmeChallengeType::Auto, 0, &[TlsAlpn01]),
+            Some(TlsAlpn01)
+        );
         assert_eq!(choose_validation(AcmeChallengeType::Auto, 0, &[]), None);
-        assert_eq!(choose_validation(AcmeChallengeType::Http01, 1, &[TlsAlpn01]), None);
+        assert_eq!(
+            choose_validation(AcmeChallengeType::Http01, 1, &[TlsAlpn01]),
+            None
+        );
     }
 
     #[test]
     fn concurrency_and_the_account_budget_limit_orders_and_renewals_come_first() {
         let mut ingress = Ingress::default();
         let hosts = ["a.dev", "b.dev", "c.dev", "d.dev", "e.dev", HOST];
-        ingress.acme_certificates.insert(HOST.into(), certificate(HOST, days(70)));
+        ingress
+            .acme_certificates
+            .insert(HOST.into(), certificate(HOST, days(70)));
         assert_eq!(started(&ingress, &hosts), [HOST, "a.dev", "b.dev", "c.dev"]);
         let running = names(&["a.dev", "b.dev", HOST]);
-        assert_eq!(plan_for(&state_with(&ingress), &names(&hosts), &[Http01], &running, NOW).start, [("c.dev".to_owned(), Http01)]);
+        assert_eq!(
+            plan_for(
+                &state_with(&ingress),
+                &names(&hosts),
+                &[Http01],
+                &running,
+                NOW
+            )
+            .start,
+            [("c.dev".to_owned(), Http01)]
+        );
 
         // The last five attempts of this host fit into the window.
         ingress.orders.insert("failing.dev".into(), failed(5, NOW));
         for n in 0..ORDER_BUDGET - 6 {
-            ingress.acme_certificates.insert(format!("{n}.dev"), certificate("", BACKDATING));
+            ingress
+                .acme_certificates
+                .insert(format!("{n}.dev"), certificate("", BACKDATING));
         }
         assert_eq!(started(&ingress, &hosts), [HOST]);
         assert_eq!(recent_orders(&ingress, NOW + ORDER_WINDOW), 0);
@@ -302,28 +544,61 @@ mod tests {
     fn interrupted_order_is_restarted_and_unused_state_is_removed() {
         let mut ingress = Ingress::default();
         ingress.orders.insert(HOST.into(), with_challenge(1));
-        ingress.orders.insert("abandoned.dev".into(), with_challenge(1));
-        ingress.orders.insert("recent.dev".into(), failed(1, NOW - Span::secs(HOUR)));
-        ingress.orders.insert("old.dev".into(), failed(1, NOW - days(2)));
-        ingress.acme_certificates.insert("valid.dev".into(), certificate("valid.dev", days(89)));
-        ingress.acme_certificates.insert("expired.dev".into(), certificate("expired.dev", days(90)));
+        ingress
+            .orders
+            .insert("abandoned.dev".into(), with_challenge(1));
+        ingress
+            .orders
+            .insert("recent.dev".into(), failed(1, NOW - Span::secs(HOUR)));
+        ingress
+            .orders
+            .insert("old.dev".into(), failed(1, NOW - days(2)));
+        ingress
+            .acme_certificates
+            .insert("valid.dev".into(), certificate("valid.dev", days(89)));
+        ingress
+            .acme_certificates
+            .insert("expired.dev".into(), certificate("expired.dev", days(90)));
         let plan = planned(&ingress, &[HOST]);
         assert_eq!(plan.start, [(HOST.to_owned(), Http01)]);
-        let forget = IngressChange::Forget { orders: vec!["old.dev".into()], certificates: vec!["expired.dev".into()] };
-        assert_eq!(plan.cleanup, [IngressChange::ClearChallenge { host: "abandoned.dev".into() }, forget]);
+        let forget = IngressChange::Forget {
+            orders: vec!["old.dev".into()],
+            certificates: vec!["expired.dev".into()],
+        };
+        assert_eq!(
+            plan.cleanup,
+            [
+                IngressChange::ClearChallenge {
+                    host: "abandoned.dev".into()
+                },
+                forget
+            ]
+        );
     }
 
     #[test]
     fn challenge_is_served_once_every_live_proxy_router_has_acknowledged_it() {
         let mut state = State::default();
-        Arc::make_mut(&mut state.ingress).orders.insert(HOST.into(), with_challenge(10));
+        Arc::make_mut(&mut state.ingress)
+            .orders
+            .insert(HOST.into(), with_challenge(10));
         let mut acknowledge = |router: String, generation, acked_at| {
-            state.routers.insert(router, RouterRow { generation, acked_at });
+            state.routers.insert(
+                router,
+                RouterRow {
+                    generation,
+                    acked_at,
+                },
+            );
             is_challenge_served(&state, HOST, NOW)
         };
         assert!(!acknowledge("edge".into(), 1, NOW));
         assert!(acknowledge(format!("{PROXY_ROUTER_PREFIX}1"), 10, NOW));
         assert!(!acknowledge(format!("{PROXY_ROUTER_PREFIX}2"), 9, NOW));
-        assert!(acknowledge(format!("{PROXY_ROUTER_PREFIX}2"), 9, NOW - ROUTER_TIMEOUT));
+        assert!(acknowledge(
+            format!("{PROXY_ROUTER_PREFIX}2"),
+            9,
+            NOW - ROUTER_TIMEOUT
+        ));
     }
 }

@@ -17,9 +17,20 @@ const HOST_MAX: usize = 253;
 /// URL. No two workloads get the same route.
 pub fn routes_of(state: &State, key: &WorkloadKey) -> Vec<Route> {
     let specs = serving_specs(state, key);
-    let domains = specs.iter().flat_map(|spec| &spec.network.domains).filter(|route| serves(state, key, &Claim::route(route))).cloned();
-    let has_default_url = specs.iter().any(|spec| spec.is_web_service() && spec.network.ingress.default_url);
-    let default = default_host(&state.ingress.settings, key).filter(|_| has_default_url).map(|host| Route { host, path: String::new() });
+    let domains = specs
+        .iter()
+        .flat_map(|spec| &spec.network.domains)
+        .filter(|route| serves(state, key, &Claim::route(route)))
+        .cloned();
+    let has_default_url = specs
+        .iter()
+        .any(|spec| spec.is_web_service() && spec.network.ingress.default_url);
+    let default = default_host(&state.ingress.settings, key)
+        .filter(|_| has_default_url)
+        .map(|host| Route {
+            host,
+            path: String::new(),
+        });
     let mut routes = Vec::new();
     for route in domains.chain(default) {
         if !routes.contains(&route) {
@@ -32,9 +43,17 @@ pub fn routes_of(state: &State, key: &WorkloadKey) -> Vec<Route> {
 /// Returns a workload's published ports, from the same releases as [`routes_of`]. No two workloads get the same port.
 pub fn published_ports_of(state: &State, key: &WorkloadKey) -> Vec<ServicePort> {
     let mut ports: Vec<ServicePort> = Vec::new();
-    for (name, number) in serving_specs(state, key).into_iter().flat_map(|spec| &spec.network.publish) {
-        if ports.iter().all(|port| port.number != *number) && serves(state, key, &Claim::Port(*number)) {
-            ports.push(ServicePort { number: *number, name: name.clone() });
+    for (name, number) in serving_specs(state, key)
+        .into_iter()
+        .flat_map(|spec| &spec.network.publish)
+    {
+        if ports.iter().all(|port| port.number != *number)
+            && serves(state, key, &Claim::Port(*number))
+        {
+            ports.push(ServicePort {
+                number: *number,
+                name: name.clone(),
+            });
         }
     }
     ports
@@ -43,17 +62,33 @@ pub fn published_ports_of(state: &State, key: &WorkloadKey) -> Vec<ServicePort> 
 /// Returns the other workloads that share a route or port with this one, which happens while it moves between them.
 /// Their routes can change whenever this workload does.
 pub fn route_rivals(state: &State, key: &WorkloadKey) -> BTreeSet<WorkloadKey> {
-    let claims = state.workload(key).map(|workload| state.claims_of(workload)).unwrap_or_default();
-    claims.iter().flat_map(|claim| state.claimants(claim)).map(|(_, other)| other).filter(|other| *other != key).cloned().collect()
+    let claims = state
+        .workload(key)
+        .map(|workload| state.claims_of(workload))
+        .unwrap_or_default();
+    claims
+        .iter()
+        .flat_map(|claim| state.claimants(claim))
+        .map(|(_, other)| other)
+        .filter(|other| *other != key)
+        .cloned()
+        .collect()
 }
 
 /// Returns every host that has a route, with one of its workloads. The API domain has none.
 pub fn hosts(state: &State) -> BTreeMap<String, Option<WorkloadKey>> {
     let settings = &state.ingress.settings;
-    let mut hosts: BTreeMap<String, Option<WorkloadKey>> = settings.api_domain.iter().map(|host| (host.clone(), None)).collect();
+    let mut hosts: BTreeMap<String, Option<WorkloadKey>> = settings
+        .api_domain
+        .iter()
+        .map(|host| (host.clone(), None))
+        .collect();
     let keys: Vec<&WorkloadKey> = match settings.base_domain {
         Some(_) => state.workloads.keys().collect(),
-        None => state.claiming_workloads().map(|workload| &workload.key).collect(),
+        None => state
+            .claiming_workloads()
+            .map(|workload| &workload.key)
+            .collect(),
     };
     for key in keys {
         for route in routes_of(state, key) {
@@ -72,20 +107,39 @@ pub fn host_routes(state: &State, host: &str) -> BTreeMap<String, WorkloadKey> {
             routes.insert(path.clone(), key.clone());
         }
     }
-    let has_root_route = |key: &WorkloadKey| routes_of(state, key).iter().any(|route| route.host == host && route.path.is_empty());
-    routes.extend(default_host_owner(&state.ingress.settings, host).filter(has_root_route).map(|key| (String::new(), key)));
+    let has_root_route = |key: &WorkloadKey| {
+        routes_of(state, key)
+            .iter()
+            .any(|route| route.host == host && route.path.is_empty())
+    };
+    routes.extend(
+        default_host_owner(&state.ingress.settings, host)
+            .filter(has_root_route)
+            .map(|key| (String::new(), key)),
+    );
     routes
 }
 
 fn serving_specs<'s>(state: &'s State, key: &WorkloadKey) -> Vec<&'s WorkloadSpec> {
-    let releases = state.workload(key).into_iter().flat_map(|workload| state.claiming_releases(workload));
-    releases.filter(|(role, _)| *role != ClaimRole::Reserved).map(|(_, release)| &*release.spec).collect()
+    let releases = state
+        .workload(key)
+        .into_iter()
+        .flat_map(|workload| state.claiming_releases(workload));
+    releases
+        .filter(|(role, _)| *role != ClaimRole::Reserved)
+        .map(|(_, release)| &*release.spec)
+        .collect()
 }
 
 /// Returns the workload that gets a claim's traffic. Two targets can have one claim after one side of a move was rolled
 /// back; the first by name then wins.
 fn server_of<'s>(state: &'s State, claim: &Claim) -> Option<&'s WorkloadKey> {
-    state.claimants(claim).into_iter().min().filter(|(role, _)| *role != ClaimRole::Reserved).map(|(_, key)| key)
+    state
+        .claimants(claim)
+        .into_iter()
+        .min()
+        .filter(|(role, _)| *role != ClaimRole::Reserved)
+        .map(|(_, key)| key)
 }
 
 fn serves(state: &State, key: &WorkloadKey, claim: &Claim) -> bool {
@@ -94,15 +148,25 @@ fn serves(state: &State, key: &WorkloadKey, claim: &Claim) -> bool {
 
 fn default_host(settings: &IngressSettings, key: &WorkloadKey) -> Option<String> {
     let base = settings.base_domain.as_ref()?;
-    Some(format!("{}.{}.{}.{base}", key.workload, key.environment, key.project)).filter(|host| host.len() <= HOST_MAX)
+    Some(format!(
+        "{}.{}.{}.{base}",
+        key.workload, key.environment, key.project
+    ))
+    .filter(|host| host.len() <= HOST_MAX)
 }
 
 /// Returns the workload whose default host `host` would be. The workload need not exist.
 pub(super) fn default_host_owner(settings: &IngressSettings, host: &str) -> Option<WorkloadKey> {
-    let labels = host.strip_suffix(settings.base_domain.as_deref()?)?.strip_suffix('.')?;
+    let labels = host
+        .strip_suffix(settings.base_domain.as_deref()?)?
+        .strip_suffix('.')?;
     let mut names = labels.splitn(3, '.').map(|label| Name::new(label).ok());
     let workload = names.next()??;
     let environment = names.next()??;
     let project = names.next()??;
-    Some(WorkloadKey { project, environment, workload })
+    Some(WorkloadKey {
+        project,
+        environment,
+        workload,
+    })
 }

@@ -13,14 +13,19 @@ const TEXT_MAX: usize = 500;
 /// Returns whether a node is selected to accept outside traffic. Its proxy may still be missing or have problems.
 pub fn is_ingress_node(state: &State, node: &Node) -> bool {
     let label = state.ingress.settings.ingress_label.as_ref();
-    label.is_none_or(|(key, value)| node.labels.get(key).or_else(|| node.facts.labels.get(key)) == Some(value))
+    label.is_none_or(|(key, value)| {
+        node.labels.get(key).or_else(|| node.facts.labels.get(key)) == Some(value)
+    })
 }
 
 /// Applies a request to the current settings.
 ///
 /// # Errors
 /// Returns a message that names the invalid setting.
-pub fn updated_settings(current: &IngressSettings, request: &UpdateIngressRequest) -> Result<IngressSettings, String> {
+pub fn updated_settings(
+    current: &IngressSettings,
+    request: &UpdateIngressRequest,
+) -> Result<IngressSettings, String> {
     let UpdateIngressRequest {
         base_domain,
         api_domain,
@@ -34,13 +39,43 @@ pub fn updated_settings(current: &IngressSettings, request: &UpdateIngressReques
         acme_challenge,
     } = request;
     let mut settings = current.clone();
-    update(&mut settings.base_domain, "base domain", base_domain.as_deref(), parse_domain)?;
-    update(&mut settings.api_domain, "API domain", api_domain.as_deref(), parse_domain)?;
-    update(&mut settings.ingress_label, "ingress label", ingress_label.as_deref(), parse_label)?;
-    update(&mut settings.acme.email, "ACME e-mail address", acme_email.as_deref(), parse_email)?;
-    update(&mut settings.acme.ca_pem, "ACME CA", acme_ca.as_deref(), parse_ca)?;
+    update(
+        &mut settings.base_domain,
+        "base domain",
+        base_domain.as_deref(),
+        parse_domain,
+    )?;
+    update(
+        &mut settings.api_domain,
+        "API domain",
+        api_domain.as_deref(),
+        parse_domain,
+    )?;
+    update(
+        &mut settings.ingress_label,
+        "ingress label",
+        ingress_label.as_deref(),
+        parse_label,
+    )?;
+    update(
+        &mut settings.acme.email,
+        "ACME e-mail address",
+        acme_email.as_deref(),
+        parse_email,
+    )?;
+    update(
+        &mut settings.acme.ca_pem,
+        "ACME CA",
+        acme_ca.as_deref(),
+        parse_ca,
+    )?;
     let mut directory = Some(settings.acme.directory);
-    update(&mut directory, "ACME directory", acme_directory.as_deref(), parse_directory)?;
+    update(
+        &mut directory,
+        "ACME directory",
+        acme_directory.as_deref(),
+        parse_directory,
+    )?;
     settings.acme.directory = directory.unwrap_or_else(|| LETS_ENCRYPT_DIRECTORY.to_owned());
     settings.acme.enabled = acme.unwrap_or(settings.acme.enabled);
     settings.acme.challenge = acme_challenge.unwrap_or(settings.acme.challenge);
@@ -49,23 +84,38 @@ pub fn updated_settings(current: &IngressSettings, request: &UpdateIngressReques
         settings.trusted_proxies.clone_from(networks);
     }
     if settings.trusted_proxies.len() > TRUSTED_PROXIES_MAX {
-        return Err(format!("too many trusted proxies: the limit is {TRUSTED_PROXIES_MAX}"));
+        return Err(format!(
+            "too many trusted proxies: the limit is {TRUSTED_PROXIES_MAX}"
+        ));
     }
     if settings.proxy_protocol && settings.trusted_proxies.is_empty() {
         return Err("the PROXY protocol is accepted only from trusted proxies; add one, or turn the PROXY protocol off".into());
     }
-    if let Some(host) = settings.api_domain.as_ref().filter(|host| default_host_owner(&settings, host).is_some()) {
-        return Err(format!("the API domain {host} has the form of a workload's default URL; choose another host"));
+    if let Some(host) = settings
+        .api_domain
+        .as_ref()
+        .filter(|host| default_host_owner(&settings, host).is_some())
+    {
+        return Err(format!(
+            "the API domain {host} has the form of a workload's default URL; choose another host"
+        ));
     }
     Ok(settings)
 }
 
 /// Changes a setting if the request has a value for it. An empty value clears the setting.
-fn update<T>(setting: &mut Option<T>, name: &str, text: Option<&str>, parse: fn(&str) -> Result<T, String>) -> Result<(), String> {
+fn update<T>(
+    setting: &mut Option<T>,
+    name: &str,
+    text: Option<&str>,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<(), String> {
     match text.map(str::trim) {
         None => {}
         Some("") => *setting = None,
-        Some(text) => *setting = Some(parse(text).map_err(|cause| format!("invalid {name}: {cause}"))?),
+        Some(text) => {
+            *setting = Some(parse(text).map_err(|cause| format!("invalid {name}: {cause}"))?)
+        }
     }
     Ok(())
 }
@@ -80,8 +130,11 @@ fn parse_domain(text: &str) -> Result<String, String> {
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty() && text.len() <= TEXT_MAX);
-    pair.map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or_else(|| "expected KEY=VALUE, such as role=edge".into())
+    let pair = text
+        .split_once('=')
+        .filter(|(key, _)| !key.is_empty() && text.len() <= TEXT_MAX);
+    pair.map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .ok_or_else(|| "expected KEY=VALUE, such as role=edge".into())
 }
 
 fn is_one_word(text: &str) -> bool {
@@ -89,21 +142,35 @@ fn is_one_word(text: &str) -> bool {
 }
 
 fn parse_email(text: &str) -> Result<String, String> {
-    let has_parts = text.split_once('@').is_some_and(|(user, domain)| !user.is_empty() && !domain.is_empty() && !domain.contains('@'));
-    if has_parts && is_one_word(text) { Ok(text.to_owned()) } else { Err("expected one address, such as ops@example.com".into()) }
+    let has_parts = text.split_once('@').is_some_and(|(user, domain)| {
+        !user.is_empty() && !domain.is_empty() && !domain.contains('@')
+    });
+    if has_parts && is_one_word(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected one address, such as ops@example.com".into())
+    }
 }
 
 fn parse_directory(text: &str) -> Result<String, String> {
-    let authority = text.strip_prefix("https://").and_then(|rest| rest.split('/').next());
-    match authority.is_some_and(|authority| !authority.is_empty() && !authority.contains('@')) && is_one_word(text) {
+    let authority = text
+        .strip_prefix("https://")
+        .and_then(|rest| rest.split('/').next());
+    match authority.is_some_and(|authority| !authority.is_empty() && !authority.contains('@'))
+        && is_one_word(text)
+    {
         true => Ok(text.to_owned()),
-        false => Err(format!("expected an https URL without credentials, such as {LETS_ENCRYPT_DIRECTORY}")),
+        false => Err(format!(
+            "expected an https URL without credentials, such as {LETS_ENCRYPT_DIRECTORY}"
+        )),
     }
 }
 
 fn parse_ca(text: &str) -> Result<String, String> {
     if text.len() >= CERTIFICATE_BYTES_MAX {
-        return Err(format!("it must be smaller than {CERTIFICATE_BYTES_MAX} bytes"));
+        return Err(format!(
+            "it must be smaller than {CERTIFICATE_BYTES_MAX} bytes"
+        ));
     }
     // The setting is stored unencrypted and returned by the API.
     if text.contains("PRIVATE KEY") || !text.contains("-----BEGIN CERTIFICATE-----") {

@@ -8,7 +8,10 @@ use crate::state::State;
 
 /// Returns the URLs of a workload's routes. Wildcard hosts have none.
 pub fn urls_of(state: &State, key: &WorkloadKey) -> Vec<String> {
-    routes_of(state, key).into_iter().filter_map(|route| Some(url_of(state, &route.host)? + route.path.as_str())).collect()
+    routes_of(state, key)
+        .into_iter()
+        .filter_map(|route| Some(url_of(state, &route.host)? + route.path.as_str()))
+        .collect()
 }
 
 /// Returns the URL of a host, without a trailing slash, or `None` for a wildcard.
@@ -17,7 +20,11 @@ pub fn url_of(state: &State, host: &str) -> Option<String> {
         return None;
     }
     let (http_port, https_port) = state.ingress_ports();
-    let (scheme, port, default) = if uses_https(state, host) { ("https", https_port, 443) } else { ("http", http_port, 80) };
+    let (scheme, port, default) = if uses_https(state, host) {
+        ("https", https_port, 443)
+    } else {
+        ("http", http_port, 80)
+    };
     Some(match port.filter(|port| *port != default) {
         Some(port) => format!("{scheme}://{host}:{port}"),
         None => format!("{scheme}://{host}"),
@@ -29,8 +36,14 @@ fn uses_https(state: &State, host: &str) -> bool {
     let ingress = &state.ingress;
     let is_supplied = || {
         let wildcard = wildcard_for(host);
-        ingress.certificates.values().flat_map(|certificate| &certificate.hosts).any(|name| name == host || *name == wildcard)
+        ingress
+            .certificates
+            .values()
+            .flat_map(|certificate| &certificate.hosts)
+            .any(|name| name == host || *name == wildcard)
     };
-    let can_order = ingress.settings.acme.enabled && !super::orders::is_reserved(&ingress.settings.acme, host);
-    !is_localhost(host) && (can_order || ingress.acme_certificates.contains_key(host) || is_supplied())
+    let can_order =
+        ingress.settings.acme.enabled && !super::orders::is_reserved(&ingress.settings.acme, host);
+    !is_localhost(host)
+        && (can_order || ingress.acme_certificates.contains_key(host) || is_supplied())
 }

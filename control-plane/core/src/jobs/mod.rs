@@ -15,7 +15,9 @@ use optimus_common::{Reason, RunId, Span, Timestamp};
 use crate::deployments::preflight;
 use crate::future_timestamps::zero_if_future;
 use crate::scheduler;
-use crate::state::{Alloc, JobRow, JobRun, Release, RunPhase, RunStep, State, Workload, scheduled_run_id};
+use crate::state::{
+    Alloc, JobRow, JobRun, Release, RunPhase, RunStep, State, Workload, scheduled_run_id,
+};
 
 pub(crate) use schedule::decided_until;
 pub use schedule::next_due;
@@ -39,14 +41,24 @@ impl JobDecision {
 }
 
 /// Computes the next steps of a job.
-pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> JobDecision {
+pub(crate) fn decide(
+    state: &State,
+    workload: &Workload,
+    release: &Release,
+    now: Timestamp,
+) -> JobDecision {
     let mut decision = JobDecision::default();
     let key = &workload.key;
     if workload.stopped {
         for run in state.live_runs(key) {
             let number = run.number;
             let reason = Some(Reason::StopRequested);
-            decision.steps.push(RunStep::End { key: key.clone(), number, phase: RunPhase::Cancelled, reason });
+            decision.steps.push(RunStep::End {
+                key: key.clone(),
+                number,
+                phase: RunPhase::Cancelled,
+                reason,
+            });
         }
         return decision;
     }
@@ -59,7 +71,11 @@ pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now:
         schedule::decide(state, workload, release, row, now, &mut decision);
     }
     if may_begin && rules.on == RunOn::Deploy && row.ran_release < release.number {
-        decision.steps.push(RunStep::Deploy { key: key.clone(), release: release.number, id: deploy_run_id(workload, release.number) });
+        decision.steps.push(RunStep::Deploy {
+            key: key.clone(),
+            release: release.number,
+            id: deploy_run_id(workload, release.number),
+        });
     }
     for run in state.live_runs(key).filter(|r| r.phase == RunPhase::Active) {
         advance_active_run(state, run, &rules, release, now, &mut decision);
@@ -72,12 +88,22 @@ pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now:
 
 /// Returns why a job cannot start runs: its deployment has not started, or failed before starting, and a precondition
 /// of the release is not met.
-pub(crate) fn unmet_precondition(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
-    let newest = workload.deployment.and_then(|id| state.deployments.get(&id))?;
+pub(crate) fn unmet_precondition(
+    state: &State,
+    workload: &Workload,
+    release: &Release,
+    now: Timestamp,
+) -> Option<Reason> {
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id))?;
     if newest.prepared || !(newest.phase.is_forward() || newest.phase == DeploymentPhase::Failed) {
         return None;
     }
-    let paused = newest.paused.as_ref().map(|pause| Reason::Paused { since: pause.since, why: pause.why.clone() });
+    let paused = newest.paused.as_ref().map(|pause| Reason::Paused {
+        since: pause.since,
+        why: pause.why.clone(),
+    });
     paused.or_else(|| preflight(state, workload, release, now))
 }
 
@@ -88,21 +114,41 @@ fn deploy_run_id(workload: &Workload, release: u64) -> RunId {
 }
 
 /// Records the results of an active run's allocations, and enforces its start timeout.
-fn advance_active_run(state: &State, run: &Arc<JobRun>, rules: &RunPolicy, release: &Release, now: Timestamp, decision: &mut JobDecision) {
+fn advance_active_run(
+    state: &State,
+    run: &Arc<JobRun>,
+    rules: &RunPolicy,
+    release: &Release,
+    now: Timestamp,
+    decision: &mut JobDecision,
+) {
     let key = &run.job;
     let number = run.number;
     let mut failures = run.failures;
     for slot in run.open_slots() {
-        let ended: Vec<&Arc<Alloc>> = state.allocs_in_slot(key, slot).filter(|a| a.phase().is_terminal()).collect();
+        let ended: Vec<&Arc<Alloc>> = state
+            .allocs_in_slot(key, slot)
+            .filter(|a| a.phase().is_terminal())
+            .collect();
         if let Some(done) = ended.iter().find(|a| a.is_complete()) {
-            decision.steps.push(RunStep::Done { key: key.clone(), number, alloc: done.id });
+            decision.steps.push(RunStep::Done {
+                key: key.clone(),
+                number,
+                alloc: done.id,
+            });
             continue;
         }
         // An allocation that was stopped or migrated is not a failed attempt.
         for failed in ended.iter().filter(|a| a.run && !a.migrate) {
             failures += 1;
-            let retry_at = (failures <= rules.retries).then(|| now + retry_delay(release, failures));
-            decision.steps.push(RunStep::AttemptFailed { key: key.clone(), number, alloc: failed.id, retry_at });
+            let retry_at =
+                (failures <= rules.retries).then(|| now + retry_delay(release, failures));
+            decision.steps.push(RunStep::AttemptFailed {
+                key: key.clone(),
+                number,
+                alloc: failed.id,
+                retry_at,
+            });
         }
     }
     if run.attempts == 0
@@ -111,7 +157,12 @@ fn advance_active_run(state: &State, run: &Arc<JobRun>, rules: &RunPolicy, relea
         let until = zero_if_future(since, now) + rules.start_within;
         if now >= until {
             let reason = scheduler::unschedulable_reason(state, key, &release.spec, now);
-            decision.steps.push(RunStep::End { key: key.clone(), number, phase: RunPhase::Failed, reason });
+            decision.steps.push(RunStep::End {
+                key: key.clone(),
+                number,
+                phase: RunPhase::Failed,
+                reason,
+            });
         } else {
             decision.wake(until);
         }
@@ -124,30 +175,59 @@ fn advance_active_run(state: &State, run: &Arc<JobRun>, rules: &RunPolicy, relea
 /// Returns the delay after `failures` failed attempts: the restart delay with exponential backoff.
 fn retry_delay(release: &Release, failures: u32) -> Span {
     let restart = &release.spec.restart;
-    Span(restart.delay.0.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(restart.delay_max.0))
+    Span(
+        restart
+            .delay
+            .0
+            .saturating_mul(1 << failures.saturating_sub(1).min(20))
+            .min(restart.delay_max.0),
+    )
 }
 
 /// Returns the time of a run's pending retry, if any. The delay never exceeds the release's maximum.
 pub(crate) fn retry_at(run: &JobRun, release: &Release, now: Timestamp) -> Option<Timestamp> {
-    run.retry_at.filter(|at| zero_if_future(*at, now + release.spec.restart.delay_max) > now)
+    run.retry_at
+        .filter(|at| zero_if_future(*at, now + release.spec.restart.delay_max) > now)
 }
 
 /// Starts waiting runs. A cancelled run counts as active until its allocations have ended.
-fn start_waiting_runs(state: &State, workload: &Workload, rules: &RunPolicy, decision: &mut JobDecision) {
+fn start_waiting_runs(
+    state: &State,
+    workload: &Workload,
+    rules: &RunPolicy,
+    decision: &mut JobDecision,
+) {
     let key = &workload.key;
     let is_still_stopping = |run: &&Arc<JobRun>| {
         run.phase.is_final()
             && run.started_at.is_some()
-            && run.slots().any(|slot| state.allocs_in_slot(key, slot).any(|a| !a.has_ended() && crate::state::is_node_reachable(state, a)))
+            && run.slots().any(|slot| {
+                state
+                    .allocs_in_slot(key, slot)
+                    .any(|a| !a.has_ended() && crate::state::is_node_reachable(state, a))
+            })
     };
-    let waiting: Vec<u64> = state.live_runs(key).filter(|r| r.phase == RunPhase::Waiting).map(|r| r.number).collect();
+    let waiting: Vec<u64> = state
+        .live_runs(key)
+        .filter(|r| r.phase == RunPhase::Waiting)
+        .map(|r| r.number)
+        .collect();
     if waiting.is_empty() {
         return;
     }
-    let active = state.live_runs(key).filter(|r| r.phase == RunPhase::Active).count();
+    let active = state
+        .live_runs(key)
+        .filter(|r| r.phase == RunPhase::Active)
+        .count();
     let busy = active + state.runs_of(key).filter(is_still_stopping).count();
-    for number in waiting.into_iter().take((rules.active as usize).saturating_sub(busy)) {
-        decision.steps.push(RunStep::Begin { key: key.clone(), number });
+    for number in waiting
+        .into_iter()
+        .take((rules.active as usize).saturating_sub(busy))
+    {
+        decision.steps.push(RunStep::Begin {
+            key: key.clone(),
+            number,
+        });
     }
 }
 
@@ -163,7 +243,11 @@ pub fn pending_reason(state: &State, run: &JobRun, now: Timestamp) -> Option<Rea
         RunPhase::Active if retry_at(run, release, now).is_some() => run.reason.clone(),
         RunPhase::Active => {
             let placed = |slot| state.allocs_in_slot(&run.job, slot).any(|a| !a.has_ended());
-            if run.open_slots().all(placed) { None } else { scheduler::unschedulable_reason(state, &run.job, &release.spec, now) }
+            if run.open_slots().all(placed) {
+                None
+            } else {
+                scheduler::unschedulable_reason(state, &run.job, &release.spec, now)
+            }
         }
         _ => None,
     }

@@ -11,16 +11,35 @@ use optimus_common::model::notifications::{ReceiverRoute, ReceiverSettings};
 use crate::state::State;
 
 /// Returns the active alerts on a route that have had a transition.
-pub fn announced_alerts<'a>(state: &'a State, route: &'a ReceiverRoute) -> impl Iterator<Item = &'a Alert> {
-    let announced = state.alerts.active.values().filter(|row| row.announced.is_some()).map(|row| &row.alert);
+pub fn announced_alerts<'a>(
+    state: &'a State,
+    route: &'a ReceiverRoute,
+) -> impl Iterator<Item = &'a Alert> {
+    let announced = state
+        .alerts
+        .active
+        .values()
+        .filter(|row| row.announced.is_some())
+        .map(|row| &row.alert);
     announced.filter(|alert| alert.state != AlertState::Pending && route.matches(alert))
 }
 
 /// Returns the base URL of links to the console. `server` is the server that sends the notification, which is known to
 /// be running.
 pub fn console_url(state: &State, settings: &ReceiverSettings, server: u64) -> String {
-    let configured = settings.console_url.as_ref().map(|url| url.trim_end_matches('/').to_owned());
+    let configured = settings
+        .console_url
+        .as_ref()
+        .map(|url| url.trim_end_matches('/').to_owned());
     let api_domain = || crate::ingress::url_of(state, state.ingress.settings.api_domain.as_ref()?);
-    let api_address = || state.servers.get(&server).map(|row| format!("https://{}", row.api));
-    configured.or_else(api_domain).or_else(api_address).unwrap_or_default()
+    let api_address = || {
+        state
+            .servers
+            .get(&server)
+            .map(|row| format!("https://{}", row.api))
+    };
+    configured
+        .or_else(api_domain)
+        .or_else(api_address)
+        .unwrap_or_default()
 }

@@ -33,7 +33,9 @@ impl Notification {
     pub fn id(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         for (number, alert) in &self.alerts {
-            hasher.update(&number.to_le_bytes()).update(alert.id.as_bytes());
+            hasher
+                .update(&number.to_le_bytes())
+                .update(alert.id.as_bytes());
         }
         hasher.finalize().to_hex()[..32].to_owned()
     }
@@ -66,59 +68,122 @@ pub struct Queue {
 
 impl Queue {
     /// Returns the next notification, with at most `limit` alerts.
-    pub fn next(&mut self, state: &State, receiver: &Receiver, now: Timestamp, limit: usize) -> Next {
+    pub fn next(
+        &mut self,
+        state: &State,
+        receiver: &Receiver,
+        now: Timestamp,
+        limit: usize,
+    ) -> Next {
         self.forget_committed(state, receiver);
         let backlog = self.backlog(state, receiver, now);
-        let Some(oldest) = backlog.first() else { return Next::Idle };
+        let Some(oldest) = backlog.first() else {
+            return Next::Idle;
+        };
         // Alertmanager groups alerts itself.
         let is_grouped = receiver.settings.kind != ReceiverKind::Alertmanager;
-        let wait = if is_grouped { receiver.settings.group_wait.unwrap_or(GROUP_WAIT_DEFAULT) } else { Span(0) };
+        let wait = if is_grouped {
+            receiver.settings.group_wait.unwrap_or(GROUP_WAIT_DEFAULT)
+        } else {
+            Span(0)
+        };
         // A time in the future comes from a clock that was wrong, and must not delay a notification.
         let is_due = |entry: &&Entry<'_>| entry.since > now || now.since(entry.since) >= wait;
         if !is_due(&oldest) {
             return Next::Wait((oldest.since + wait).since(now));
         }
-        let mut groups: BTreeSet<&str> = backlog.iter().filter(is_due).map(|entry| entry.alert.group.as_str()).collect();
+        let mut groups: BTreeSet<&str> = backlog
+            .iter()
+            .filter(is_due)
+            .map(|entry| entry.alert.group.as_str())
+            .collect();
         if is_grouped && groups.len() <= SEPARATE_GROUPS_MAX {
             groups = BTreeSet::from([oldest.alert.group.as_str()]);
         }
-        let entries = backlog.iter().filter(|entry| groups.contains(entry.alert.group.as_str())).take(limit);
+        let entries = backlog
+            .iter()
+            .filter(|entry| groups.contains(entry.alert.group.as_str()))
+            .take(limit);
         Next::Send(Notification {
-            alerts: entries.map(|entry| (entry.last, entry.alert.clone())).collect(),
+            alerts: entries
+                .map(|entry| (entry.last, entry.alert.clone()))
+                .collect(),
             missed: has_missed(state, receiver),
         })
     }
 
     /// Records that a notification was delivered or dropped.
     pub fn finish(&mut self, notification: &Notification) {
-        self.handled.extend(notification.alerts.iter().map(|(number, alert)| (alert.id.clone(), *number)));
+        self.handled.extend(
+            notification
+                .alerts
+                .iter()
+                .map(|(number, alert)| (alert.id.clone(), *number)),
+        );
     }
 
     /// Returns the progress that can be committed without losing a notification.
     pub fn progress(&self, state: &State, receiver: &Receiver, now: Timestamp) -> ReceiverProgress {
-        match self.backlog(state, receiver, now).first().map(|oldest| oldest.first) {
+        match self
+            .backlog(state, receiver, now)
+            .first()
+            .map(|oldest| oldest.first)
+        {
             Some(0) => receiver.progress,
-            Some(first) => ReceiverProgress { cursor: first - 1, is_synced: true },
-            None => ReceiverProgress { cursor: state.alerts.last_transition(), is_synced: true },
+            Some(first) => ReceiverProgress {
+                cursor: first - 1,
+                is_synced: true,
+            },
+            None => ReceiverProgress {
+                cursor: state.alerts.last_transition(),
+                is_synced: true,
+            },
         }
     }
 
     /// Returns the undelivered alerts, oldest first.
-    fn backlog<'a>(&self, state: &'a State, receiver: &'a Receiver, now: Timestamp) -> Vec<Entry<'a>> {
+    fn backlog<'a>(
+        &self,
+        state: &'a State,
+        receiver: &'a Receiver,
+        now: Timestamp,
+    ) -> Vec<Entry<'a>> {
         let route = &receiver.settings.route;
         let mut entries: BTreeMap<&str, Entry<'a>> = BTreeMap::new();
-        for (&number, transition) in state.alerts.transitions.range(receiver.progress.cursor + 1..) {
+        for (&number, transition) in state
+            .alerts
+            .transitions
+            .range(receiver.progress.cursor + 1..)
+        {
             let alert = &transition.alert;
-            if route.matches(alert) && self.handled.get(&alert.id).is_none_or(|handled| *handled < number) {
-                let entry = entries.entry(&alert.id).or_insert(Entry { first: number, last: number, since: transition.at, alert });
+            if route.matches(alert)
+                && self
+                    .handled
+                    .get(&alert.id)
+                    .is_none_or(|handled| *handled < number)
+            {
+                let entry = entries.entry(&alert.id).or_insert(Entry {
+                    first: number,
+                    last: number,
+                    since: transition.at,
+                    alert,
+                });
                 entry.last = number;
                 entry.alert = alert;
             }
         }
         if needs_sync(state, receiver) {
-            let is_wanted = |alert: &&Alert| !self.handled.contains_key(&alert.id) && state.alerts.silenced_until(alert, now).is_none();
+            let is_wanted = |alert: &&Alert| {
+                !self.handled.contains_key(&alert.id)
+                    && state.alerts.silenced_until(alert, now).is_none()
+            };
             for alert in announced_alerts(state, route).filter(is_wanted) {
-                entries.entry(&alert.id).or_insert(Entry { first: 0, last: 0, since: Timestamp(0), alert });
+                entries.entry(&alert.id).or_insert(Entry {
+                    first: 0,
+                    last: 0,
+                    since: Timestamp(0),
+                    alert,
+                });
             }
         }
         let mut entries: Vec<Entry<'a>> = entries.into_values().collect();
@@ -131,15 +196,26 @@ impl Queue {
         let floor = receiver.progress.cursor.max(last_expired(state));
         let mut syncing = BTreeSet::new();
         if needs_sync(state, receiver) {
-            syncing.extend(state.alerts.active.values().map(|row| row.alert.id.as_str()));
+            syncing.extend(
+                state
+                    .alerts
+                    .active
+                    .values()
+                    .map(|row| row.alert.id.as_str()),
+            );
         }
-        self.handled.retain(|id, number| *number > floor || syncing.contains(id.as_str()));
+        self.handled
+            .retain(|id, number| *number > floor || syncing.contains(id.as_str()));
     }
 }
 
 /// Returns the number of the newest transition that is no longer in the log.
 fn last_expired(state: &State) -> u64 {
-    state.alerts.transitions.get_min().map_or(0, |(first, _)| first.saturating_sub(1))
+    state
+        .alerts
+        .transitions
+        .get_min()
+        .map_or(0, |(first, _)| first.saturating_sub(1))
 }
 
 fn has_missed(state: &State, receiver: &Receiver) -> bool {

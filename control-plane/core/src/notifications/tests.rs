@@ -9,7 +9,8 @@ use optimus_common::{Name, Span, Timestamp};
 use super::queue::{Next, Notification, Queue, SEPARATE_GROUPS_MAX};
 use super::*;
 use crate::state::{
-    ActiveAlert, AlertKey, AlertSubject, AlertTransition, Command, Proposal, ReceiverChange, SecretVersion, WrappedDataKey,
+    ActiveAlert, AlertKey, AlertSubject, AlertTransition, Command, Proposal, ReceiverChange,
+    SecretVersion, WrappedDataKey,
 };
 
 const CONSOLE: &str = "https://console.example";
@@ -24,7 +25,11 @@ fn alert(subject: &str, group: &str) -> Alert {
     let part = |n: usize| (parts.len() == 3).then(|| name(parts[n]));
     Alert {
         id: subject.into(),
-        rule: name(if parts.len() == 3 { "unavailable" } else { "node-down" }),
+        rule: name(if parts.len() == 3 {
+            "unavailable"
+        } else {
+            "node-down"
+        }),
         severity: Severity::Critical,
         state: AlertState::Firing,
         subject: subject.into(),
@@ -45,7 +50,15 @@ fn alert(subject: &str, group: &str) -> Alert {
 }
 
 fn settings(kind: ReceiverKind) -> ReceiverSettings {
-    ReceiverSettings { kind, route: ReceiverRoute::default(), group_wait: None, from: None, to: vec![], interval: None, console_url: None }
+    ReceiverSettings {
+        kind,
+        route: ReceiverRoute::default(),
+        group_wait: None,
+        from: None,
+        to: vec![],
+        interval: None,
+        console_url: None,
+    }
 }
 
 /// A state with one receiver, and the leader's queue for it.
@@ -67,52 +80,116 @@ impl Fixture {
     }
 
     fn apply(&mut self, change: ReceiverChange) {
-        self.state.apply(self.state.index + 1, Proposal { at: at(0), request: None, command: Command::Receiver(change) });
+        self.state.apply(
+            self.state.index + 1,
+            Proposal {
+                at: at(0),
+                request: None,
+                command: Command::Receiver(change),
+            },
+        );
     }
 
     fn set(&mut self, settings: ReceiverSettings) {
-        let sealed = Arc::new(SecretVersion { number: 1, sealed: vec![1], created_at: at(0) });
-        let data_key = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
-        self.apply(ReceiverChange::Set { name: name("chat"), sealed, host: "chat.example".into(), settings: Box::new(settings), data_key });
+        let sealed = Arc::new(SecretVersion {
+            number: 1,
+            sealed: vec![1],
+            created_at: at(0),
+        });
+        let data_key = WrappedDataKey {
+            id: vec![1],
+            key_sealed: vec![1],
+            root_key: vec![],
+        };
+        self.apply(ReceiverChange::Set {
+            name: name("chat"),
+            sealed,
+            host: "chat.example".into(),
+            settings: Box::new(settings),
+            data_key,
+        });
         self.queue = Queue::default();
     }
 
     fn log(&mut self, seconds: u64, alert: Alert) {
         let alerts = Arc::make_mut(&mut self.state.alerts);
-        let key = AlertKey { subject: AlertSubject::Cluster, rule: name(&alert.id.replace('/', "-")) };
+        let key = AlertKey {
+            subject: AlertSubject::Cluster,
+            rule: name(&alert.id.replace('/', "-")),
+        };
         alerts.active.remove(&key);
         if alert.state != AlertState::Resolved {
-            alerts.active.insert(key, Arc::new(ActiveAlert { alert: alert.clone(), announced: Some((alert.state, alert.severity)) }));
+            alerts.active.insert(
+                key,
+                Arc::new(ActiveAlert {
+                    alert: alert.clone(),
+                    announced: Some((alert.state, alert.severity)),
+                }),
+            );
         }
         let number = alerts.last_transition() + 1;
-        alerts.transitions.insert(number, Arc::new(AlertTransition { at: at(seconds), alert }));
+        alerts.transitions.insert(
+            number,
+            Arc::new(AlertTransition {
+                at: at(seconds),
+                alert,
+            }),
+        );
     }
 
     fn next(&mut self, seconds: u64) -> Next {
-        self.queue.next(&self.state, &self.state.receivers[&name("chat")], at(seconds), 100)
+        self.queue.next(
+            &self.state,
+            &self.state.receivers[&name("chat")],
+            at(seconds),
+            100,
+        )
     }
 
     /// Delivers the next notification, commits the progress and returns the subjects of its alerts.
     fn deliver(&mut self, seconds: u64) -> Vec<String> {
-        let Next::Send(notification) = self.next(seconds) else { panic!("no notification is due") };
+        let Next::Send(notification) = self.next(seconds) else {
+            panic!("no notification is due")
+        };
         self.queue.finish(&notification);
         let receiver = self.state.receivers[&name("chat")].clone();
         let progress = self.queue.progress(&self.state, &receiver, at(seconds));
-        self.apply(ReceiverChange::Progress { name: name("chat"), revision: receiver.revision, progress, result: None });
-        notification.alerts().map(|alert| alert.subject.clone()).collect()
+        self.apply(ReceiverChange::Progress {
+            name: name("chat"),
+            revision: receiver.revision,
+            progress,
+            result: None,
+        });
+        notification
+            .alerts()
+            .map(|alert| alert.subject.clone())
+            .collect()
     }
 }
 
 fn notification(alerts: impl IntoIterator<Item = Alert>) -> Notification {
-    Notification { alerts: alerts.into_iter().map(|alert| (1, alert)).collect(), missed: false }
+    Notification {
+        alerts: alerts.into_iter().map(|alert| (1, alert)).collect(),
+        missed: false,
+    }
 }
 
 #[test]
 fn routes_match_by_project_environment_and_severity() {
-    let route = ReceiverRoute { projects: vec![name("shop")], environments: vec![name("prod")], min_severity: Severity::Critical };
+    let route = ReceiverRoute {
+        projects: vec![name("shop")],
+        environments: vec![name("prod")],
+        min_severity: Severity::Critical,
+    };
     let matches = |subject: &str| route.matches(&alert(subject, ""));
-    assert_eq!(["shop/prod/web", "shop/test/web", "blog/prod/web", "node/a"].map(matches), [true, false, false, false]);
-    assert!(!route.matches(&Alert { severity: Severity::Warning, ..alert("shop/prod/web", "") }));
+    assert_eq!(
+        ["shop/prod/web", "shop/test/web", "blog/prod/web", "node/a"].map(matches),
+        [true, false, false, false]
+    );
+    assert!(!route.matches(&Alert {
+        severity: Severity::Warning,
+        ..alert("shop/prod/web", "")
+    }));
     assert!(ReceiverRoute::default().matches(&alert("node/a", "")));
 }
 
@@ -128,7 +205,11 @@ fn each_group_waits_and_becomes_one_notification() {
     assert_eq!(fixture.deliver(50), ["blog/prod/web"]);
     assert_eq!(fixture.next(99), Next::Idle);
     fixture.queue = Queue::default();
-    assert_eq!(fixture.next(99), Next::Idle, "a new leader must not repeat committed deliveries");
+    assert_eq!(
+        fixture.next(99),
+        Next::Idle,
+        "a new leader must not repeat committed deliveries"
+    );
 }
 
 #[test]
@@ -136,10 +217,18 @@ fn backlog_survives_a_new_leader_and_a_corrected_url() {
     let mut fixture = Fixture::with(ReceiverKind::Slack);
     fixture.log(0, alert("node/a", "node/a"));
     fixture.log(1, alert("node/b", "node/b"));
-    fixture.log(2, Alert { state: AlertState::Resolved, ..alert("node/b", "node/b") });
+    fixture.log(
+        2,
+        Alert {
+            state: AlertState::Resolved,
+            ..alert("node/b", "node/b")
+        },
+    );
     assert_eq!(fixture.deliver(40), ["node/a"]);
     fixture.set(settings(ReceiverKind::Slack));
-    let Next::Send(sent) = fixture.next(40) else { panic!("the backlog was lost") };
+    let Next::Send(sent) = fixture.next(40) else {
+        panic!("the backlog was lost")
+    };
     assert_eq!(text::title(&sent), "[RESOLVED] node-down on node/b");
 }
 
@@ -149,9 +238,18 @@ fn new_receiver_hears_of_firing_alerts_once() {
     for subject in ["node/a", "node/b", "node/c"] {
         fixture.log(0, alert(subject, subject));
     }
-    fixture.log(0, Alert { state: AlertState::Resolved, ..alert("node/c", "node/c") });
+    fixture.log(
+        0,
+        Alert {
+            state: AlertState::Resolved,
+            ..alert("node/c", "node/c")
+        },
+    );
     fixture.set(settings(ReceiverKind::Slack));
-    assert_eq!([fixture.deliver(1), fixture.deliver(1)], [["node/a"], ["node/b"]]);
+    assert_eq!(
+        [fixture.deliver(1), fixture.deliver(1)],
+        [["node/a"], ["node/b"]]
+    );
     assert_eq!(fixture.next(99), Next::Idle);
     fixture.queue = Queue::default();
     assert_eq!(fixture.next(99), Next::Idle);
@@ -166,16 +264,27 @@ fn firing_alert_is_delivered_although_its_transition_expired() {
     fixture.log(31, alert("node/b", "nodes"));
     fixture.log(32, alert("node/c", "nodes"));
     for expired in [1, 2] {
-        Arc::make_mut(&mut fixture.state.alerts).transitions.remove(&expired);
+        Arc::make_mut(&mut fixture.state.alerts)
+            .transitions
+            .remove(&expired);
     }
-    assert!(matches!(fixture.next(99), Next::Send(Notification { missed: true, .. })));
-    assert_eq!([fixture.deliver(99), fixture.deliver(99)].concat(), ["node/a", "node/b", "node/c"]);
+    assert!(matches!(
+        fixture.next(99),
+        Next::Send(Notification { missed: true, .. })
+    ));
+    assert_eq!(
+        [fixture.deliver(99), fixture.deliver(99)].concat(),
+        ["node/a", "node/b", "node/c"]
+    );
     assert_eq!(fixture.next(99), Next::Idle);
 }
 
 #[test]
 fn many_groups_become_one_notification_and_alertmanager_does_not_wait() {
-    for (kind, groups, seconds) in [(ReceiverKind::Slack, SEPARATE_GROUPS_MAX + 1, 30), (ReceiverKind::Alertmanager, 2, 0)] {
+    for (kind, groups, seconds) in [
+        (ReceiverKind::Slack, SEPARATE_GROUPS_MAX + 1, 30),
+        (ReceiverKind::Alertmanager, 2, 0),
+    ] {
         let mut fixture = Fixture::with(kind);
         for n in 0..groups {
             fixture.log(0, alert(&format!("node/n{n}"), &format!("node/n{n}")));
@@ -193,18 +302,37 @@ fn chat_message_leads_with_the_cause() {
 Next step: Check node/a.
 https://console.example/alerts/node/a";
     assert_eq!(text::slack(&sent, CONSOLE), expected);
-    assert!(text::mail(&sent, CONSOLE).ends_with("Next step: Check shop/prod/web.\nhttps://console.example/alerts/shop/prod/web\n"));
+    assert!(text::mail(&sent, CONSOLE).ends_with(
+        "Next step: Check shop/prod/web.\nhttps://console.example/alerts/shop/prod/web\n"
+    ));
 }
 
 #[test]
 fn chat_messages_stay_within_their_limits_and_keep_the_link() {
     for filler in [String::new(), "é".repeat(5000), "<@&".repeat(5000)] {
-        let long = Alert { summary: filler.clone(), next_step: filler, ..alert("node/a", "node/a") };
-        let sent = Notification { missed: true, ..notification(vec![long; 1000]) };
-        for (message, max) in [(text::slack(&sent, CONSOLE), text::SLACK_MAX), (text::discord(&sent, CONSOLE), text::DISCORD_MAX)] {
+        let long = Alert {
+            summary: filler.clone(),
+            next_step: filler,
+            ..alert("node/a", "node/a")
+        };
+        let sent = Notification {
+            missed: true,
+            ..notification(vec![long; 1000])
+        };
+        for (message, max) in [
+            (text::slack(&sent, CONSOLE), text::SLACK_MAX),
+            (text::discord(&sent, CONSOLE), text::DISCORD_MAX),
+        ] {
             assert!(message.len() <= max, "{} bytes", message.len());
-            let omitted = format!("\n- and {} more\n", 1000 - message.matches("\n- [critical]").count());
-            assert!(message.contains(&omitted) && message.ends_with("\nhttps://console.example/alerts/node/a"), "{message}");
+            let omitted = format!(
+                "\n- and {} more\n",
+                1000 - message.matches("\n- [critical]").count()
+            );
+            assert!(
+                message.contains(&omitted)
+                    && message.ends_with("\nhttps://console.example/alerts/node/a"),
+                "{message}"
+            );
         }
     }
 }
@@ -212,7 +340,12 @@ fn chat_messages_stay_within_their_limits_and_keep_the_link() {
 #[test]
 fn user_text_cannot_add_mentions_or_headers() {
     let hostile = "<!channel> <@U1> <users/all> @all x@everyone\r\nBcc: other@example.com";
-    let sent = notification([Alert { subject: hostile.into(), summary: hostile.into(), next_step: hostile.into(), ..alert("node/a", "") }]);
+    let sent = notification([Alert {
+        subject: hostile.into(),
+        summary: hostile.into(),
+        next_step: hostile.into(),
+        ..alert("node/a", "")
+    }]);
     for message in [text::slack(&sent, CONSOLE), text::discord(&sent, CONSOLE)] {
         for forbidden in ["<!", "<@", "<users", "@all", "@everyone", "\nBcc"] {
             assert!(!message.contains(forbidden), "{forbidden:?} in {message}");
@@ -227,7 +360,10 @@ fn console_url_prefers_the_override_to_the_api_domain() {
     let mut state = State::default();
     let mut settings = settings(ReceiverKind::Slack);
     Arc::make_mut(&mut state.ingress).settings.api_domain = Some("optimus.localhost".into());
-    assert_eq!(console_url(&state, &settings, 1), "http://optimus.localhost");
+    assert_eq!(
+        console_url(&state, &settings, 1),
+        "http://optimus.localhost"
+    );
     settings.console_url = Some(format!("{CONSOLE}/"));
     assert_eq!(console_url(&state, &settings, 1), CONSOLE);
 }

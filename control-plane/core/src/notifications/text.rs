@@ -39,7 +39,11 @@ pub fn defuse_mentions(text: &str) -> String {
         let before = &text[..at];
         let after = &text[at + character.len_utf8()..];
         let is_mention = match character {
-            '@' => !before.ends_with(|c: char| c.is_ascii_alphanumeric()) || after.starts_with("everyone") || after.starts_with("here"),
+            '@' => {
+                !before.ends_with(|c: char| c.is_ascii_alphanumeric())
+                    || after.starts_with("everyone")
+                    || after.starts_with("here")
+            }
             '<' => after.starts_with(['!', '@']) || after.starts_with("users/"),
             _ => false,
         };
@@ -54,7 +58,13 @@ pub fn defuse_mentions(text: &str) -> String {
 /// Returns the alerts by importance: unresolved first, then a cause before its effects, then by severity.
 fn by_importance(notification: &Notification) -> Vec<&Alert> {
     let mut alerts: Vec<&Alert> = notification.alerts().collect();
-    alerts.sort_by_key(|alert| (alert.state == AlertState::Resolved, alert.workload.is_some(), Reverse(alert.severity)));
+    alerts.sort_by_key(|alert| {
+        (
+            alert.state == AlertState::Resolved,
+            alert.workload.is_some(),
+            Reverse(alert.severity),
+        )
+    });
     alerts
 }
 
@@ -67,7 +77,13 @@ fn label(alert: &Alert) -> &'static str {
 }
 
 fn describe(alert: &Alert) -> String {
-    format!("[{}] {} on {}: {}", label(alert), alert.rule, alert.subject, alert.summary)
+    format!(
+        "[{}] {} on {}: {}",
+        label(alert),
+        alert.rule,
+        alert.subject,
+        alert.summary
+    )
 }
 
 pub fn link(console_url: &str, alert: &Alert) -> String {
@@ -77,17 +93,34 @@ pub fn link(console_url: &str, alert: &Alert) -> String {
 /// Returns a title such as `[CRITICAL] node-down on node/host-3 and 2 more alerts`.
 pub fn title(notification: &Notification) -> String {
     let alerts = by_importance(notification);
-    let Some(lead) = alerts.first() else { return String::new() };
+    let Some(lead) = alerts.first() else {
+        return String::new();
+    };
     let more = match alerts.len() - 1 {
         0 => String::new(),
         1 => " and 1 more alert".to_owned(),
         more => format!(" and {more} more alerts"),
     };
-    one_line(&format!("[{}] {} on {}{more}", label(lead).to_uppercase(), lead.rule, lead.subject), TITLE_MAX)
+    one_line(
+        &format!(
+            "[{}] {} on {}{more}",
+            label(lead).to_uppercase(),
+            lead.rule,
+            lead.subject
+        ),
+        TITLE_MAX,
+    )
 }
 
 pub fn slack(notification: &Notification, console_url: &str) -> String {
-    let escape = |text: &str| defuse_mentions(&text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"));
+    let escape = |text: &str| {
+        defuse_mentions(
+            &text
+                .replace('&', "&amp;")
+                .replace('<', "&lt;")
+                .replace('>', "&gt;"),
+        )
+    };
     chat(notification, console_url, SLACK_MAX, escape)
 }
 
@@ -96,13 +129,27 @@ pub fn discord(notification: &Notification, console_url: &str) -> String {
 }
 
 /// Lists as many alerts as fit into `max` bytes. The title, the next step and the link are always included.
-fn chat(notification: &Notification, console_url: &str, max: usize, escape: impl Fn(&str) -> String) -> String {
+fn chat(
+    notification: &Notification,
+    console_url: &str,
+    max: usize,
+    escape: impl Fn(&str) -> String,
+) -> String {
     let alerts = by_importance(notification);
-    let Some(lead) = alerts.first() else { return String::new() };
+    let Some(lead) = alerts.first() else {
+        return String::new();
+    };
     let clean = |text: &str, max: usize| one_line(&escape(text), max);
-    let mut footer: Vec<String> = notification.missed.then(|| MISSED_NOTICE.to_owned()).into_iter().collect();
+    let mut footer: Vec<String> = notification
+        .missed
+        .then(|| MISSED_NOTICE.to_owned())
+        .into_iter()
+        .collect();
     if lead.state != AlertState::Resolved {
-        footer.push(clean(&format!("Next step: {}", lead.next_step), NEXT_STEP_MAX));
+        footer.push(clean(
+            &format!("Next step: {}", lead.next_step),
+            NEXT_STEP_MAX,
+        ));
     }
     footer.push(clean(&link(console_url, lead), LINK_MAX));
     let footer = footer.join("\n");
@@ -121,16 +168,28 @@ fn chat(notification: &Notification, console_url: &str, max: usize, escape: impl
 /// Returns the plain-text body of an e-mail.
 pub fn mail(notification: &Notification, console_url: &str) -> String {
     let alerts = by_importance(notification);
-    let mut paragraphs: Vec<String> = notification.missed.then(|| MISSED_NOTICE.to_owned()).into_iter().collect();
+    let mut paragraphs: Vec<String> = notification
+        .missed
+        .then(|| MISSED_NOTICE.to_owned())
+        .into_iter()
+        .collect();
     paragraphs.extend(alerts.iter().take(MAIL_ALERTS_MAX).map(|alert| {
         let status = match alert.ended_at {
             Some(at) => format!("Resolved: {at}"),
             None => one_line(&format!("Next step: {}", alert.next_step), NEXT_STEP_MAX),
         };
-        format!("{}\nStarted: {}\n{status}\n{}", one_line(&describe(alert), SLACK_MAX), alert.started_at, link(console_url, alert))
+        format!(
+            "{}\nStarted: {}\n{status}\n{}",
+            one_line(&describe(alert), SLACK_MAX),
+            alert.started_at,
+            link(console_url, alert)
+        )
     }));
     if alerts.len() > MAIL_ALERTS_MAX {
-        paragraphs.push(format!("{} more alerts are not listed.", alerts.len() - MAIL_ALERTS_MAX));
+        paragraphs.push(format!(
+            "{} more alerts are not listed.",
+            alerts.len() - MAIL_ALERTS_MAX
+        ));
     }
     paragraphs.join("\n\n") + "\n"
 }

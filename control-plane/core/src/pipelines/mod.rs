@@ -16,7 +16,12 @@ use crate::state::{PipelineRun, RUNS_WITH_JOBS_KEPT, State};
 
 /// Returns the reason why a run matches no trigger. `changed` lists the files that changed since the ref's last
 /// successful run, and is `None` if they are unknown. A manual run is never skipped.
-pub fn skip_reason(settings: &RepositorySettings, run: &PipelineRun, spec: &PipelineSpec, changed: Option<&[String]>) -> Option<String> {
+pub fn skip_reason(
+    settings: &RepositorySettings,
+    run: &PipelineRun,
+    spec: &PipelineSpec,
+    changed: Option<&[String]>,
+) -> Option<String> {
     if run.trigger == PipelineTrigger::Manual {
         return None;
     }
@@ -26,7 +31,10 @@ pub fn skip_reason(settings: &RepositorySettings, run: &PipelineRun, spec: &Pipe
         GitRef::PullRequest { .. } => true,
     };
     if !matches_ref {
-        return Some(format!("{} matches no trigger of the pipeline", run.git_ref));
+        return Some(format!(
+            "{} matches no trigger of the pipeline",
+            run.git_ref
+        ));
     }
     let is_unchanged = changed.is_some_and(|changed| !spec.matches_paths(changed));
     is_unchanged.then(|| "no file that matches `paths` has changed".to_owned())
@@ -34,22 +42,46 @@ pub fn skip_reason(settings: &RepositorySettings, run: &PipelineRun, spec: &Pipe
 
 /// Returns the stages that follow `source`, or an error if one of them names an environment that the connection does
 /// not allow. A pull request only builds, tests and deploys to its preview.
-pub fn plan_stages(settings: &RepositorySettings, run: &PipelineRun, spec: &PipelineSpec) -> Result<Vec<StageSpec>, String> {
-    let deploy = |environment| StageSpec { environment: Some(environment), ..StageSpec::new(StageKind::Deploy) };
+pub fn plan_stages(
+    settings: &RepositorySettings,
+    run: &PipelineRun,
+    spec: &PipelineSpec,
+) -> Result<Vec<StageSpec>, String> {
+    let deploy = |environment| StageSpec {
+        environment: Some(environment),
+        ..StageSpec::new(StageKind::Deploy)
+    };
     let mut stages = vec![StageSpec::new(StageKind::Build)];
     if let Some(preview) = run.preview_environment() {
-        stages.extend(spec.stages.iter().filter(|stage| stage.kind == StageKind::Test).cloned());
-        stages.push(StageSpec { name: PREVIEW_STAGE.to_owned(), ..deploy(preview) });
+        stages.extend(
+            spec.stages
+                .iter()
+                .filter(|stage| stage.kind == StageKind::Test)
+                .cloned(),
+        );
+        stages.push(StageSpec {
+            name: PREVIEW_STAGE.to_owned(),
+            ..deploy(preview)
+        });
         return Ok(stages);
     }
     match spec.stages.is_empty() {
         true => stages.push(deploy(settings.environment.clone())),
         false => stages.extend(spec.stages.iter().cloned()),
     }
-    let is_allowed = |environment| settings.environments.is_empty() || settings.environments.contains(environment);
+    let is_allowed = |environment| {
+        settings.environments.is_empty() || settings.environments.contains(environment)
+    };
     for stage in &stages {
-        if let Some(environment) = stage.environment.as_ref().filter(|environment| !is_allowed(*environment)) {
-            return Err(format!("stage {} uses environment {environment}, which the repository connection does not allow", stage.name));
+        if let Some(environment) = stage
+            .environment
+            .as_ref()
+            .filter(|environment| !is_allowed(*environment))
+        {
+            return Err(format!(
+                "stage {} uses environment {environment}, which the repository connection does not allow",
+                stage.name
+            ));
         }
     }
     Ok(stages)
@@ -71,27 +103,56 @@ pub enum StageGate {
 
 /// Decides whether a run's current stage may start.
 pub fn stage_gate(state: &State, run: &PipelineRun) -> StageGate {
-    let Some(environment) = run.current_stage().and_then(|(_, stage)| stage.spec.environment.as_ref()) else { return StageGate::Open };
-    let latest = state.pipelines.repositories.get(&run.project).and_then(|repository| repository.deployed.get(environment));
+    let Some(environment) = run
+        .current_stage()
+        .and_then(|(_, stage)| stage.spec.environment.as_ref())
+    else {
+        return StageGate::Open;
+    };
+    let latest = state
+        .pipelines
+        .repositories
+        .get(&run.project)
+        .and_then(|repository| repository.deployed.get(environment));
     if let Some(later) = latest.filter(|latest| **latest > run.number) {
         return StageGate::Overtaken { run: *later };
     }
-    let holder = state.pipeline_runs(&run.project).find(|other| other.number != run.number && holds_environment(other, environment));
-    holder.map_or(StageGate::Open, |other| StageGate::Busy { run: other.number })
+    let holder = state
+        .pipeline_runs(&run.project)
+        .find(|other| other.number != run.number && holds_environment(other, environment));
+    holder.map_or(StageGate::Open, |other| StageGate::Busy {
+        run: other.number,
+    })
 }
 
 /// Returns whether a run has exclusive use of an environment: from the start of a deployment to the end of its checks.
 fn holds_environment(run: &PipelineRun, environment: &Name) -> bool {
-    let uses_environment =
-        |position: u32| run.stages.get(position as usize).is_some_and(|stage| stage.spec.environment.as_ref() == Some(environment));
-    let Some((position, current)) = run.current_stage() else { return run.aborting.is_some_and(uses_environment) };
-    let mut until_next_deploy = (position..).zip(&run.stages[position as usize..]).take_while(|(_, stage)| !stage.spec.kind.deploys());
+    let uses_environment = |position: u32| {
+        run.stages
+            .get(position as usize)
+            .is_some_and(|stage| stage.spec.environment.as_ref() == Some(environment))
+    };
+    let Some((position, current)) = run.current_stage() else {
+        return run.aborting.is_some_and(uses_environment);
+    };
+    let mut until_next_deploy = (position..)
+        .zip(&run.stages[position as usize..])
+        .take_while(|(_, stage)| !stage.spec.kind.deploys());
     (current.status != StageStatus::Pending && uses_environment(position))
         || until_next_deploy.any(|(position, _)| uses_environment(position))
 }
 
 /// Returns a project's finished runs whose jobs are due for removal, which `PipelineChange::JobsRemoved` then records.
 pub fn runs_with_expired_jobs<'s>(state: &'s State, project: &Name) -> Vec<&'s Arc<PipelineRun>> {
-    let kept = if state.repository(project).is_some() { RUNS_WITH_JOBS_KEPT } else { 0 };
-    state.pipeline_runs(project).rev().filter(|run| run.has_jobs && !run.is_live()).skip(kept).collect()
+    let kept = if state.repository(project).is_some() {
+        RUNS_WITH_JOBS_KEPT
+    } else {
+        0
+    };
+    state
+        .pipeline_runs(project)
+        .rev()
+        .filter(|run| run.has_jobs && !run.is_live())
+        .skip(kept)
+        .collect()
 }

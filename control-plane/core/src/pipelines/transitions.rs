@@ -43,7 +43,12 @@ pub fn hold_stage(stage: &mut PipelineStage, at: Timestamp, reason: Option<Strin
     stage.reason = reason;
 }
 
-pub fn end_stage(stage: &mut PipelineStage, at: Timestamp, status: StageStatus, reason: Option<String>) {
+pub fn end_stage(
+    stage: &mut PipelineStage,
+    at: Timestamp,
+    status: StageStatus,
+    reason: Option<String>,
+) {
     stage.status = status;
     stage.reason = reason;
     stage.ended_at = Some(at);
@@ -63,15 +68,20 @@ pub fn add_note(stage: &mut PipelineStage, at: Timestamp, text: String) {
 
 /// Ends a run before its last stage has succeeded. If the current stage has started work, the runner must abort it.
 pub fn end_run(run: &mut PipelineRun, at: Timestamp, status: PipelineStatus, reason: String) {
-    let Some((position, _)) = run.current_stage() else { return };
+    let Some((position, _)) = run.current_stage() else {
+        return;
+    };
     for stage in &mut run.stages[position as usize + 1..] {
         stage.status = StageStatus::Skipped;
     }
     let stage = &mut run.stages[position as usize];
-    let has_work = stage.status.is_active() && !matches!(stage.spec.kind, StageKind::Source | StageKind::Approve);
+    let has_work = stage.status.is_active()
+        && !matches!(stage.spec.kind, StageKind::Source | StageKind::Approve);
     let stage_status = match status {
         PipelineStatus::Failed => StageStatus::Failed,
-        PipelineStatus::Cancelled | PipelineStatus::Superseded if stage.status.is_active() => StageStatus::Cancelled,
+        PipelineStatus::Cancelled | PipelineStatus::Superseded if stage.status.is_active() => {
+            StageStatus::Cancelled
+        }
         _ => StageStatus::Skipped,
     };
     end_stage(stage, at, stage_status, Some(reason.clone()));

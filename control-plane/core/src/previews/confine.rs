@@ -9,8 +9,8 @@ use optimus_common::Name;
 use optimus_common::preview::{FORK_VARIABLE, PREVIEW_LABEL, PREVIEW_VARIABLE};
 use optimus_common::spec::network::{ExposedPort, NetworkSpec};
 use optimus_common::spec::{
-    Container, ContainerNetwork, Driver, Kind, Monitoring, MountSource, Placement, Port, ProjectSpec, RuntimeSpec, SandboxProfile,
-    WorkloadSpec,
+    Container, ContainerNetwork, Driver, Kind, Monitoring, MountSource, Placement, Port,
+    ProjectSpec, RuntimeSpec, SandboxProfile, WorkloadSpec,
 };
 
 /// Maximum number of workloads in a pull request's file. Each may need a build and a certificate, which no quota limits.
@@ -50,7 +50,9 @@ impl Removed {
 pub fn confine(spec: &mut ProjectSpec, preview: &PreviewTarget) -> Result<Vec<String>, String> {
     let count = spec.workloads.len();
     if count > PREVIEW_WORKLOADS_MAX {
-        return Err(format!("the project file has {count} workloads; a preview can have at most {PREVIEW_WORKLOADS_MAX}"));
+        return Err(format!(
+            "the project file has {count} workloads; a preview can have at most {PREVIEW_WORKLOADS_MAX}"
+        ));
     }
     spec.project = preview.project.clone();
     spec.environment = preview.environment.clone();
@@ -66,7 +68,10 @@ pub fn confine(spec: &mut ProjectSpec, preview: &PreviewTarget) -> Result<Vec<St
             workload.network.ingress.port = http_port;
         }
         if !removed.0.is_empty() {
-            warnings.push(format!("{name}: ignored in a preview: {}", removed.0.join(", ")));
+            warnings.push(format!(
+                "{name}: ignored in a preview: {}",
+                removed.0.join(", ")
+            ));
         }
     }
     Ok(warnings)
@@ -110,7 +115,10 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
         Driver::Process => {
             // Root, or the user of another workload, could read that workload's secrets and volumes.
             removed.note("`user`", user.take().is_some());
-            removed.note("an absolute `dir`", dir.take_if(|dir| dir.starts_with('/')).is_some());
+            removed.note(
+                "an absolute `dir`",
+                dir.take_if(|dir| dir.starts_with('/')).is_some(),
+            );
         }
     }
     confine_network(network, removed);
@@ -124,7 +132,8 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
     // An earlier commit may have tampered with the preview's build caches. Without these variables, a merge that has
     // the same files would reuse the output.
     if let Some(plan) = build {
-        plan.env.insert(PREVIEW_VARIABLE.to_owned(), preview.environment.to_string());
+        plan.env
+            .insert(PREVIEW_VARIABLE.to_owned(), preview.environment.to_string());
         if preview.fork {
             plan.env.insert(FORK_VARIABLE.to_owned(), "true".to_owned());
         }
@@ -141,19 +150,32 @@ fn release_fixed_ports(workload: &mut WorkloadSpec, removed: &mut Removed) {
         Driver::Container(container) => {
             for port in &mut workload.ports {
                 if let Some(number) = port.fixed.take() {
-                    container.ports.entry(port.name.to_string()).or_insert(number);
+                    container
+                        .ports
+                        .entry(port.name.to_string())
+                        .or_insert(number);
                 }
             }
         }
-        Driver::Process if workload.kind == Kind::Job => workload.ports.iter_mut().for_each(|port| port.fixed = None),
+        Driver::Process if workload.kind == Kind::Job => {
+            workload.ports.iter_mut().for_each(|port| port.fixed = None)
+        }
         // The program may ignore `PORT`, so it gets a private network. All ports move, so that the first stays first.
         Driver::Process => {
             let host = take(&mut workload.ports);
             let exposed = take(&mut workload.network.expose);
-            let used: BTreeSet<u16> = host.iter().filter_map(|port| port.fixed).chain(exposed.iter().map(|port| port.port)).collect();
+            let used: BTreeSet<u16> = host
+                .iter()
+                .filter_map(|port| port.fixed)
+                .chain(exposed.iter().map(|port| port.port))
+                .collect();
             let mut unused = (PRIVATE_PORT_MIN..=u16::MAX).filter(|number| !used.contains(number));
-            let moved =
-                host.into_iter().filter_map(|Port { name, fixed }| Some(ExposedPort { name, port: fixed.or_else(|| unused.next())? }));
+            let moved = host.into_iter().filter_map(|Port { name, fixed }| {
+                Some(ExposedPort {
+                    name,
+                    port: fixed.or_else(|| unused.next())?,
+                })
+            });
             workload.network.expose = moved.chain(exposed).collect();
         }
     }
@@ -184,14 +206,32 @@ fn confine_container(container: &mut Container, removed: &mut Removed) {
     }
     let mount_count = mounts.len();
     let capability_count = capabilities.len();
-    mounts.retain(|mount| matches!(mount.source, MountSource::Volume(_) | MountSource::Upload(_)));
+    mounts.retain(|mount| {
+        matches!(
+            mount.source,
+            MountSource::Volume(_) | MountSource::Upload(_)
+        )
+    });
     removed.note("mounts of host paths", mounts.len() < mount_count);
-    capabilities.retain(|name| CAPABILITIES.split_whitespace().any(|allowed| allowed == name));
-    removed.note("privileged `container.capabilities`", capabilities.len() < capability_count);
+    capabilities.retain(|name| {
+        CAPABILITIES
+            .split_whitespace()
+            .any(|allowed| allowed == name)
+    });
+    removed.note(
+        "privileged `container.capabilities`",
+        capabilities.len() < capability_count,
+    );
 }
 
 fn confine_network(network: &mut NetworkSpec, removed: &mut Removed) {
-    let NetworkSpec { allow_from, domains, publish, ingress, expose: _ } = network;
+    let NetworkSpec {
+        allow_from,
+        domains,
+        publish,
+        ingress,
+        expose: _,
+    } = network;
     // The URL under the base domain replaces the custom domains.
     ingress.default_url |= !domains.is_empty();
     removed.note("`domain`", !take(domains).is_empty());
@@ -212,12 +252,20 @@ fn confine_runtime(runtime: &mut RuntimeSpec, driver: &Driver, removed: &mut Rem
         identity_tokens: _,
         env_references: _,
     } = runtime;
-    removed.note("`sandbox`", sandbox.take_if(|profile| *profile == SandboxProfile::None).is_some());
+    removed.note(
+        "`sandbox`",
+        sandbox
+            .take_if(|profile| *profile == SandboxProfile::None)
+            .is_some(),
+    );
     // An outside service may trust every token of the project.
     removed.note("`identity`", !take(identity).is_empty());
     // For a process, the agent creates a missing mount point on the node, as root and wherever the path leads.
     if *driver == Driver::Process {
-        removed.note("`at` of `files`", files.values_mut().filter_map(|file| file.at.take()).count() > 0);
+        removed.note(
+            "`at` of `files`",
+            files.values_mut().filter_map(|file| file.at.take()).count() > 0,
+        );
     }
 }
 

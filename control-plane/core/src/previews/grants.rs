@@ -16,16 +16,31 @@ use crate::state::State;
 pub(crate) fn effective_grants(state: &State, grants: &[AccessGrant]) -> Vec<AccessGrant> {
     let mut effective = Vec::new();
     for grant in grants {
-        let for_environment = |name: &Name| AccessGrant { environment: Some(name.clone()), ..grant.clone() };
+        let for_environment = |name: &Name| AccessGrant {
+            environment: Some(name.clone()),
+            ..grant.clone()
+        };
         let previews = || state.previews(&grant.project);
         match &grant.environment {
             None if previews().next().is_some() => {
-                let environments = state.environments.keys().filter(|key| key.project == grant.project).map(|key| &key.environment);
-                effective.extend(environments.filter(|name| previews().all(|row| row.environment != **name)).map(for_environment));
+                let environments = state
+                    .environments
+                    .keys()
+                    .filter(|key| key.project == grant.project)
+                    .map(|key| &key.environment);
+                effective.extend(
+                    environments
+                        .filter(|name| previews().all(|row| row.environment != **name))
+                        .map(for_environment),
+                );
             }
             Some(name) if name.as_str() == PREVIEW_TEMPLATE_ENVIRONMENT => {
                 effective.push(grant.clone());
-                effective.extend(previews().filter(|row| !row.pull_request.fork).map(|row| for_environment(&row.environment)));
+                effective.extend(
+                    previews()
+                        .filter(|row| !row.pull_request.fork)
+                        .map(|row| for_environment(&row.environment)),
+                );
             }
             _ => effective.push(grant.clone()),
         }
@@ -35,14 +50,36 @@ pub(crate) fn effective_grants(state: &State, grants: &[AccessGrant]) -> Vec<Acc
 
 /// Returns the workloads whose effective grants may have changed because previews or environments came or went.
 pub(crate) fn services_with_changed_grants(before: &State, now: &State) -> Vec<WorkloadKey> {
-    let previews = before.pipelines.previews.diff(&now.pipelines.previews).filter_map(added_or_removed).map(|(project, _)| project);
-    let environments = before.environments.diff(&now.environments).filter_map(added_or_removed).map(|key| &key.project);
-    let projects: BTreeSet<Name> = previews.chain(environments.filter(|project| now.previews(project).next().is_some())).cloned().collect();
+    let previews = before
+        .pipelines
+        .previews
+        .diff(&now.pipelines.previews)
+        .filter_map(added_or_removed)
+        .map(|(project, _)| project);
+    let environments = before
+        .environments
+        .diff(&now.environments)
+        .filter_map(added_or_removed)
+        .map(|key| &key.project);
+    let projects: BTreeSet<Name> = previews
+        .chain(environments.filter(|project| now.previews(project).next().is_some()))
+        .cloned()
+        .collect();
     if projects.is_empty() {
         return Vec::new();
     }
-    let releases = now.workloads.values().filter_map(|row| now.release(&row.key, row.release));
-    let granting = releases.filter(|release| release.spec.network.allow_from.iter().any(|grant| projects.contains(&grant.project)));
+    let releases = now
+        .workloads
+        .values()
+        .filter_map(|row| now.release(&row.key, row.release));
+    let granting = releases.filter(|release| {
+        release
+            .spec
+            .network
+            .allow_from
+            .iter()
+            .any(|grant| projects.contains(&grant.project))
+    });
     granting.map(|release| release.key.clone()).collect()
 }
 

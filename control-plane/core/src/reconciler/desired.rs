@@ -15,14 +15,21 @@ use crate::state::{Alloc, Release, SecretKey, SecretVersion, State};
 
 /// Returns the allocations in a node's desired set: all that have not ended, including those being stopped.
 pub fn desired_allocs(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
-    let left_out = |a: &Alloc| is_injected("unready-left-out") && a.status.as_ref().is_some_and(|s| !s.ready);
-    state.allocs_on(node).filter(move |a| !a.has_ended() && !left_out(a))
+    let left_out =
+        |a: &Alloc| is_injected("unready-left-out") && a.status.as_ref().is_some_and(|s| !s.ready);
+    state
+        .allocs_on(node)
+        .filter(move |a| !a.has_ended() && !left_out(a))
 }
 
 /// Encodes the spec for an allocation's agent. A job's spec includes the input of its run.
 fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
-    let run = (spec.kind == Kind::Job).then(|| state.run_of_slot(&alloc.key, alloc.index)).flatten();
-    let Some(run) = run else { return Blob::encode(spec) };
+    let run = (spec.kind == Kind::Job)
+        .then(|| state.run_of_slot(&alloc.key, alloc.index))
+        .flatten();
+    let Some(run) = run else {
+        return Blob::encode(spec);
+    };
     let input = RunInput {
         run: run.id.to_string(),
         number: run.number,
@@ -30,8 +37,14 @@ fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
         params: run.params.clone(),
         payload: run.payload.as_ref().map(|p| Vec::clone(p)),
     };
-    let runs = RunPolicy { input: Some(Box::new(input)), ..spec.job_runs() };
-    Blob::encode(&WorkloadSpec { runs: Some(runs), ..spec.clone() })
+    let runs = RunPolicy {
+        input: Some(Box::new(input)),
+        ..spec.job_runs()
+    };
+    Blob::encode(&WorkloadSpec {
+        runs: Some(runs),
+        ..spec.clone()
+    })
 }
 
 /// Returns whether the allocation's spec must be extended with its assigned devices.
@@ -41,27 +54,53 @@ fn has_devices(alloc: &Alloc, spec: &WorkloadSpec) -> bool {
 
 /// Returns the spec with exactly this allocation's devices.
 fn with_devices(alloc: &Alloc, spec: &WorkloadSpec) -> WorkloadSpec {
-    let assigned_devices = alloc.devices.iter().map(|(kind, id)| AssignedDevice { kind: kind.clone(), id: id.clone() }).collect();
-    WorkloadSpec { placement: Placement { assigned_devices, ..spec.placement.clone() }, ..spec.clone() }
+    let assigned_devices = alloc
+        .devices
+        .iter()
+        .map(|(kind, id)| AssignedDevice {
+            kind: kind.clone(),
+            id: id.clone(),
+        })
+        .collect();
+    WorkloadSpec {
+        placement: Placement {
+            assigned_devices,
+            ..spec.placement.clone()
+        },
+        ..spec.clone()
+    }
 }
 
 /// Decrypts a secret. Returns `None` if it cannot be decrypted at the moment.
 pub type OpenSecret<'o> = &'o dyn Fn(&SecretKey, &SecretVersion) -> Option<SecretValue>;
 
 /// Returns a release's spec with its secret values. Missing secrets are omitted, and agents start nothing without them.
-fn with_secrets(state: &State, release: &Release, open: OpenSecret<'_>) -> Option<Arc<WorkloadSpec>> {
+fn with_secrets(
+    state: &State,
+    release: &Release,
+    open: OpenSecret<'_>,
+) -> Option<Arc<WorkloadSpec>> {
     let names = release.spec.all_secrets();
     if names.is_empty() {
         return Some(release.spec.clone());
     }
-    let found = names.into_iter().filter_map(|name| state.secret_of(release, name)).chain(injected_secret_leak(state));
+    let found = names
+        .into_iter()
+        .filter_map(|name| state.secret_of(release, name))
+        .chain(injected_secret_leak(state));
     let values = found.map(|(key, version)| Some((key.name.clone(), open(&key, version)?)));
-    Some(Arc::new(WorkloadSpec { secret_values: values.collect::<Option<_>>()?, ..(*release.spec).clone() }))
+    Some(Arc::new(WorkloadSpec {
+        secret_values: values.collect::<Option<_>>()?,
+        ..(*release.spec).clone()
+    }))
 }
 
 /// Yields nothing, unless the injected bug `secrets-of-others` is enabled, which leaks all secrets.
 fn injected_secret_leak(state: &State) -> impl Iterator<Item = (SecretKey, &Arc<SecretVersion>)> {
-    let all = is_injected("secrets-of-others").then(|| state.secrets.iter()).into_iter().flatten();
+    let all = is_injected("secrets-of-others")
+        .then(|| state.secrets.iter())
+        .into_iter()
+        .flatten();
     all.filter_map(|(key, secret)| Some((key.clone(), secret.versions.last()?)))
 }
 
@@ -79,7 +118,9 @@ pub fn encode_desired<'s>(
     let mut specs: BTreeMap<(&WorkloadKey, u64), CachedSpec> = BTreeMap::new();
     let mut desired = Vec::new();
     for a in allocs {
-        let Some(release) = state.release(&a.key, a.release) else { continue };
+        let Some(release) = state.release(&a.key, a.release) else {
+            continue;
+        };
         let (spec, blob) = match specs.entry((&a.key, a.release)) {
             Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(fresh) => fresh.insert((with_secrets(state, release, open)?, None)),
@@ -95,7 +136,15 @@ pub fn encode_desired<'s>(
         let id = a.id;
         let key = a.key.clone();
         let ports = a.ports.clone();
-        desired.push(DesiredAlloc { id, key, index: a.index, release: a.release, run: a.run, ports, spec });
+        desired.push(DesiredAlloc {
+            id,
+            key,
+            index: a.index,
+            release: a.release,
+            run: a.run,
+            ports,
+            spec,
+        });
     }
     Some(desired)
 }

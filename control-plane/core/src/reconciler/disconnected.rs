@@ -22,7 +22,8 @@ fn disconnect_policy(state: &State, alloc: &Alloc) -> Option<DisconnectPolicy> {
 
 /// Returns whether a disconnected allocation is kept because it may take its slot back.
 pub(super) fn is_unknown(state: &State, alloc: &Alloc) -> bool {
-    let keeps_original = disconnect_policy(state, alloc).is_some_and(|d| d.keep == ReconnectKeep::Original);
+    let keeps_original =
+        disconnect_policy(state, alloc).is_some_and(|d| d.keep == ReconnectKeep::Original);
     keeps_original && alloc.status.is_some() && !is_node_reachable(state, alloc)
 }
 
@@ -31,12 +32,32 @@ impl ReconcilePass<'_> {
     /// long.
     pub(super) fn expire_unknown_allocs(&mut self, slot: &Slot) {
         let state = self.state;
-        let has_reachable = slot.next.iter().chain(&slot.current).any(|a| is_node_reachable(state, a));
-        for alloc in slot.next.iter().chain(&slot.current).filter(|a| has_reachable && !is_node_reachable(state, a)) {
-            let Some((policy, node)) = disconnect_policy(state, alloc).zip(state.nodes.get(&alloc.node)) else { continue };
-            let lost_at = if alloc.status.is_none() { self.now } else { wait_ends_at(node.changed_at, policy.lost_after, self.now) };
+        let has_reachable = slot
+            .next
+            .iter()
+            .chain(&slot.current)
+            .any(|a| is_node_reachable(state, a));
+        for alloc in slot
+            .next
+            .iter()
+            .chain(&slot.current)
+            .filter(|a| has_reachable && !is_node_reachable(state, a))
+        {
+            let Some((policy, node)) =
+                disconnect_policy(state, alloc).zip(state.nodes.get(&alloc.node))
+            else {
+                continue;
+            };
+            let lost_at = if alloc.status.is_none() {
+                self.now
+            } else {
+                wait_ends_at(node.changed_at, policy.lost_after, self.now)
+            };
             if lost_at <= self.now {
-                let reason = Reason::NodeDown { node: node.facts.name.clone(), since: node.changed_at };
+                let reason = Reason::NodeDown {
+                    node: node.facts.name.clone(),
+                    since: node.changed_at,
+                };
                 self.outcome.plan.stop.push((alloc.id, reason));
             } else {
                 self.wake(lost_at);
@@ -54,10 +75,18 @@ pub(super) enum Reconnected<'a> {
 }
 
 /// Looks for a reconnected original in `next`, the slot's allocations of the target release, oldest first.
-pub(super) fn find_reconnected<'a>(state: &State, next: &'a [Arc<Alloc>], now: Timestamp) -> Reconnected<'a> {
-    let [older @ .., _] = next else { return Reconnected::No };
+pub(super) fn find_reconnected<'a>(
+    state: &State,
+    next: &'a [Arc<Alloc>],
+    now: Timestamp,
+) -> Reconnected<'a> {
+    let [older @ .., _] = next else {
+        return Reconnected::No;
+    };
     for alloc in older.iter().filter(|a| is_node_reachable(state, a)) {
-        let Some(node) = state.nodes.get(&alloc.node) else { continue };
+        let Some(node) = state.nodes.get(&alloc.node) else {
+            continue;
+        };
         if disconnect_policy(state, alloc).is_none_or(|d| d.keep != ReconnectKeep::Original) {
             continue;
         }

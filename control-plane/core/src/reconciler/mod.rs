@@ -43,13 +43,14 @@ use self::slot::{Slot, SlotStage};
 use self::slot_transitions::SlotReconciler;
 use self::target::RolloutTarget;
 use crate::deployments::{
-    self, LeaderObservations, PrefetchStatus, PrefetchTask, ROUTERS_MAX_WAIT, ReleaseCommandGate, StepDecision, awaits_release_command,
-    prefetch_status, preflight, release_command_gate,
+    self, LeaderObservations, PrefetchStatus, PrefetchTask, ROUTERS_MAX_WAIT, ReleaseCommandGate,
+    StepDecision, awaits_release_command, prefetch_status, preflight, release_command_gate,
 };
 use crate::future_timestamps::{is_far_future, wait_ends_at};
 use crate::scheduler::{self, PlacementRequest, PreemptionDecision, SchedulerView};
 use crate::state::{
-    Alloc, Command, Deployment, DeploymentStep, Placement, Plan, Release, SlotFailures, State, Workload, is_node_reachable,
+    Alloc, Command, Deployment, DeploymentStep, Placement, Plan, Release, SlotFailures, State,
+    Workload, is_node_reachable,
 };
 use crate::{drain, endpoints};
 
@@ -76,7 +77,11 @@ pub struct ReconcileOutcome {
 }
 
 /// Computes the next batch of changes.
-pub fn reconcile(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> ReconcileOutcome {
+pub fn reconcile(
+    state: &State,
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> AllocId,
+) -> ReconcileOutcome {
     reconcile_with(state, &LeaderObservations::default(), now, new_id)
 }
 
@@ -87,7 +92,10 @@ pub fn reconcile_with(
     now: Timestamp,
     new_id: &mut dyn FnMut() -> AllocId,
 ) -> ReconcileOutcome {
-    let unsteady = state.workloads.values().filter(|w| !steady_state::is_steady(state, w));
+    let unsteady = state
+        .workloads
+        .values()
+        .filter(|w| !steady_state::is_steady(state, w));
     reconcile_workloads(state, unsteady, leader_observations, now, new_id, None)
 }
 
@@ -113,9 +121,21 @@ pub fn reconcile_incremental(
             uncacheable: false,
             outcome: ReconcileOutcome::default(),
         };
-        assert!(pass.reconcile_and_check_idle(workload).is_some(), "{} was skipped but had pending work: {:?}", workload.key, pass.outcome);
+        assert!(
+            pass.reconcile_and_check_idle(workload).is_some(),
+            "{} was skipped but had pending work: {:?}",
+            workload.key,
+            pass.outcome
+        );
     }
-    let mut outcome = reconcile_workloads(state, due.into_iter(), leader_observations, now, new_id, Some(&mut *tracker));
+    let mut outcome = reconcile_workloads(
+        state,
+        due.into_iter(),
+        leader_observations,
+        now,
+        new_id,
+        Some(&mut *tracker),
+    );
     outcome.wake_at = outcome.wake_at.into_iter().chain(tracker.wake_at()).min();
     outcome
 }
@@ -161,15 +181,32 @@ fn reconcile_workloads<'a>(
 }
 
 /// Sorts workloads by descending priority, so that higher priorities are placed first.
-fn by_priority<'a>(state: &State, workloads: impl Iterator<Item = &'a Arc<Workload>>) -> Vec<&'a Arc<Workload>> {
-    let priority = |w: &Workload| state.release(&w.key, w.release).map_or(0, |r| r.spec.placement.priority);
-    let mut workloads: Vec<_> = workloads.map(|w| (std::cmp::Reverse(priority(w)), w)).collect();
+fn by_priority<'a>(
+    state: &State,
+    workloads: impl Iterator<Item = &'a Arc<Workload>>,
+) -> Vec<&'a Arc<Workload>> {
+    let priority = |w: &Workload| {
+        state
+            .release(&w.key, w.release)
+            .map_or(0, |r| r.spec.placement.priority)
+    };
+    let mut workloads: Vec<_> = workloads
+        .map(|w| (std::cmp::Reverse(priority(w)), w))
+        .collect();
     workloads.sort_by_key(|(priority, _)| *priority); // The sort is stable, so equal priorities stay in key order.
-    workloads.into_iter().map(|(_, workload)| workload).collect()
+    workloads
+        .into_iter()
+        .map(|(_, workload)| workload)
+        .collect()
 }
 
 /// Like [`reconcile`], but only for the given workloads. Used for dry runs.
-pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> ReconcileOutcome {
+pub fn reconcile_some(
+    state: &State,
+    keys: &[WorkloadKey],
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> AllocId,
+) -> ReconcileOutcome {
     let leader_observations = LeaderObservations::default();
     let mut pass = ReconcilePass {
         state,
@@ -190,48 +227,89 @@ pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_i
 }
 
 /// Computes on demand why a slot has no allocation. Returns `None` if it has one or should have none.
-pub fn unplaced_reason(state: &State, workload: &Workload, index: u32, now: Timestamp) -> Option<Reason> {
-    if workload.stopped || index >= workload.replicas || state.allocs_in_slot(&workload.key, index).any(|a| a.run) {
+pub fn unplaced_reason(
+    state: &State,
+    workload: &Workload,
+    index: u32,
+    now: Timestamp,
+) -> Option<Reason> {
+    if workload.stopped
+        || index >= workload.replicas
+        || state.allocs_in_slot(&workload.key, index).any(|a| a.run)
+    {
         return None;
     }
     let release = state.release(&workload.key, workload.release)?;
-    let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let preparing = newest.filter(|d| !d.prepared && d.phase.is_forward() && d.release_step.is_none());
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
+    let preparing =
+        newest.filter(|d| !d.prepared && d.phase.is_forward() && d.release_step.is_none());
     if let Some(blocked_by) = preparing.and_then(|_| preflight(state, workload, release, now)) {
         return Some(blocked_by);
     }
     if let Some(job) = newest.and_then(|d| deployments::awaited_job(state, d, release)) {
         return Some(job);
     }
-    if let Some(gated) = newest.filter(|d| awaits_release_command(state, workload, d) && d.reason.is_some()) {
+    if let Some(gated) =
+        newest.filter(|d| awaits_release_command(state, workload, d) && d.reason.is_some())
+    {
         return gated.reason.clone();
     }
-    let failures = state.failures.get(&(workload.key.clone(), index)).and_then(|f| f.for_release(release.number));
+    let failures = state
+        .failures
+        .get(&(workload.key.clone(), index))
+        .and_then(|f| f.for_release(release.number));
     if failures.is_some_and(|f| now < retry_at(f, now)) {
-        let last = state.allocs_in_slot(&workload.key, index).filter(|a| a.has_ended()).last();
-        let reason = last.and_then(|a| relocation::relocation_reason(a).or(a.status.as_ref()?.reason.as_ref()));
+        let last = state
+            .allocs_in_slot(&workload.key, index)
+            .filter(|a| a.has_ended())
+            .last();
+        let reason = last
+            .and_then(|a| relocation::relocation_reason(a).or(a.status.as_ref()?.reason.as_ref()));
         return Some(reason.cloned().unwrap_or(Reason::Starting));
     }
-    Some(scheduler::unschedulable_reason(state, &workload.key, &release.spec, now).unwrap_or(Reason::Starting))
+    Some(
+        scheduler::unschedulable_reason(state, &workload.key, &release.spec, now)
+            .unwrap_or(Reason::Starting),
+    )
 }
 
 /// Lists up to `limit` unplaced slots of a workload in order, each with its reason.
-pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, limit: usize) -> Vec<(u32, Reason)> {
-    match state.release(&workload.key, workload.release).map(|r| r.spec.kind) {
+pub fn unplaced_slots(
+    state: &State,
+    workload: &Workload,
+    now: Timestamp,
+    limit: usize,
+) -> Vec<(u32, Reason)> {
+    match state
+        .release(&workload.key, workload.release)
+        .map(|r| r.spec.kind)
+    {
         _ if workload.stopped => return vec![],
         Some(Kind::Daemon) => return daemons::unplaced(state, workload, now, limit),
         Some(Kind::Job) => return job_allocs::unplaced(state, workload, now, limit),
         _ => {}
     }
-    let occupied: BTreeSet<u32> = state.allocs_of(&workload.key).filter(|a| a.run).map(|a| a.index).collect();
+    let occupied: BTreeSet<u32> = state
+        .allocs_of(&workload.key)
+        .filter(|a| a.run)
+        .map(|a| a.index)
+        .collect();
     let open = (0..workload.replicas).filter(|index| !occupied.contains(index));
-    open.filter_map(|index| Some((index, unplaced_reason(state, workload, index, now)?))).take(limit).collect()
+    open.filter_map(|index| Some((index, unplaced_reason(state, workload, index, now)?)))
+        .take(limit)
+        .collect()
 }
 
 /// Returns the earliest time at which the slot may get another allocation.
 fn retry_at(failures: &SlotFailures, now: Timestamp) -> Timestamp {
     let doublings = failures.count.saturating_sub(2).min(16);
-    let delay = if failures.count < 2 { Span(0) } else { Span((RETRY_DELAY.0 << doublings).min(RETRY_DELAY_MAX.0)) };
+    let delay = if failures.count < 2 {
+        Span(0)
+    } else {
+        Span((RETRY_DELAY.0 << doublings).min(RETRY_DELAY_MAX.0))
+    };
     wait_ends_at(failures.last_at, delay, now)
 }
 
@@ -266,7 +344,8 @@ impl<'a> ReconcilePass<'a> {
         self.uncacheable = true;
         let state = self.state;
         let now = self.now;
-        self.view.get_or_insert_with(|| SchedulerView::new(state, now))
+        self.view
+            .get_or_insert_with(|| SchedulerView::new(state, now))
     }
 
     fn reconcile_workload(&mut self, workload: &'a Workload) {
@@ -276,13 +355,23 @@ impl<'a> ReconcilePass<'a> {
             self.outcome.plan.deployments.extend(step);
             recheck_at.into_iter().for_each(|at| self.wake(at));
         }
-        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).filter(|d| !d.phase.is_final());
+        let newest = workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id))
+            .filter(|d| !d.phase.is_final());
         if let Some(deployment) = newest.filter(|d| is_far_future(d.progress_at, self.now)) {
             let id = deployment.id;
             let ready = deployment.progress;
-            self.outcome.plan.deployments.push(DeploymentStep::Progress { id, ready }); // Reset the progress time, or the deadline would never be reached.
+            self.outcome
+                .plan
+                .deployments
+                .push(DeploymentStep::Progress { id, ready }); // Reset the progress time, or the deadline would never be reached.
         }
-        match self.state.release(&workload.key, workload.release).map(|r| (r, r.spec.kind)) {
+        match self
+            .state
+            .release(&workload.key, workload.release)
+            .map(|r| (r, r.spec.kind))
+        {
             Some((release, Kind::Daemon)) => {
                 self.uncacheable = true;
                 self.reconcile_daemon(workload, release);
@@ -301,24 +390,38 @@ impl<'a> ReconcilePass<'a> {
             self.stop_all(workload);
             return;
         }
-        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
+        let newest = workload
+            .deployment
+            .and_then(|id| self.state.deployments.get(&id));
         let deployment = newest.filter(|d| !d.phase.is_final());
         let preparing = deployment.filter(|d| !d.prepared && d.phase.is_forward());
         let target = self.state.release(&workload.key, workload.release);
         // A deployment has started once its release command is placed.
-        let (blocker, unfetchable) = match preparing.zip(target).filter(|(d, _)| d.release_step.is_none()) {
+        let (blocker, unfetchable) = match preparing
+            .zip(target)
+            .filter(|(d, _)| d.release_step.is_none())
+        {
             Some((deployment, release)) => self.check_preconditions(workload, release, deployment),
             None => (None, false),
         };
         let gate = deployment
             .filter(|_| blocker.is_none())
-            .map_or(ReleaseCommandGate::Open, |d| release_command_gate(self.state, workload, d, self.now));
-        let Some(rollout_target) =
-            RolloutTarget::new(self.state, workload, newest.map(|d| &**d), blocker.is_some() || gate != ReleaseCommandGate::Open)
-        else {
+            .map_or(ReleaseCommandGate::Open, |d| {
+                release_command_gate(self.state, workload, d, self.now)
+            });
+        let Some(rollout_target) = RolloutTarget::new(
+            self.state,
+            workload,
+            newest.map(|d| &**d),
+            blocker.is_some() || gate != ReleaseCommandGate::Open,
+        ) else {
             return;
         };
-        let (slots, beyond) = slot::group_by_slot(self.state, workload, workload.replicas.max(rollout_target.previous_slots));
+        let (slots, beyond) = slot::group_by_slot(
+            self.state,
+            workload,
+            workload.replicas.max(rollout_target.previous_slots),
+        );
         let min_ready = rollout_target.target.spec.update.min_ready;
         let slots: Vec<(Slot, SlotStage)> = slots
             .into_iter()
@@ -366,7 +469,10 @@ impl<'a> ReconcilePass<'a> {
             gate: &gate,
             now,
         };
-        rollout.next_healthy_at().into_iter().for_each(|at| self.wake(at));
+        rollout
+            .next_healthy_at()
+            .into_iter()
+            .for_each(|at| self.wake(at));
         match rollout.next_step() {
             StepDecision::Steps(steps) => self.outcome.plan.deployments.extend(steps),
             StepDecision::Wait(Some(until)) => self.wake(until),
@@ -376,25 +482,50 @@ impl<'a> ReconcilePass<'a> {
 
     /// Runs the preflight checks and requests prefetches. Returns the unmet precondition, if any, and whether it has
     /// failed for good.
-    fn check_preconditions(&mut self, workload: &Workload, release: &Release, deployment: &Deployment) -> (Option<Reason>, bool) {
+    fn check_preconditions(
+        &mut self,
+        workload: &Workload,
+        release: &Release,
+        deployment: &Deployment,
+    ) -> (Option<Reason>, bool) {
         self.uncacheable = true;
         if let Some(failure) = deployments::failed_dependency(self.state, release) {
             return (Some(failure), true);
         }
-        let PrefetchStatus { blocked_by: blocker, failed: is_fatal, requests: prefetches } =
-            prefetch_status(self.state, deployment, release, self.observations);
+        let PrefetchStatus {
+            blocked_by: blocker,
+            failed: is_fatal,
+            requests: prefetches,
+        } = prefetch_status(self.state, deployment, release, self.observations);
         self.outcome.fetch.extend(prefetches);
-        if let Some(reason) = blocker.clone().filter(|reason| deployment.prefetch_reason.as_ref() != Some(reason)) {
-            self.outcome.plan.deployments.push(DeploymentStep::AwaitPrefetch { id: deployment.id, reason });
+        if let Some(reason) = blocker
+            .clone()
+            .filter(|reason| deployment.prefetch_reason.as_ref() != Some(reason))
+        {
+            self.outcome
+                .plan
+                .deployments
+                .push(DeploymentStep::AwaitPrefetch {
+                    id: deployment.id,
+                    reason,
+                });
         }
         match is_fatal {
             true => (blocker, true),
-            false => (preflight(self.state, workload, release, self.now).or(blocker), false),
+            false => (
+                preflight(self.state, workload, release, self.now).or(blocker),
+                false,
+            ),
         }
     }
 
     /// Keeps a blocked deployment waiting, and fails it at its deadline.
-    fn wait_for_precondition(&mut self, deployment: &Deployment, blocked_by: Reason, is_fatal: bool) {
+    fn wait_for_precondition(
+        &mut self,
+        deployment: &Deployment,
+        blocked_by: Reason,
+        is_fatal: bool,
+    ) {
         let id = deployment.id;
         let deadline = deployment.deadline;
         match deployments::deadline_at(self.state, deployment) {
@@ -404,33 +535,80 @@ impl<'a> ReconcilePass<'a> {
                 let reason = if is_fatal {
                     blocked_by
                 } else {
-                    Reason::DeadlinePassed { deadline, replica: None, last: Some(Box::new(blocked_by)) }
+                    Reason::DeadlinePassed {
+                        deadline,
+                        replica: None,
+                        last: Some(Box::new(blocked_by)),
+                    }
                 };
-                self.outcome.plan.deployments.push(DeploymentStep::Fail { id, reason });
+                self.outcome
+                    .plan
+                    .deployments
+                    .push(DeploymentStep::Fail { id, reason });
             }
         }
     }
 
     /// Starts the release command, and stops release commands that no deployment waits for.
-    fn reconcile_release_command(&mut self, workload: &'a Workload, deployment: Option<&'a Deployment>, gate: &ReleaseCommandGate) {
-        let waited_for = deployment.filter(|d| d.phase.is_forward() && !d.prepared).and_then(|d| d.release_step);
-        for alloc in self.state.allocs_in_slot(&workload.key, RELEASE_SLOT).filter(|a| a.run && Some(a.id) != waited_for) {
-            self.outcome.plan.stop.push((alloc.id, Reason::StopRequested));
+    fn reconcile_release_command(
+        &mut self,
+        workload: &'a Workload,
+        deployment: Option<&'a Deployment>,
+        gate: &ReleaseCommandGate,
+    ) {
+        let waited_for = deployment
+            .filter(|d| d.phase.is_forward() && !d.prepared)
+            .and_then(|d| d.release_step);
+        for alloc in self
+            .state
+            .allocs_in_slot(&workload.key, RELEASE_SLOT)
+            .filter(|a| a.run && Some(a.id) != waited_for)
+        {
+            self.outcome
+                .plan
+                .stop
+                .push((alloc.id, Reason::StopRequested));
         }
-        let Some(deployment) = deployment.filter(|d| *gate == ReleaseCommandGate::Place && d.paused.is_none()) else { return };
-        let Some(spec) = self.state.release(&workload.key, deployment.release).and_then(|r| r.spec.release_step()) else { return };
+        let Some(deployment) =
+            deployment.filter(|d| *gate == ReleaseCommandGate::Place && d.paused.is_none())
+        else {
+            return;
+        };
+        let Some(spec) = self
+            .state
+            .release(&workload.key, deployment.release)
+            .and_then(|r| r.spec.release_step())
+        else {
+            return;
+        };
         let alloc = (self.new_id)();
-        let request = PlacementRequest { key: &workload.key, spec: &spec, alloc, avoid_nodes: &[] };
+        let request = PlacementRequest {
+            key: &workload.key,
+            spec: &spec,
+            alloc,
+            avoid_nodes: &[],
+        };
         if let Some((node, ports)) = self.view().place(request) {
             let key = workload.key.clone();
             let release = deployment.release;
-            self.outcome.plan.place.push(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports });
+            self.outcome.plan.place.push(Placement {
+                alloc,
+                key,
+                index: RELEASE_SLOT,
+                release,
+                node,
+                ports,
+            });
         }
     }
 
     fn stop_all(&mut self, workload: &Workload) {
         let mut has_remaining = false;
-        for alloc in self.state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
+        for alloc in self
+            .state
+            .allocs_of(&workload.key)
+            .filter(|a| !a.has_ended())
+        {
             // An unreachable node does not block the removal. It stops the allocation when it returns.
             has_remaining |= is_node_reachable(self.state, alloc) || self.may_hold_lease(alloc);
             if alloc.run {
@@ -445,7 +623,10 @@ impl<'a> ReconcilePass<'a> {
     /// Returns whether an exclusive allocation on an unreachable node may still hold its lease. If its record were
     /// dropped earlier, it could run alongside a replica of a new workload with the same name.
     fn may_hold_lease(&mut self, alloc: &Alloc) -> bool {
-        let is_exclusive = self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.exclusive);
+        let is_exclusive = self
+            .state
+            .release(&alloc.key, alloc.release)
+            .is_some_and(|r| r.spec.placement.exclusive);
         let may_hold = is_exclusive && !self.observations.fenced.contains(&alloc.node);
         self.uncacheable |= may_hold; // Fencing a node does not change the state, so it would not invalidate the cache.
         may_hold
@@ -454,18 +635,34 @@ impl<'a> ReconcilePass<'a> {
     /// Drops the records of ended allocations, except for the newest few of each slot.
     fn prune_ended_allocs(&mut self, workload: &Workload) {
         let mut ended: BTreeMap<u32, Vec<AllocId>> = BTreeMap::new();
-        for alloc in self.state.allocs_of(&workload.key).filter(|a| a.has_ended()) {
+        for alloc in self
+            .state
+            .allocs_of(&workload.key)
+            .filter(|a| a.has_ended())
+        {
             ended.entry(alloc.index).or_default().push(alloc.id);
         }
         for (index, oldest_first) in ended {
-            let keep_count = if index < workload.replicas || index == RELEASE_SLOT { ENDED_ALLOCS_KEPT } else { 0 };
-            self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(keep_count));
+            let keep_count = if index < workload.replicas || index == RELEASE_SLOT {
+                ENDED_ALLOCS_KEPT
+            } else {
+                0
+            };
+            self.outcome
+                .plan
+                .forget
+                .extend(oldest_first.iter().rev().skip(keep_count));
         }
     }
 
     /// Advances drains, and automatic rebalancing if it is enabled.
     fn reconcile_nodes(&mut self) {
-        let drain::DrainDecision { migrate, stop, commands, wake_at } = drain::decide(self.state, self.now);
+        let drain::DrainDecision {
+            migrate,
+            stop,
+            commands,
+            wake_at,
+        } = drain::decide(self.state, self.now);
         self.outcome.plan.migrate.extend(migrate);
         // The first reason given is kept, so put the drain's stops before all others.
         let state = self.state;
@@ -477,7 +674,9 @@ impl<'a> ReconcilePass<'a> {
         }
         self.outcome.plan.stop.extend(other_stops);
         self.outcome.commands.extend(commands);
-        self.outcome.commands.extend(drain::auto_rebalance(self.state, self.now));
+        self.outcome
+            .commands
+            .extend(drain::auto_rebalance(self.state, self.now));
         let moves = crate::volume_moves::decide(state, self.now, &mut || (self.new_id)().0);
         for alloc in moves.stop.iter().filter_map(|id| state.allocs.get(id)) {
             self.stop(alloc, Reason::StopRequested);
@@ -495,7 +694,9 @@ impl<'a> ReconcilePass<'a> {
             PreemptionDecision::Pending => return true,
             PreemptionDecision::Preempt(victims) => victims,
         };
-        let reason = Reason::Preempted { by: workload.key.to_string() };
+        let reason = Reason::Preempted {
+            by: workload.key.to_string(),
+        };
         for victim in victims.iter().filter_map(|id| self.state.allocs.get(id)) {
             self.stop(victim, reason.clone());
         }
@@ -507,8 +708,24 @@ impl<'a> ReconcilePass<'a> {
     }
 
     fn changes(&self) -> usize {
-        let Plan { place, stop, forget, deployments, remove, adopt, drain, migrate } = &self.outcome.plan;
-        place.len() + stop.len() + forget.len() + deployments.len() + remove.len() + adopt.len() + drain.len() + migrate.len()
+        let Plan {
+            place,
+            stop,
+            forget,
+            deployments,
+            remove,
+            adopt,
+            drain,
+            migrate,
+        } = &self.outcome.plan;
+        place.len()
+            + stop.len()
+            + forget.len()
+            + deployments.len()
+            + remove.len()
+            + adopt.len()
+            + drain.len()
+            + migrate.len()
     }
 
     /// Counts the changes, commands and prefetch requests produced so far.
@@ -523,7 +740,9 @@ impl<'a> ReconcilePass<'a> {
     /// Stops an allocation. A routed one is stopped only after routers have acknowledged its removal or timed out.
     fn stop(&mut self, alloc: &Alloc, reason: Reason) {
         match alloc.draining_since {
-            None if endpoints::is_routed(self.state, alloc, self.now) => self.outcome.plan.drain.push(alloc.id),
+            None if endpoints::is_routed(self.state, alloc, self.now) => {
+                self.outcome.plan.drain.push(alloc.id)
+            }
             Some(since)
                 if !endpoints::is_removal_acknowledged(self.state, alloc, self.now)
                     && self.now < wait_ends_at(since, ROUTERS_MAX_WAIT, self.now) =>

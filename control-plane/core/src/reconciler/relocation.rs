@@ -25,13 +25,21 @@ const SLOW_MOVE_INTERVAL: Span = Span::secs(300);
 pub(super) fn start_failure(alloc: &Alloc) -> Option<&Reason> {
     let status = alloc.status.as_ref()?;
     // A failed download is retried within one start, and does not count as a restart.
-    let is_retrying = status.phase == Phase::Starting || status.phase == Phase::Backoff && status.restarts >= LOCAL_RESTARTS;
-    status.reason.as_ref().map(Reason::root_cause).filter(|cause| is_retrying && !cause.is_benign())
+    let is_retrying = status.phase == Phase::Starting
+        || status.phase == Phase::Backoff && status.restarts >= LOCAL_RESTARTS;
+    status
+        .reason
+        .as_ref()
+        .map(Reason::root_cause)
+        .filter(|cause| is_retrying && !cause.is_benign())
 }
 
 /// Returns the node fault because of which the allocation was moved, if it was.
 pub(super) fn relocation_reason(alloc: &Alloc) -> Option<&Reason> {
-    alloc.stop_reason.as_ref().filter(|reason| alloc.phase() != Phase::Failed && scheduler::is_node_fault(reason))
+    alloc
+        .stop_reason
+        .as_ref()
+        .filter(|reason| alloc.phase() != Phase::Failed && scheduler::is_node_fault(reason))
 }
 
 impl SlotReconciler<'_, '_> {
@@ -39,14 +47,22 @@ impl SlotReconciler<'_, '_> {
     pub(super) fn relocate_failed_starts(&mut self, slot: &Slot) {
         let state = self.pass.state;
         // A held update would place no replacement, and a volume binds the replica to its node.
-        if self.goal.hold || !self.goal.target.spec.placement.volumes.is_empty() || !scheduler::avoids_node_faults(state) {
+        if self.goal.hold
+            || !self.goal.target.spec.placement.volumes.is_empty()
+            || !scheduler::avoids_node_faults(state)
+        {
             return;
         }
         for alloc in &slot.next {
-            let Some(cause) = start_failure(alloc) else { continue };
-            let Some(node) = state.nodes.get(&alloc.node).filter(|node| node.up) else { continue };
+            let Some(cause) = start_failure(alloc) else {
+                continue;
+            };
+            let Some(node) = state.nodes.get(&alloc.node).filter(|node| node.up) else {
+                continue;
+            };
             // On a full disk, the workload's own crashes are probably the node's fault too.
-            let is_node_fault = scheduler::is_node_fault(cause) || scheduler::check_disk(state, node).is_err();
+            let is_node_fault =
+                scheduler::is_node_fault(cause) || scheduler::check_disk(state, node).is_err();
             if is_node_fault && self.has_node_to_try(alloc) {
                 self.pass.outcome.plan.stop.push((alloc.id, cause.clone()));
             }
@@ -58,7 +74,11 @@ impl SlotReconciler<'_, '_> {
         let now = self.pass.now;
         let target = self.goal.target;
         let mut excluded = vec![alloc.node];
-        if let Some(failures) = state.failures.get(&(alloc.key.clone(), alloc.index)).and_then(|f| f.for_release(alloc.release)) {
+        if let Some(failures) = state
+            .failures
+            .get(&(alloc.key.clone(), alloc.index))
+            .and_then(|f| f.for_release(alloc.release))
+        {
             let next_slow_move = wait_ends_at(failures.last_at, SLOW_MOVE_INTERVAL, now);
             if now < next_slow_move {
                 self.pass.wake(next_slow_move);
@@ -73,9 +93,18 @@ impl SlotReconciler<'_, '_> {
 
     /// Removes the oldest failures from `avoided` until a node is left. Otherwise a relocated replica that has failed
     /// everywhere could return to the node that it just left.
-    pub(super) fn allow_oldest_failures(&mut self, slot: &Slot, release: &Release, avoided: &mut Vec<NodeId>) {
+    pub(super) fn allow_oldest_failures(
+        &mut self,
+        slot: &Slot,
+        release: &Release,
+        avoided: &mut Vec<NodeId>,
+    ) {
         let state = self.pass.state;
-        if avoided.len() < 2 || !state.allocs_in_slot(&self.workload.key, slot.index).any(|a| relocation_reason(a).is_some()) {
+        if avoided.len() < 2
+            || !state
+                .allocs_in_slot(&self.workload.key, slot.index)
+                .any(|a| relocation_reason(a).is_some())
+        {
             return;
         }
         while avoided.len() > 1 && !self.fits_outside(release, avoided) {
@@ -84,7 +113,12 @@ impl SlotReconciler<'_, '_> {
     }
 
     fn fits_outside(&mut self, release: &Release, nodes: &[NodeId]) -> bool {
-        let request = PlacementRequest { key: &self.workload.key, spec: &release.spec, alloc: AllocId(Uuid::nil()), avoid_nodes: nodes };
+        let request = PlacementRequest {
+            key: &self.workload.key,
+            spec: &release.spec,
+            alloc: AllocId(Uuid::nil()),
+            avoid_nodes: nodes,
+        };
         self.pass.view().fits_outside_avoided(request)
     }
 }

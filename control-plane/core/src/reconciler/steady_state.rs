@@ -41,36 +41,68 @@ struct Wait {
 
 impl WorkloadTracker {
     /// Returns the workloads to reconcile now, in key order.
-    pub(crate) fn due_workloads<'a>(&mut self, state: &'a Arc<State>, now: Timestamp) -> Vec<&'a Arc<Workload>> {
+    pub(crate) fn due_workloads<'a>(
+        &mut self,
+        state: &'a Arc<State>,
+        now: Timestamp,
+    ) -> Vec<&'a Arc<Workload>> {
         let changed: Vec<WorkloadKey> = match self.last_state.replace(state.clone()) {
             None => state.workloads.keys().cloned().collect(),
             Some(previous) => {
-                let State { nodes, routers, failures, .. } = &*previous;
+                let State {
+                    nodes,
+                    routers,
+                    failures,
+                    ..
+                } = &*previous;
                 self.nodes_faulty &= nodes.ptr_eq(&state.nodes);
-                if !(nodes.ptr_eq(&state.nodes) && routers.ptr_eq(&state.routers) && failures.ptr_eq(&state.failures)) {
+                if !(nodes.ptr_eq(&state.nodes)
+                    && routers.ptr_eq(&state.routers)
+                    && failures.ptr_eq(&state.failures))
+                {
                     self.waiting.clear();
                 }
                 let workload = |changed| match changed {
                     ChangedObject::Workload(key) => Some(key),
                     _ => None,
                 };
-                state_diff::between(&previous, state).into_iter().filter_map(workload).collect()
+                state_diff::between(&previous, state)
+                    .into_iter()
+                    .filter_map(workload)
+                    .collect()
             }
         };
         // The diff covers everything that `is_steady` depends on.
         for key in changed {
             self.waiting.remove(&key);
             self.faulty.remove(&key);
-            match state.workload(&key).is_some_and(|workload| !is_steady(state, workload)) {
+            match state
+                .workload(&key)
+                .is_some_and(|workload| !is_steady(state, workload))
+            {
                 true => self.keys.insert(key),
                 false => self.keys.remove(&key),
             };
         }
         #[cfg(test)]
-        assert!(self.keys.iter().eq(state.workloads.values().filter(|w| !is_steady(state, w)).map(|w| &w.key)), "a change was missed");
-        self.waiting.retain(|_, Wait { since, wake_at }| (*since..*since + WAIT_MAX).contains(&now) && wake_at.is_none_or(|at| now < at));
-        let is_skipped = |key: &WorkloadKey| self.waiting.contains_key(key) || self.faulty.contains(key);
-        self.keys.iter().filter(|key| !is_skipped(key)).filter_map(|key| state.workload(key)).collect()
+        assert!(
+            self.keys.iter().eq(state
+                .workloads
+                .values()
+                .filter(|w| !is_steady(state, w))
+                .map(|w| &w.key)),
+            "a change was missed"
+        );
+        self.waiting.retain(|_, Wait { since, wake_at }| {
+            (*since..*since + WAIT_MAX).contains(&now) && wake_at.is_none_or(|at| now < at)
+        });
+        let is_skipped =
+            |key: &WorkloadKey| self.waiting.contains_key(key) || self.faulty.contains(key);
+        self.keys
+            .iter()
+            .filter(|key| !is_skipped(key))
+            .filter_map(|key| state.workload(key))
+            .collect()
     }
 
     pub(crate) fn begin_workload(&mut self, key: &WorkloadKey) {
@@ -81,7 +113,13 @@ impl WorkloadTracker {
     /// any.
     pub(super) fn end_workload(&mut self, waits: Option<Option<Timestamp>>, now: Timestamp) {
         if let Some((key, wake_at)) = self.current.take().zip(waits) {
-            self.waiting.insert(key, Wait { since: now, wake_at });
+            self.waiting.insert(
+                key,
+                Wait {
+                    since: now,
+                    wake_at,
+                },
+            );
         }
     }
 
@@ -110,20 +148,35 @@ impl WorkloadTracker {
 ///
 /// Makes one pass over the allocations, which are ordered by slot and age, and allocates no memory.
 pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
-    let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    if workload.held.is_some() || workload.stopped || workload.removing || newest.is_some_and(|d| !d.phase.is_final()) {
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
+    if workload.held.is_some()
+        || workload.stopped
+        || workload.removing
+        || newest.is_some_and(|d| !d.phase.is_final())
+    {
         return false;
     }
     // Jobs depend on time, and daemons depend on the nodes.
-    if state.release(&workload.key, workload.release).is_none_or(|r| r.spec.kind != Kind::Service) {
+    if state
+        .release(&workload.key, workload.release)
+        .is_none_or(|r| r.spec.kind != Kind::Service)
+    {
         return false;
     }
     let mut next_slot = 0;
     let mut ended = (0, 0);
     for alloc in state.allocs_of(&workload.key) {
         if alloc.has_ended() {
-            ended = if ended.0 == alloc.index { (alloc.index, ended.1 + 1) } else { (alloc.index, 1) };
-            if ended.1 > super::ENDED_ALLOCS_KEPT || (alloc.index >= workload.replicas && !alloc.is_release_step()) {
+            ended = if ended.0 == alloc.index {
+                (alloc.index, ended.1 + 1)
+            } else {
+                (alloc.index, 1)
+            };
+            if ended.1 > super::ENDED_ALLOCS_KEPT
+                || (alloc.index >= workload.replicas && !alloc.is_release_step())
+            {
                 return false;
             }
             continue;

@@ -27,17 +27,26 @@ impl UpdateBudget {
             return UpdateBudget {
                 parallel,
                 surge: 0,
-                unavailable: Some(update.max_unavailable.map_or(parallel, |a| a.resolve_floor(replicas).max(1))),
+                unavailable: Some(
+                    update
+                        .max_unavailable
+                        .map_or(parallel, |a| a.resolve_floor(replicas).max(1)),
+                ),
             };
         }
-        let surge = update.max_surge.map_or(parallel, |a| a.resolve_ceil(replicas));
+        let surge = update
+            .max_surge
+            .map_or(parallel, |a| a.resolve_ceil(replicas));
         // A percentage of few replicas may round to zero. If no surge is allowed either, replace one replica at a time.
         let min_unavailable = u32::from(surge == 0);
         let default_unavailable = (surge == 0).then_some(parallel);
         UpdateBudget {
             parallel,
             surge,
-            unavailable: update.max_unavailable.map(|a| a.resolve_floor(replicas).max(min_unavailable)).or(default_unavailable),
+            unavailable: update
+                .max_unavailable
+                .map(|a| a.resolve_floor(replicas).max(min_unavailable))
+                .or(default_unavailable),
         }
     }
 }
@@ -74,7 +83,12 @@ pub(super) struct RolloutTarget<'a> {
 impl<'a> RolloutTarget<'a> {
     /// Computes the target. `is_blocked` means that the deployment may not start yet. Returns `None` if the workload's
     /// release is no longer stored.
-    pub fn new(state: &'a State, workload: &Workload, newest: Option<&Deployment>, is_blocked: bool) -> Option<RolloutTarget<'a>> {
+    pub fn new(
+        state: &'a State,
+        workload: &Workload,
+        newest: Option<&Deployment>,
+        is_blocked: bool,
+    ) -> Option<RolloutTarget<'a>> {
         let target = state.release(&workload.key, workload.release)?;
         let replicas = workload.replicas;
         let mut rollout = RolloutTarget {
@@ -92,24 +106,36 @@ impl<'a> RolloutTarget<'a> {
             budget: UpdateBudget::new(&target.spec, replicas),
             max_running: max_running_replicas(state, &target.spec, workload, newest),
         };
-        let Some(deployment) = newest else { return Some(rollout) };
+        let Some(deployment) = newest else {
+            return Some(rollout);
+        };
         rollout.rolling_back = deployment.phase == DeploymentPhase::RollingBack;
         let failed = deployment.phase == DeploymentPhase::Failed;
         if keeps_previous_release(workload, deployment) {
-            rollout.previous = deployment.from_release.and_then(|n| state.release(&workload.key, n));
+            rollout.previous = deployment
+                .from_release
+                .and_then(|n| state.release(&workload.key, n));
         }
         let forward = deployment.phase.is_forward();
         rollout.updating = forward && rollout.previous.is_some();
-        rollout.hold = forward && (is_blocked || deployment.paused.is_some()) || failed && rollout.previous.is_some();
+        rollout.hold = forward && (is_blocked || deployment.paused.is_some())
+            || failed && rollout.previous.is_some();
         let blocked_before_start = is_blocked && deployment.phase == DeploymentPhase::Preparing;
-        rollout.side_by_side = rollout.previous.is_some() && (deployment.keeps_old() || blocked_before_start);
+        rollout.side_by_side =
+            rollout.previous.is_some() && (deployment.keeps_old() || blocked_before_start);
         // Whatever the deployment's phase, no replica starts until the release command has succeeded.
-        rollout.awaits_release_command = crate::deployments::awaits_release_command(state, workload, deployment);
-        rollout.hold |= rollout.awaits_release_command || crate::deployments::awaited_job(state, deployment, target).is_some();
+        rollout.awaits_release_command =
+            crate::deployments::awaits_release_command(state, workload, deployment);
+        rollout.hold |= rollout.awaits_release_command
+            || crate::deployments::awaited_job(state, deployment, target).is_some();
         rollout.keep_previous = rollout.side_by_side || rollout.hold;
         rollout.drop_unproven = failed && rollout.previous.is_some();
         if rollout.keep_previous {
-            rollout.previous_slots = if rollout.side_by_side { deployment.from_replicas.unwrap_or(replicas) } else { replicas };
+            rollout.previous_slots = if rollout.side_by_side {
+                deployment.from_replicas.unwrap_or(replicas)
+            } else {
+                replicas
+            };
         }
         if forward {
             rollout.target_slots = replicas_for_step(state, workload, deployment);
@@ -119,26 +145,52 @@ impl<'a> RolloutTarget<'a> {
 }
 
 /// Returns the larger desired count of the two releases, plus the extra replicas that the strategy allows.
-fn max_running_replicas(state: &State, spec: &WorkloadSpec, workload: &Workload, newest: Option<&Deployment>) -> u32 {
+fn max_running_replicas(
+    state: &State,
+    spec: &WorkloadSpec,
+    workload: &Workload,
+    newest: Option<&Deployment>,
+) -> u32 {
     let copies = workload.replicas;
     let surge = UpdateBudget::new(spec, copies).surge;
     // If a failed deployment is left in place, all earlier replicas stay too.
-    let Some(deployment) = newest.filter(|d| !d.phase.is_final() || keeps_previous_release(workload, d)) else { return copies + surge };
+    let Some(deployment) =
+        newest.filter(|d| !d.phase.is_final() || keeps_previous_release(workload, d))
+    else {
+        return copies + surge;
+    };
     let all = deployment.from_replicas.unwrap_or(copies).max(copies);
     if !deployment.phase.is_forward() || !deployment.keeps_old() {
         return all + surge;
     }
     // While both sets are kept, migrations get the usual surge.
-    let migration_surge = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) { surge } else { 0 };
-    let side_by_side = if deployment.strategy == Strategy::BlueGreen { copies } else { spec.update.canary.resolve_ceil(copies) };
+    let migration_surge = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) {
+        surge
+    } else {
+        0
+    };
+    let side_by_side = if deployment.strategy == Strategy::BlueGreen {
+        copies
+    } else {
+        spec.update.canary.resolve_ceil(copies)
+    };
     all + side_by_side + migration_surge
 }
 
 /// Returns how many replicas of its release a deployment requires at its current step.
-pub(crate) fn replicas_for_step(state: &State, workload: &Workload, deployment: &Deployment) -> u32 {
+pub(crate) fn replicas_for_step(
+    state: &State,
+    workload: &Workload,
+    deployment: &Deployment,
+) -> u32 {
     let canary = deployment.strategy == Strategy::Canary && deployment.keeps_old();
     match state.release(&workload.key, deployment.release) {
-        Some(release) if canary => release.spec.update.canary.resolve_ceil(workload.replicas).min(workload.replicas),
+        Some(release) if canary => release
+            .spec
+            .update
+            .canary
+            .resolve_ceil(workload.replicas)
+            .min(workload.replicas),
         _ => workload.replicas,
     }
 }

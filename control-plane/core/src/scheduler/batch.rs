@@ -89,7 +89,9 @@ impl PlacementBatch {
         let node_index = |node: NodeId| rows.binary_search_by_key(&node, |row| row.id).ok();
         let mut staying = StayingReplicas::new(state, key, spec);
         for alloc in state.allocs_of(key) {
-            let Some(node_index) = node_index(alloc.node) else { continue };
+            let Some(node_index) = node_index(alloc.node) else {
+                continue;
+            };
             batch.held[node_index] += u32::from(alloc.holds_resources());
             if rows[node_index].node.up && staying.contains(alloc) {
                 batch.count(rows, node_index);
@@ -101,8 +103,16 @@ impl PlacementBatch {
         }
         if !spec.placement.anti_affinity.is_empty() {
             batch.anti_affine = vec![0; rows.len()];
-            for name in spec.placement.anti_affinity.iter().filter(|name| **name != key.workload) {
-                let other = WorkloadKey { workload: name.clone(), ..key.clone() };
+            for name in spec
+                .placement
+                .anti_affinity
+                .iter()
+                .filter(|name| **name != key.workload)
+            {
+                let other = WorkloadKey {
+                    workload: name.clone(),
+                    ..key.clone()
+                };
                 for alloc in state.allocs_of(&other).filter(|a| a.holds_resources()) {
                     if let Some(node_index) = node_index(alloc.node) {
                         batch.anti_affine[node_index] += 1;
@@ -122,11 +132,16 @@ impl PlacementBatch {
                     batch.buckets.push(values.clone());
                     (batch.buckets.len() - 1) as u32
                 });
-                let weight = constraint::affinity_weight(row.node, &spec.placement.affinity) + constraint::toolchain_weight(row.node, spec);
-                batch.class_results[slot] =
-                    Some(ClassResult { eligible: constraint::check_constraints(row.node, spec), affinity: weight, bucket });
+                let weight = constraint::affinity_weight(row.node, &spec.placement.affinity)
+                    + constraint::toolchain_weight(row.node, spec);
+                batch.class_results[slot] = Some(ClassResult {
+                    eligible: constraint::check_constraints(row.node, spec),
+                    affinity: weight,
+                    bucket,
+                });
             }
-            batch.bucket_of[node_index] = batch.class_results[slot].as_ref().map_or(0, |g| g.bucket);
+            batch.bucket_of[node_index] =
+                batch.class_results[slot].as_ref().map_or(0, |g| g.bucket);
         }
         batch.open = vec![0; batch.buckets.len()];
         for (node_index, row) in rows.iter().enumerate() {
@@ -139,7 +154,10 @@ impl PlacementBatch {
     fn count(&mut self, rows: &[NodeEntry<'_>], index: usize) {
         self.staying[index] += 1;
         if !self.spec.placement.spread.is_empty() {
-            self.counts.add(&spread::values_of(rows[index].node, &self.spec.placement.spread));
+            self.counts.add(&spread::values_of(
+                rows[index].node,
+                &self.spec.placement.spread,
+            ));
         }
     }
 
@@ -149,20 +167,37 @@ impl PlacementBatch {
 
     /// Returns whether the node's class satisfies the static constraints.
     pub fn is_eligible(&self, row: &NodeEntry<'_>, index: usize) -> bool {
-        self.class_result(row, index).is_some_and(|g| g.eligible.is_ok())
+        self.class_result(row, index)
+            .is_some_and(|g| g.eligible.is_ok())
     }
 
     /// Checks whether a node can take one more replica. Matches [`fit::fits`], except that it ignores quotas and
     /// volumes claimed since the state was read.
-    pub fn check(&self, state: &State, now: Timestamp, row: &NodeEntry<'_>, index: usize) -> Result<(), InfeasibleReason> {
+    pub fn check(
+        &self,
+        state: &State,
+        now: Timestamp,
+        row: &NodeEntry<'_>,
+        index: usize,
+    ) -> Result<(), InfeasibleReason> {
         fit::check_schedulable(row.node)?;
-        if let Some(ClassResult { eligible: Err(refusal), .. }) = self.class_result(row, index) {
+        if let Some(ClassResult {
+            eligible: Err(refusal),
+            ..
+        }) = self.class_result(row, index)
+        {
             return Err(refusal.clone());
         }
         self.check_dynamic(state, now, row, index)
     }
 
-    fn check_dynamic(&self, state: &State, now: Timestamp, row: &NodeEntry<'_>, index: usize) -> Result<(), InfeasibleReason> {
+    fn check_dynamic(
+        &self,
+        state: &State,
+        now: Timestamp,
+        row: &NodeEntry<'_>,
+        index: usize,
+    ) -> Result<(), InfeasibleReason> {
         conditions::check_conditions(state, row.node, &self.spec)?;
         if !self.spec.placement.volumes.is_empty() {
             fit::check_volumes(state, row.id, &self.key, &self.spec, None)?;
@@ -188,10 +223,21 @@ impl PlacementBatch {
 
     /// Recomputes a node's score after a change on that node.
     pub fn rescore(&mut self, state: &State, now: Timestamp, row: &NodeEntry<'_>, index: usize) {
-        let fits =
-            self.is_eligible(row, index) && fit::check_schedulable(row.node).is_ok() && self.check_dynamic(state, now, row, index).is_ok();
+        let fits = self.is_eligible(row, index)
+            && fit::check_schedulable(row.node).is_ok()
+            && self.check_dynamic(state, now, row, index).is_ok();
         let score = match fits {
-            true => 1 + Score::compute(row.node, &row.allocated, &self.spec, &self.score_inputs(row, index), 0, false).without_spread(),
+            true => {
+                1 + Score::compute(
+                    row.node,
+                    &row.allocated,
+                    &self.spec,
+                    &self.score_inputs(row, index),
+                    0,
+                    false,
+                )
+                .without_spread()
+            }
             false => 0,
         };
         let old_score = std::mem::replace(&mut self.scores[index], score);
@@ -210,7 +256,13 @@ impl PlacementBatch {
     }
 
     /// Records a placement on a node.
-    pub fn record_placement(&mut self, state: &State, now: Timestamp, row: &NodeEntry<'_>, index: usize) {
+    pub fn record_placement(
+        &mut self,
+        state: &State,
+        now: Timestamp,
+        row: &NodeEntry<'_>,
+        index: usize,
+    ) {
         self.placed += 1;
         self.staying[index] += 1;
         self.held[index] += 1;
@@ -226,14 +278,20 @@ impl PlacementBatch {
 
     /// Returns whether a node that is not in `excluded` can take one more replica.
     pub fn has_feasible_node_outside(&self, rows: &[NodeEntry<'_>], excluded: &[NodeId]) -> bool {
-        self.scores.iter().zip(rows).any(|(score, row)| *score > 0 && !excluded.contains(&row.id))
+        self.scores
+            .iter()
+            .zip(rows)
+            .any(|(score, row)| *score > 0 && !excluded.contains(&row.id))
     }
 
     /// Returns the buckets that have a feasible node, with the spread score of each.
     fn live_buckets(&self) -> (Vec<usize>, Vec<u32>) {
-        let live: Vec<usize> = (0..self.buckets.len()).filter(|&b| self.open[b] > 0).collect();
+        let live: Vec<usize> = (0..self.buckets.len())
+            .filter(|&b| self.open[b] > 0)
+            .collect();
         let values: Vec<&SpreadValues> = live.iter().map(|&b| &self.buckets[b]).collect();
-        let bucket_scores = spread::spread_scores(&self.spec.placement.spread, &self.counts, &values);
+        let bucket_scores =
+            spread::spread_scores(&self.spec.placement.spread, &self.counts, &values);
         (live, bucket_scores)
     }
 
@@ -248,8 +306,17 @@ impl PlacementBatch {
             bonus[bucket] = spread_bonus(bucket_score);
         }
         let mut best: Option<(u64, usize)> = None;
-        for (index, &score) in self.scores.iter().enumerate().filter(|(_, score)| **score > 0) {
-            let penalty = if avoid.contains(&rows[index].id) { FAILURE_PENALTY } else { 0 };
+        for (index, &score) in self
+            .scores
+            .iter()
+            .enumerate()
+            .filter(|(_, score)| **score > 0)
+        {
+            let penalty = if avoid.contains(&rows[index].id) {
+                FAILURE_PENALTY
+            } else {
+                0
+            };
             let total = score + bonus[self.bucket_of[index] as usize] - penalty;
             if best.is_none_or(|(best_total, _)| total > best_total) {
                 best = Some((total, index));
@@ -259,7 +326,13 @@ impl PlacementBatch {
     }
 
     fn best_of_heaps(&mut self, live: &[usize], spread_score: &[u32]) -> Option<usize> {
-        let PlacementBatch { heaps, scores, bucket_of, buckets, .. } = self;
+        let PlacementBatch {
+            heaps,
+            scores,
+            bucket_of,
+            buckets,
+            ..
+        } = self;
         let heaps = heaps.get_or_insert_with(|| {
             let mut nodes: Vec<Vec<Ranked>> = vec![vec![]; buckets.len()];
             for (index, &score) in scores.iter().enumerate().filter(|(_, score)| **score > 0) {
@@ -271,7 +344,10 @@ impl PlacementBatch {
         for (&bucket, &spread_score) in live.iter().zip(spread_score) {
             let heap = &mut heaps[bucket];
             // Discard stale entries when they reach the top.
-            while heap.peek().is_some_and(|(score, Reverse(index))| scores[*index as usize] != *score) {
+            while heap
+                .peek()
+                .is_some_and(|(score, Reverse(index))| scores[*index as usize] != *score)
+            {
                 heap.pop();
             }
             if let Some(&(score, index)) = heap.peek() {
@@ -292,8 +368,18 @@ impl PlacementBatch {
     ) -> Result<Score, InfeasibleReason> {
         self.check(state, now, row, index)?;
         let (live, spread_score) = self.live_buckets();
-        let spread_score = live.iter().position(|&b| b == self.bucket_of[index] as usize).map_or(0, |n| spread_score[n]);
-        Ok(Score::compute(row.node, &row.allocated, &self.spec, &self.score_inputs(row, index), spread_score, avoid.contains(&row.id)))
+        let spread_score = live
+            .iter()
+            .position(|&b| b == self.bucket_of[index] as usize)
+            .map_or(0, |n| spread_score[n]);
+        Ok(Score::compute(
+            row.node,
+            &row.allocated,
+            &self.spec,
+            &self.score_inputs(row, index),
+            spread_score,
+            avoid.contains(&row.id),
+        ))
     }
 }
 
@@ -311,25 +397,48 @@ struct StayingReplicas<'s> {
 
 impl<'s> StayingReplicas<'s> {
     fn new(state: &'s State, key: &WorkloadKey, spec: &WorkloadSpec) -> Self {
-        let target = state.workload(key).and_then(|w| state.release(key, w.release)).filter(|release| *release.spec == *spec);
-        StayingReplicas { state, target: target.map(|release| &**release), updates_in_place: BTreeMap::new() }
+        let target = state
+            .workload(key)
+            .and_then(|w| state.release(key, w.release))
+            .filter(|release| *release.spec == *spec);
+        StayingReplicas {
+            state,
+            target: target.map(|release| &**release),
+            updates_in_place: BTreeMap::new(),
+        }
     }
 
     fn contains(&mut self, alloc: &Alloc) -> bool {
         if !alloc.run || alloc.is_leaving() {
             return false;
         }
-        let Some(to) = self.target.filter(|to| to.number != alloc.release) else { return true };
+        let Some(to) = self.target.filter(|to| to.number != alloc.release) else {
+            return true;
+        };
         let state = self.state;
-        let is_in_place = || state.release(&alloc.key, alloc.release).is_some_and(|current| can_update_in_place(state, current, to));
-        *self.updates_in_place.entry(alloc.release).or_insert_with(is_in_place)
+        let is_in_place = || {
+            state
+                .release(&alloc.key, alloc.release)
+                .is_some_and(|current| can_update_in_place(state, current, to))
+        };
+        *self
+            .updates_in_place
+            .entry(alloc.release)
+            .or_insert_with(is_in_place)
     }
 }
 
 /// Returns the default pool's row for a spec that names no pool.
-fn default_pool<'s>(state: &'s State, spec: &WorkloadSpec) -> Option<&'s std::sync::Arc<crate::state::Pool>> {
+fn default_pool<'s>(
+    state: &'s State,
+    spec: &WorkloadSpec,
+) -> Option<&'s std::sync::Arc<crate::state::Pool>> {
     if spec.placement.pool.is_some() || state.pools.is_empty() {
         return None;
     }
-    state.pools.iter().find(|(name, _)| name.as_str() == crate::state::DEFAULT_POOL).map(|(_, pool)| pool)
+    state
+        .pools
+        .iter()
+        .find(|(name, _)| name.as_str() == crate::state::DEFAULT_POOL)
+        .map(|(_, pool)| pool)
 }

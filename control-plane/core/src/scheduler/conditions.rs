@@ -26,20 +26,37 @@ pub(crate) fn avoids_node_faults(state: &State) -> bool {
 }
 
 fn has_condition(state: &State, node: &Node, kind: &str) -> bool {
-    node.facts.conditions.iter().any(|condition| condition.kind == kind) && avoids_node_faults(state)
+    node.facts
+        .conditions
+        .iter()
+        .any(|condition| condition.kind == kind)
+        && avoids_node_faults(state)
 }
 
 /// Checks that the node does not report a full disk.
 pub(crate) fn check_disk(state: &State, node: &Node) -> Result<(), InfeasibleReason> {
-    if has_condition(state, node, "disk_full") { Err(InfeasibleReason::DiskFull) } else { Ok(()) }
+    if has_condition(state, node, "disk_full") {
+        Err(InfeasibleReason::DiskFull)
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that the node reports no condition that would keep a new replica from starting.
-pub(crate) fn check_conditions(state: &State, node: &Node, spec: &WorkloadSpec) -> Result<(), InfeasibleReason> {
+pub(crate) fn check_conditions(
+    state: &State,
+    node: &Node,
+    spec: &WorkloadSpec,
+) -> Result<(), InfeasibleReason> {
     report_conditions(state, node, spec, &mut Err)
 }
 
-pub(super) fn report_conditions(state: &State, node: &Node, spec: &WorkloadSpec, report: &mut impl Report) -> Result<(), InfeasibleReason> {
+pub(super) fn report_conditions(
+    state: &State,
+    node: &Node,
+    spec: &WorkloadSpec,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
     if let Err(reason) = check_disk(state, node) {
         report(reason)?;
     }

@@ -7,7 +7,9 @@ use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
 use optimus_common::spec::placement::architecture;
-use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec};
+use optimus_common::spec::{
+    Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec,
+};
 
 use super::report::Report;
 use crate::state::{DEFAULT_POOL, Node, Release, State, Workload};
@@ -20,7 +22,11 @@ pub fn attribute_value<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<
     let facts = &node.facts;
     let text = |text: &'n str| Some(Cow::Borrowed(text));
     match attribute {
-        Attribute::Label(name) => node.labels.get(name).or_else(|| facts.labels.get(name)).map(|v| Cow::Borrowed(v.as_str())),
+        Attribute::Label(name) => node
+            .labels
+            .get(name)
+            .or_else(|| facts.labels.get(name))
+            .map(|v| Cow::Borrowed(v.as_str())),
         Attribute::Attr(name) => match facts.attributes.get(name) {
             Some(value) => text(value),
             // Older agents report these in dedicated fields.
@@ -29,7 +35,9 @@ pub fn attribute_value<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<
             None => None,
         },
         Attribute::Node(field) => match field {
-            NodeField::Arch => (!facts.arch.is_empty()).then(|| Cow::Borrowed(architecture(&facts.arch))),
+            NodeField::Arch => {
+                (!facts.arch.is_empty()).then(|| Cow::Borrowed(architecture(&facts.arch)))
+            }
             NodeField::Name => text(&facts.name),
             NodeField::Id => Some(Cow::Owned(node.id.to_string())),
             NodeField::Pool => text(node.pool()),
@@ -47,7 +55,9 @@ pub(crate) fn meets(node: &Node, rule: &Constraint) -> bool {
     let value = attribute_value(node, &rule.attribute);
     match &rule.test {
         // `arch = x86_64` is equivalent to `arch = amd64`.
-        optimus_common::spec::placement::ValuePredicate::Equal(wanted) if rule.attribute == Attribute::Node(NodeField::Arch) => {
+        optimus_common::spec::placement::ValuePredicate::Equal(wanted)
+            if rule.attribute == Attribute::Node(NodeField::Arch) =>
+        {
             value.as_deref() == Some(architecture(wanted))
         }
         test => test.evaluate(value.as_deref()),
@@ -60,37 +70,85 @@ pub fn check_constraints(node: &Node, spec: &WorkloadSpec) -> Result<(), Infeasi
     report_constraints(node, spec, &mut Err)
 }
 
-pub(super) fn report_constraints(node: &Node, spec: &WorkloadSpec, report: &mut impl Report) -> Result<(), InfeasibleReason> {
+pub(super) fn report_constraints(
+    node: &Node,
+    spec: &WorkloadSpec,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
     let driver = match &spec.driver {
         Driver::Process => "process",
         Driver::Container { .. } => "container",
     };
     if !node.facts.drivers.iter().any(|d| d == driver) {
-        report(InfeasibleReason::DriverMissing { driver: driver.into() })?;
+        report(InfeasibleReason::DriverMissing {
+            driver: driver.into(),
+        })?;
     }
     if let Some(feature) = feature_needing_proxy(spec).filter(|_| node.facts.proxy.is_none()) {
-        report(InfeasibleReason::Constraint { rule: format!("proxy = enabled (required by {feature})"), found: Some("disabled".into()) })?;
+        report(InfeasibleReason::Constraint {
+            rule: format!("proxy = enabled (required by {feature})"),
+            found: Some("disabled".into()),
+        })?;
     }
-    if let Some(feature) = spec.container_extension().filter(|_| !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)) {
-        report(InfeasibleReason::Constraint { rule: format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by {feature})"), found: None })?;
+    if let Some(feature) = spec
+        .container_extension()
+        .filter(|_| !node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE))
+    {
+        report(InfeasibleReason::Constraint {
+            rule: format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by {feature})"),
+            found: None,
+        })?;
     }
-    let Placement { constraints, pool, arch, .. } = &spec.placement;
+    let Placement {
+        constraints,
+        pool,
+        arch,
+        ..
+    } = &spec.placement;
     let wanted = pool.as_ref().map_or(DEFAULT_POOL, |p| p.as_str());
     let found = node.pool();
     if wanted != found {
-        report(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() })?;
+        report(InfeasibleReason::Pool {
+            wanted: wanted.into(),
+            found: found.into(),
+        })?;
     }
     let found = architecture(&node.facts.arch);
     if !arch.is_empty() && !arch.iter().any(|a| a == found) {
-        report(InfeasibleReason::Architecture { wanted: arch.join(" or "), found: found.into() })?;
+        report(InfeasibleReason::Architecture {
+            wanted: arch.join(" or "),
+            found: found.into(),
+        })?;
     }
-    let built = spec.build.as_ref().and_then(|plan| plan.provenance.as_ref()).map_or(&[][..], |made| &made.constraints);
-    for rule in constraints.iter().chain(built).filter(|rule| !meets(node, rule)) {
-        let required = toolchains::required_tool(rule).and_then(|tool| Requirement::for_run(spec).into_iter().find(|r| r.tool == tool));
+    let built = spec
+        .build
+        .as_ref()
+        .and_then(|plan| plan.provenance.as_ref())
+        .map_or(&[][..], |made| &made.constraints);
+    for rule in constraints
+        .iter()
+        .chain(built)
+        .filter(|rule| !meets(node, rule))
+    {
+        let required = toolchains::required_tool(rule).and_then(|tool| {
+            Requirement::for_run(spec)
+                .into_iter()
+                .find(|r| r.tool == tool)
+        });
         let (rule, found) = match required {
-            Some(required) if required.availability(&node.facts.attributes) != Availability::Missing => continue,
-            Some(required) => (describe_missing_tool(node, rule, &required.tool), installed_versions(node, &required.tool)),
-            None => (rule.to_string(), attribute_value(node, &rule.attribute).map(Cow::into_owned)),
+            Some(required)
+                if required.availability(&node.facts.attributes) != Availability::Missing =>
+            {
+                continue;
+            }
+            Some(required) => (
+                describe_missing_tool(node, rule, &required.tool),
+                installed_versions(node, &required.tool),
+            ),
+            None => (
+                rule.to_string(),
+                attribute_value(node, &rule.attribute).map(Cow::into_owned),
+            ),
         };
         report(InfeasibleReason::Constraint { rule, found })?;
     }
@@ -99,8 +157,13 @@ pub(super) fn report_constraints(node: &Node, spec: &WorkloadSpec, report: &mut 
 
 /// Describes an unmet toolchain constraint, and mentions mise if the node's agent could use it.
 fn describe_missing_tool(node: &Node, rule: &Constraint, tool: &str) -> String {
-    match toolchains::FETCHABLE.contains(&tool) && node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE) {
-        true => format!("{rule} (install it, or mise to download it: {})", toolchains::MISE_INSTALL_URL),
+    match toolchains::FETCHABLE.contains(&tool)
+        && node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)
+    {
+        true => format!(
+            "{rule} (install it, or mise to download it: {})",
+            toolchains::MISE_INSTALL_URL
+        ),
         false => rule.to_string(),
     }
 }
@@ -108,28 +171,46 @@ fn describe_missing_tool(node: &Node, rule: &Constraint, tool: &str) -> String {
 /// Returns a node's versions of a tool, for messages.
 pub(crate) fn installed_versions(node: &Node, tool: &str) -> Option<String> {
     let attributes = &node.facts.attributes;
-    attributes.get(&toolchains::versions_attribute(tool)).or_else(|| attributes.get(&format!("toolchain.{tool}"))).cloned()
+    attributes
+        .get(&toolchains::versions_attribute(tool))
+        .or_else(|| attributes.get(&format!("toolchain.{tool}")))
+        .cloned()
 }
 
 /// Returns the weight that makes a node with the spec's toolchains preferable to one that must download them.
 pub(crate) fn toolchain_weight(node: &Node, spec: &WorkloadSpec) -> i32 {
-    let must_download = Requirement::for_run(spec).iter().any(|tool| tool.availability(&node.facts.attributes) == Availability::Fetchable);
+    let must_download = Requirement::for_run(spec)
+        .iter()
+        .any(|tool| tool.availability(&node.facts.attributes) == Availability::Fetchable);
     if must_download { DOWNLOAD_WEIGHT } else { 0 }
 }
 
 /// Returns a feature of the spec that an agent without a proxy would ignore.
 fn feature_needing_proxy(spec: &WorkloadSpec) -> Option<&'static str> {
-    if spec.network.expose.is_empty() { spec.has_env_references().then_some("references in `env`") } else { Some("`expose`") }
+    if spec.network.expose.is_empty() {
+        spec.has_env_references().then_some("references in `env`")
+    } else {
+        Some("`expose`")
+    }
 }
 
 /// Returns the total weight of the affinities that a node satisfies.
 pub(crate) fn affinity_weight(node: &Node, affinities: &[Affinity]) -> i32 {
-    affinities.iter().filter(|affinity| meets(node, &affinity.rule)).map(|affinity| i32::from(affinity.weight)).sum()
+    affinities
+        .iter()
+        .filter(|affinity| meets(node, &affinity.rule))
+        .map(|affinity| i32::from(affinity.weight))
+        .sum()
 }
 
 /// Returns whether a spec uses attributes that differ between nodes of one class, such as the name.
 pub(crate) fn uses_unique_attributes(spec: &WorkloadSpec) -> bool {
-    let Placement { constraints, affinity, spread, .. } = &spec.placement;
+    let Placement {
+        constraints,
+        affinity,
+        spread,
+        ..
+    } = &spec.placement;
     let is_unique = |attribute: &Attribute| attribute.is_node_specific();
     constraints.iter().any(|c| is_unique(&c.attribute))
         || affinity.iter().any(|a| is_unique(&a.rule.attribute))
@@ -138,9 +219,17 @@ pub(crate) fn uses_unique_attributes(spec: &WorkloadSpec) -> bool {
 
 /// Returns the nodes that should run a daemon: those that match and are up. A cordoned node keeps its replica but gets
 /// no new one.
-pub fn daemon_nodes<'a>(state: &'a State, workload: &'a Workload, release: &'a Release) -> impl Iterator<Item = &'a Arc<Node>> {
+pub fn daemon_nodes<'a>(
+    state: &'a State,
+    workload: &'a Workload,
+    release: &'a Release,
+) -> impl Iterator<Item = &'a Arc<Node>> {
     state.nodes.values().filter(move |node| {
-        let holds = || state.allocs_on(node.id).any(|a| a.key == workload.key && a.run && !a.migrate);
+        let holds = || {
+            state
+                .allocs_on(node.id)
+                .any(|a| a.key == workload.key && a.run && !a.migrate)
+        };
         node.up && check_constraints(node, &release.spec).is_ok() && (!node.cordoned || holds())
     })
 }

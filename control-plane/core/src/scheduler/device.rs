@@ -23,10 +23,15 @@ fn matches(group: &DeviceGroup, request: &DeviceRequest) -> bool {
     let kind = match parts.as_slice() {
         [kind] => group.kind == *kind,
         [vendor, kind] => group.vendor == *vendor && group.kind == *kind,
-        [vendor, kind, name] => group.vendor == *vendor && group.kind == *kind && group.name == *name,
+        [vendor, kind, name] => {
+            group.vendor == *vendor && group.kind == *kind && group.name == *name
+        }
         _ => false,
     };
-    kind && request.rules.iter().all(|(name, test)| test.evaluate(group.attributes.get(name).map(String::as_str)))
+    kind && request
+        .rules
+        .iter()
+        .all(|(name, test)| test.evaluate(group.attributes.get(name).map(String::as_str)))
 }
 
 /// Selects devices for one more allocation, in the order of the node's groups and their IDs. The most selective request
@@ -48,7 +53,11 @@ pub(super) fn select_or_report(
 ) -> Result<Vec<Device>, InfeasibleReason> {
     let mut chosen: Vec<Device> = Vec::new();
     let matching = |request: &&DeviceRequest| -> usize {
-        let groups = node.facts.devices.iter().filter(|group| matches(group, request));
+        let groups = node
+            .facts
+            .devices
+            .iter()
+            .filter(|group| matches(group, request));
         groups.map(|group| group.ids.len()).sum()
     };
     let mut requests: Vec<&DeviceRequest> = requests.iter().collect();
@@ -64,7 +73,11 @@ pub(super) fn select_or_report(
             .take(request.count as usize)
             .collect();
         if free.len() < request.count as usize {
-            report(InfeasibleReason::Devices { kind: request.kind.clone(), requested: request.count, free: free.len() as u32 })?;
+            report(InfeasibleReason::Devices {
+                kind: request.kind.clone(),
+                requested: request.count,
+                free: free.len() as u32,
+            })?;
         }
         chosen.extend(free);
     }
@@ -74,7 +87,13 @@ pub(super) fn select_or_report(
 /// Selects the devices for an allocation that is being committed. The planner selects the same ones, because placements
 /// are committed in plan order.
 pub fn assign_devices(state: &State, node: NodeId, spec: &WorkloadSpec) -> Vec<Device> {
-    let Some(row) = state.nodes.get(&node).filter(|_| !spec.placement.devices.is_empty()) else { return vec![] };
+    let Some(row) = state
+        .nodes
+        .get(&node)
+        .filter(|_| !spec.placement.devices.is_empty())
+    else {
+        return vec![];
+    };
     let in_use: AllocatedResources = allocated_resources(state, node);
     select_devices(row, &in_use.devices, &spec.placement.devices).unwrap_or_default()
 }

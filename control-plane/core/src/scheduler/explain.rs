@@ -16,12 +16,27 @@ const MAX_NODES_LISTED: usize = 10;
 const MAX_REASONS: usize = 6;
 
 /// Returns every node with its score or the reason why it is infeasible, best first.
-pub fn explain_placement(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Vec<NodeEvaluation> {
-    SchedulerView::new(state, now).evaluate_nodes(PlacementRequest { key, spec, alloc: AllocId(Uuid::nil()), avoid_nodes: &[] })
+pub fn explain_placement(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    now: Timestamp,
+) -> Vec<NodeEvaluation> {
+    SchedulerView::new(state, now).evaluate_nodes(PlacementRequest {
+        key,
+        spec,
+        alloc: AllocId(Uuid::nil()),
+        avoid_nodes: &[],
+    })
 }
 
 /// Returns why no node can take a replica, or `None` if one can.
-pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Option<Reason> {
+pub fn unschedulable_reason(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    now: Timestamp,
+) -> Option<Reason> {
     if let Some(reason) = state.volume_wait_reason(key, spec) {
         return Some(reason);
     }
@@ -29,8 +44,19 @@ pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpe
         return Some(Reason::NoNodes);
     }
     let mut view = SchedulerView::new(state, now);
-    if let Err(InfeasibleReason::Quota { scope, resource: what, requested, remaining }) = view.check_quota_and_volumes(key, spec) {
-        return Some(Reason::OverQuota { scope, resource: what, requested, remaining });
+    if let Err(InfeasibleReason::Quota {
+        scope,
+        resource: what,
+        requested,
+        remaining,
+    }) = view.check_quota_and_volumes(key, spec)
+    {
+        return Some(Reason::OverQuota {
+            scope,
+            resource: what,
+            requested,
+            remaining,
+        });
     }
     view.batch(key, spec);
     let mut refusals = Vec::new();
@@ -39,18 +65,30 @@ pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpe
     for (index, row) in view.rows.iter().enumerate() {
         let refusal = view.infeasible_reason(index)?;
         if lists_nodes {
-            refusals.push(InfeasibleNode { node: row.node.facts.name.clone(), reason: refusal });
+            refusals.push(InfeasibleNode {
+                node: row.node.facts.name.clone(),
+                reason: refusal,
+            });
             continue;
         }
         match counts.get_mut(&group_key(&refusal)) {
             None => {
-                let nearest = InfeasibleNode { node: row.node.facts.name.clone(), reason: refusal };
-                counts.insert(group_key(&nearest.reason), InfeasibleNodeCount { nodes: 1, nearest });
+                let nearest = InfeasibleNode {
+                    node: row.node.facts.name.clone(),
+                    reason: refusal,
+                };
+                counts.insert(
+                    group_key(&nearest.reason),
+                    InfeasibleNodeCount { nodes: 1, nearest },
+                );
             }
             Some(count) => {
                 count.nodes += 1;
                 if shortfall(&refusal) < shortfall(&count.nearest.reason) {
-                    count.nearest = InfeasibleNode { node: row.node.facts.name.clone(), reason: refusal };
+                    count.nearest = InfeasibleNode {
+                        node: row.node.facts.name.clone(),
+                        reason: refusal,
+                    };
                 }
             }
         }
@@ -58,7 +96,10 @@ pub fn unschedulable_reason(state: &State, key: &WorkloadKey, spec: &WorkloadSpe
     let mut counts: Vec<InfeasibleNodeCount> = counts.into_values().collect();
     counts.sort_by_key(|c| std::cmp::Reverse(c.nodes));
     counts.truncate(MAX_REASONS);
-    Some(Reason::NoNodeFits { nodes: refusals, counts })
+    Some(Reason::NoNodeFits {
+        nodes: refusals,
+        counts,
+    })
 }
 
 /// Returns the key under which similar reasons are counted together.
@@ -92,8 +133,11 @@ fn group_key(refusal: &InfeasibleReason) -> String {
 fn shortfall(refusal: &InfeasibleReason) -> u64 {
     match refusal {
         InfeasibleReason::Cpu { requested, free } => u64::from(requested.0.saturating_sub(free.0)),
-        InfeasibleReason::Memory { requested, free } | InfeasibleReason::Disk { requested, free } => requested.0.saturating_sub(free.0),
-        InfeasibleReason::Devices { requested, free, .. } => u64::from(requested.saturating_sub(*free)),
+        InfeasibleReason::Memory { requested, free }
+        | InfeasibleReason::Disk { requested, free } => requested.0.saturating_sub(free.0),
+        InfeasibleReason::Devices {
+            requested, free, ..
+        } => u64::from(requested.saturating_sub(*free)),
         _ => 0,
     }
 }
@@ -101,6 +145,8 @@ fn shortfall(refusal: &InfeasibleReason) -> u64 {
 impl SchedulerView<'_> {
     /// Returns why a node cannot take a replica of the current batch's workload.
     fn infeasible_reason(&self, index: usize) -> Option<InfeasibleReason> {
-        self.current_batch()?.check(self.state, self.now, &self.rows[index], index).err()
+        self.current_batch()?
+            .check(self.state, self.now, &self.rows[index], index)
+            .err()
     }
 }

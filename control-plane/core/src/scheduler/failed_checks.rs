@@ -17,21 +17,58 @@ pub struct FailedCheck {
 }
 
 /// Returns the checks that one more replica fails on a node.
-pub fn failed_node_checks(state: &State, node: &Node, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Vec<FailedCheck> {
+pub fn failed_node_checks(
+    state: &State,
+    node: &Node,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    now: Timestamp,
+) -> Vec<FailedCheck> {
     let mut failed = vec![];
     let mut when_empty = vec![];
     // The results are always `Ok`, because `collect_into` never ends the checks.
-    let _ = fit::report_node(state, node, key, spec, None, now, &mut collect_into(&mut failed));
-    let _ = fit::report_resources(node, &AllocatedResources::default(), spec, None, now, &mut collect_into(&mut when_empty));
+    let _ = fit::report_node(
+        state,
+        node,
+        key,
+        spec,
+        None,
+        now,
+        &mut collect_into(&mut failed),
+    );
+    let _ = fit::report_resources(
+        node,
+        &AllocatedResources::default(),
+        spec,
+        None,
+        now,
+        &mut collect_into(&mut when_empty),
+    );
     classify(failed, &when_empty)
 }
 
 /// Returns the quota limits that one more replica would exceed, on any node.
-pub fn failed_quota_checks(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Vec<FailedCheck> {
+pub fn failed_quota_checks(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+) -> Vec<FailedCheck> {
     let mut failed = vec![];
     let mut when_empty = vec![];
-    let _ = quota::report_quotas(state, key, spec, |scope| quota::usage(state, scope), &mut collect_into(&mut failed));
-    let _ = quota::report_quotas(state, key, spec, |_| ReservedResources::default(), &mut collect_into(&mut when_empty));
+    let _ = quota::report_quotas(
+        state,
+        key,
+        spec,
+        |scope| quota::usage(state, scope),
+        &mut collect_into(&mut failed),
+    );
+    let _ = quota::report_quotas(
+        state,
+        key,
+        spec,
+        |_| ReservedResources::default(),
+        &mut collect_into(&mut when_empty),
+    );
     classify(failed, &when_empty)
 }
 
@@ -46,17 +83,41 @@ fn collect_into(failed: &mut Vec<InfeasibleReason>) -> impl Report {
 fn classify(failed: Vec<InfeasibleReason>, when_empty: &[InfeasibleReason]) -> Vec<FailedCheck> {
     use InfeasibleReason::*;
     let is_permanent = |reason: &InfeasibleReason| match reason {
-        DriverMissing { .. } | Pool { .. } | Architecture { .. } | Constraint { .. } | VolumeMissing { .. } | VolumeElsewhere { .. } => {
-            true
-        }
-        NodeDown | Cordoned | DiskFull | EngineDown | VolumeInUse { .. } | DistinctHosts | PortReserved { .. } | NoFreePort => false,
+        DriverMissing { .. }
+        | Pool { .. }
+        | Architecture { .. }
+        | Constraint { .. }
+        | VolumeMissing { .. }
+        | VolumeElsewhere { .. } => true,
+        NodeDown
+        | Cordoned
+        | DiskFull
+        | EngineDown
+        | VolumeInUse { .. }
+        | DistinctHosts
+        | PortReserved { .. }
+        | NoFreePort => false,
         Cpu { .. } => when_empty.iter().any(|other| matches!(other, Cpu { .. })),
-        Memory { .. } => when_empty.iter().any(|other| matches!(other, Memory { .. })),
+        Memory { .. } => when_empty
+            .iter()
+            .any(|other| matches!(other, Memory { .. })),
         Disk { .. } => when_empty.iter().any(|other| matches!(other, Disk { .. })),
-        Devices { kind, .. } => when_empty.iter().any(|other| matches!(other, Devices { kind: k, .. } if k == kind)),
-        Quota { scope, resource: what, .. } => {
-            when_empty.iter().any(|other| matches!(other, Quota { scope: s, resource: w, .. } if s == scope && w == what))
-        }
+        Devices { kind, .. } => when_empty
+            .iter()
+            .any(|other| matches!(other, Devices { kind: k, .. } if k == kind)),
+        Quota {
+            scope,
+            resource: what,
+            ..
+        } => when_empty.iter().any(
+            |other| matches!(other, Quota { scope: s, resource: w, .. } if s == scope && w == what),
+        ),
     };
-    failed.into_iter().map(|reason| FailedCheck { permanent: is_permanent(&reason), reason }).collect()
+    failed
+        .into_iter()
+        .map(|reason| FailedCheck {
+            permanent: is_permanent(&reason),
+            reason,
+        })
+        .collect()
 }

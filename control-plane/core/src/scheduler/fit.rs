@@ -9,12 +9,18 @@ use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, Worklo
 
 use super::report::Report;
 use super::{conditions, constraint, device, quota};
-use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey, VolumeLocation};
+use crate::state::{
+    Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey, VolumeLocation,
+};
 
 /// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
 /// reported as ended.
 pub fn allocated_resources(state: &State, node: NodeId) -> AllocatedResources {
-    state.allocated_on(node).map_or_else(AllocatedResources::default, |t| AllocatedResources::clone(t))
+    state
+        .allocated_on(node)
+        .map_or_else(AllocatedResources::default, |t| {
+            AllocatedResources::clone(t)
+        })
 }
 
 /// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
@@ -39,7 +45,9 @@ pub fn fits(
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
 ) -> Result<(), InfeasibleReason> {
-    let Some(row) = state.nodes.get(&node) else { return Err(InfeasibleReason::NodeDown) };
+    let Some(row) = state.nodes.get(&node) else {
+        return Err(InfeasibleReason::NodeDown);
+    };
     quota::check_quotas(state, key, spec, |scope| quota::usage(state, scope))?;
     report_node(state, row, key, spec, ports, now, &mut Err)
 }
@@ -58,11 +66,22 @@ pub(super) fn report_node(
     constraint::report_constraints(node, spec, report)?;
     conditions::report_conditions(state, node, spec, report)?;
     report_volumes(state, node.id, key, spec, None, report)?;
-    if spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| a.key == *key && a.holds_resources()) {
+    if spec.placement.distinct_hosts
+        && state
+            .allocs_on(node.id)
+            .any(|a| a.key == *key && a.holds_resources())
+    {
         report(InfeasibleReason::DistinctHosts)?;
     }
     let empty = Arc::new(AllocatedResources::default());
-    report_resources(node, state.allocated_on(node.id).unwrap_or(&empty), spec, ports, now, report)
+    report_resources(
+        node,
+        state.allocated_on(node.id).unwrap_or(&empty),
+        spec,
+        ports,
+        now,
+        report,
+    )
 }
 
 /// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `ignored` is treated as
@@ -86,29 +105,52 @@ fn report_volumes(
     report: &mut impl Report,
 ) -> Result<(), InfeasibleReason> {
     for name in &spec.placement.volumes {
-        let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
+        let volume = VolumeKey {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+            name: name.clone(),
+        };
         match state.volume_location(&volume) {
             VolumeLocation::Anywhere => {}
-            VolumeLocation::Missing => report(InfeasibleReason::VolumeMissing { volume: name.to_string() })?,
+            VolumeLocation::Missing => report(InfeasibleReason::VolumeMissing {
+                volume: name.to_string(),
+            })?,
             VolumeLocation::MovingTo(to) => {
                 let by = format!("its move to {}", state.volume_node_name(to));
-                report(InfeasibleReason::VolumeInUse { volume: name.to_string(), by })?;
+                report(InfeasibleReason::VolumeInUse {
+                    volume: name.to_string(),
+                    by,
+                })?;
             }
             VolumeLocation::On(host) if host != node => {
-                report(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: state.volume_node_name(host) })?;
+                report(InfeasibleReason::VolumeElsewhere {
+                    volume: name.to_string(),
+                    node: state.volume_node_name(host),
+                })?;
             }
             VolumeLocation::On(_) => {
                 // Jobs may use a volume alongside its holder.
                 let conflicts = |alloc: &&Arc<Alloc>| {
-                    let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
-                    let all_share = |holder_spec: &WorkloadSpec| [holder_spec, spec].iter().all(|of| of.placement.shared.contains(name));
+                    let release = state
+                        .release(&alloc.key, alloc.release)
+                        .filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
+                    let all_share = |holder_spec: &WorkloadSpec| {
+                        [holder_spec, spec]
+                            .iter()
+                            .all(|of| of.placement.shared.contains(name))
+                    };
                     // A replica on the volume's previous, unreachable node has only the old files.
-                    alloc.node == node && Some(alloc.id) != ignored && release.is_some_and(|r| !all_share(&r.spec))
+                    alloc.node == node
+                        && Some(alloc.id) != ignored
+                        && release.is_some_and(|r| !all_share(&r.spec))
                 };
                 if spec.kind != Kind::Job
                     && let Some(holder) = state.volume_holders(&volume).find(conflicts)
                 {
-                    report(InfeasibleReason::VolumeInUse { volume: name.to_string(), by: holder.subject() })?;
+                    report(InfeasibleReason::VolumeInUse {
+                        volume: name.to_string(),
+                        by: holder.subject(),
+                    })?;
                 }
             }
         }
@@ -118,9 +160,20 @@ fn report_volumes(
 
 /// Returns the volumes that a replica claims, each with whether it is shared. Jobs claim none, because they may use a
 /// volume alongside its holder.
-pub(crate) fn volumes_held<'s>(key: &'s WorkloadKey, spec: &'s WorkloadSpec) -> impl Iterator<Item = (VolumeKey, bool)> + 's {
-    let key_of = move |name: &Name| VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
-    let held = spec.placement.volumes.iter().filter(move |_| spec.kind != Kind::Job);
+pub(crate) fn volumes_held<'s>(
+    key: &'s WorkloadKey,
+    spec: &'s WorkloadSpec,
+) -> impl Iterator<Item = (VolumeKey, bool)> + 's {
+    let key_of = move |name: &Name| VolumeKey {
+        project: key.project.clone(),
+        environment: key.environment.clone(),
+        name: name.clone(),
+    };
+    let held = spec
+        .placement
+        .volumes
+        .iter()
+        .filter(move |_| spec.kind != Kind::Job);
     held.map(move |name| (key_of(name), spec.placement.shared.contains(name)))
 }
 
@@ -174,15 +227,24 @@ pub(super) fn report_resources(
     let (cpu, memory, disk) = capacity(node);
     let free_cpu = cpu.saturating_sub(allocated.cpu);
     if u64::from(spec.resources.cpu.0) > free_cpu {
-        report(InfeasibleReason::Cpu { requested: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) })?;
+        report(InfeasibleReason::Cpu {
+            requested: spec.resources.cpu,
+            free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)),
+        })?;
     }
     let free_memory = memory.saturating_sub(allocated.memory);
     if spec.resources.memory_request.0 > free_memory {
-        report(InfeasibleReason::Memory { requested: spec.resources.memory_request, free: Bytes(free_memory) })?;
+        report(InfeasibleReason::Memory {
+            requested: spec.resources.memory_request,
+            free: Bytes(free_memory),
+        })?;
     }
     let free_disk = disk.saturating_sub(allocated.disk);
     if spec.placement.disk.0 > free_disk {
-        report(InfeasibleReason::Disk { requested: spec.placement.disk, free: Bytes(free_disk) })?;
+        report(InfeasibleReason::Disk {
+            requested: spec.placement.disk,
+            free: Bytes(free_disk),
+        })?;
     }
     if !spec.placement.devices.is_empty() {
         device::select_or_report(node, &allocated.devices, &spec.placement.devices, report)?;
@@ -196,7 +258,9 @@ pub(super) fn report_resources(
 /// Returns whether an allocation can switch from spec `old` to `new` in place, keeping its ports. Both its node and the
 /// quotas must allow the increase.
 pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
-    let Some(node) = state.nodes.get(&alloc.node) else { return false };
+    let Some(node) = state.nodes.get(&alloc.node) else {
+        return false;
+    };
     let released = ReservedResources::for_replica(Some(old));
     let used = |scope: &QuotaKey| {
         let mut used = quota::usage(state, scope);
@@ -224,7 +288,9 @@ fn report_ports(
     for (at, port) in spec.ports.iter().enumerate() {
         let Some(number) = port.fixed else { continue };
         fixed += 1;
-        if allocated.ports.contains_key(&number) || spec.ports[..at].iter().any(|p| p.fixed == Some(number)) {
+        if allocated.ports.contains_key(&number)
+            || spec.ports[..at].iter().any(|p| p.fixed == Some(number))
+        {
             report(InfeasibleReason::PortReserved { port: number })?;
         }
     }
@@ -239,8 +305,15 @@ fn report_ports(
         return Ok(());
     }
     let is_fixed = |port: u16| spec.ports.iter().any(|p| p.fixed == Some(port));
-    let free = (first..=last).filter(|p| is_free(node, allocated, *p, now) && !is_fixed(*p)).take(dynamic).count();
-    if free < dynamic { report(InfeasibleReason::NoFreePort) } else { Ok(()) }
+    let free = (first..=last)
+        .filter(|p| is_free(node, allocated, *p, now) && !is_fixed(*p))
+        .take(dynamic)
+        .count();
+    if free < dynamic {
+        report(InfeasibleReason::NoFreePort)
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that the ports chosen during planning match the spec and are still free.
@@ -254,7 +327,12 @@ fn check_chosen_ports(
     let (first, last) = node.facts.ports;
     let mut used = std::collections::BTreeSet::new();
     for (name, number) in chosen {
-        let is_available = match spec.ports.iter().find(|port| port.name.as_str() == name).map(|port| port.fixed) {
+        let is_available = match spec
+            .ports
+            .iter()
+            .find(|port| port.name.as_str() == name)
+            .map(|port| port.fixed)
+        {
             None => false,
             Some(Some(fixed)) => fixed == *number && !allocated.ports.contains_key(number),
             Some(None) => (first..=last).contains(number) && is_free(node, allocated, *number, now),
@@ -267,7 +345,8 @@ fn check_chosen_ports(
 }
 
 fn is_free(node: &Node, allocated: &AllocatedResources, port: u16, now: Timestamp) -> bool {
-    (!allocated.ports.contains_key(&port) || is_injected("ports-double-booked")) && !node.is_port_blocked(port, now)
+    (!allocated.ports.contains_key(&port) || is_injected("ports-double-booked"))
+        && !node.is_port_blocked(port, now)
 }
 
 /// Chooses an allocation's host ports. Fixed ports are used as requested. The search for dynamic ports starts at an

@@ -54,26 +54,58 @@ impl SchedulerView<'_> {
     }
 
     /// Like [`plan_preemption`](Self::plan_preemption), but on one node. Used for daemons.
-    pub fn plan_preemption_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> PreemptionDecision {
+    pub fn plan_preemption_on(
+        &mut self,
+        node: NodeId,
+        request: PlacementRequest<'_>,
+    ) -> PreemptionDecision {
         self.plan_preemption_among(request, Some(node))
     }
 
     /// Returns whether a replica would fit on the node of `old` once `old` and any preemptible allocations have
     /// stopped.
-    pub fn fits_instead_with_preemption(&self, old: &Alloc, old_release: &Release, request: PlacementRequest<'_>) -> bool {
-        let Some(row) = self.replacement_node(old, old_release, request.spec) else { return false };
-        let totals = row.after_preemption.as_deref().unwrap_or(&row.allocated).without(old, &old_release.spec);
+    pub fn fits_instead_with_preemption(
+        &self,
+        old: &Alloc,
+        old_release: &Release,
+        request: PlacementRequest<'_>,
+    ) -> bool {
+        let Some(row) = self.replacement_node(old, old_release, request.spec) else {
+            return false;
+        };
+        let totals = row
+            .after_preemption
+            .as_deref()
+            .unwrap_or(&row.allocated)
+            .without(old, &old_release.spec);
         self.fits_instead(old, old_release, request.spec)
-            || cheapest_option(self.state, self.now, row.node, &totals, row.after_preemption.is_some(), &request).is_some()
+            || cheapest_option(
+                self.state,
+                self.now,
+                row.node,
+                &totals,
+                row.after_preemption.is_some(),
+                &request,
+            )
+            .is_some()
     }
 
-    fn plan_preemption_among(&mut self, request: PlacementRequest<'_>, only: Option<NodeId>) -> PreemptionDecision {
+    fn plan_preemption_among(
+        &mut self,
+        request: PlacementRequest<'_>,
+        only: Option<NodeId>,
+    ) -> PreemptionDecision {
         let state = self.state;
         let now = self.now;
-        if state.lowest_priority().is_none_or(|low| low.saturating_add(PREEMPTION_DISTANCE) > request.spec.placement.priority) {
+        if state.lowest_priority().is_none_or(|low| {
+            low.saturating_add(PREEMPTION_DISTANCE) > request.spec.placement.priority
+        }) {
             return PreemptionDecision::None; // The common case: no priority in the cluster is low enough.
         }
-        if self.check_quota_and_volumes(request.key, request.spec).is_err() {
+        if self
+            .check_quota_and_volumes(request.key, request.spec)
+            .is_err()
+        {
             return PreemptionDecision::None; // Preemption does not free quota.
         }
         self.batch(request.key, request.spec);
@@ -83,20 +115,34 @@ impl SchedulerView<'_> {
             if only.is_some_and(|node| node != row.id)
                 || fit::check_schedulable(row.node).is_err()
                 || super::check_conditions(self.state, row.node, request.spec).is_err()
-                || !self.current_batch().is_some_and(|batch| batch.is_eligible(row, at))
+                || !self
+                    .current_batch()
+                    .is_some_and(|batch| batch.is_eligible(row, at))
             {
                 continue;
             }
-            let lowest = row.allocated.priorities.first_key_value().map(|(priority, _)| priority.saturating_add(PREEMPTION_DISTANCE));
-            let examined = &mut examined[usize::from(lowest.is_some_and(|low| low <= request.spec.placement.priority))];
+            let lowest = row
+                .allocated
+                .priorities
+                .first_key_value()
+                .map(|(priority, _)| priority.saturating_add(PREEMPTION_DISTANCE));
+            let examined = &mut examined
+                [usize::from(lowest.is_some_and(|low| low <= request.spec.placement.priority))];
             if *examined >= MAX_NODES_EXAMINED {
                 continue;
             }
             *examined += 1;
             let totals = row.after_preemption.as_deref().unwrap_or(&row.allocated);
             let has_reservation = row.after_preemption.is_some();
-            let Some(option) = cheapest_option(state, now, row.node, totals, has_reservation, &request) else { continue };
-            if best.as_ref().is_none_or(|(_, cheapest)| option.cost < cheapest.cost) {
+            let Some(option) =
+                cheapest_option(state, now, row.node, totals, has_reservation, &request)
+            else {
+                continue;
+            };
+            if best
+                .as_ref()
+                .is_none_or(|(_, cheapest)| option.cost < cheapest.cost)
+            {
                 let has_no_victims = option.victims.is_empty();
                 best = Some((at, option));
                 if has_no_victims {
@@ -104,15 +150,36 @@ impl SchedulerView<'_> {
                 }
             }
         }
-        let Some((at, PreemptionOption { cost: _, victims, remaining: mut freed_totals })) = best else { return PreemptionDecision::None };
+        let Some((
+            at,
+            PreemptionOption {
+                cost: _,
+                victims,
+                remaining: mut freed_totals,
+            },
+        )) = best
+        else {
+            return PreemptionDecision::None;
+        };
         // Reserve for the replica itself. Its dynamic ports are chosen later.
         let node = self.rows[at].node;
-        let ports: Vec<(String, u16)> = request.spec.ports.iter().filter_map(|p| Some((p.name.to_string(), p.fixed?))).collect();
-        let devices = device::select_devices(node, &freed_totals.devices, &request.spec.placement.devices).unwrap_or_default();
+        let ports: Vec<(String, u16)> = request
+            .spec
+            .ports
+            .iter()
+            .filter_map(|p| Some((p.name.to_string(), p.fixed?)))
+            .collect();
+        let devices =
+            device::select_devices(node, &freed_totals.devices, &request.spec.placement.devices)
+                .unwrap_or_default();
         freed_totals.add(&ports, &devices, request.spec);
         self.reserve_after_preemption(at, freed_totals);
         self.reserve(&request);
-        if victims.is_empty() { PreemptionDecision::Pending } else { PreemptionDecision::Preempt(victims) }
+        if victims.is_empty() {
+            PreemptionDecision::Pending
+        } else {
+            PreemptionDecision::Preempt(victims)
+        }
     }
 }
 
@@ -126,29 +193,52 @@ fn cheapest_option(
     has_reservation: bool,
     request: &PlacementRequest<'_>,
 ) -> Option<PreemptionOption> {
-    fit::check_volumes(state, node.id, request.key, request.spec, Some(request.alloc)).ok()?;
-    let is_other_replica = |a: &Alloc| a.id != request.alloc && a.run && a.holds_resources() && a.key == *request.key;
-    if request.spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| is_other_replica(a)) {
+    fit::check_volumes(
+        state,
+        node.id,
+        request.key,
+        request.spec,
+        Some(request.alloc),
+    )
+    .ok()?;
+    let is_other_replica =
+        |a: &Alloc| a.id != request.alloc && a.run && a.holds_resources() && a.key == *request.key;
+    if request.spec.placement.distinct_hosts
+        && state.allocs_on(node.id).any(|a| is_other_replica(a))
+    {
         return None;
     }
-    let enough = |allocated: &AllocatedResources| fit::check_resources(node, allocated, request.spec, None, now).is_ok();
+    let enough = |allocated: &AllocatedResources| {
+        fit::check_resources(node, allocated, request.spec, None, now).is_ok()
+    };
     let mut totals = allocated.clone();
     let mut candidates = Vec::new();
     for alloc in state.allocs_on(node.id).filter(|a| a.holds_resources()) {
-        let Some(release) = state.release(&alloc.key, alloc.release) else { continue };
+        let Some(release) = state.release(&alloc.key, alloc.release) else {
+            continue;
+        };
         let priority = release.spec.placement.priority;
-        let is_lower = priority.saturating_add(PREEMPTION_DISTANCE) <= request.spec.placement.priority;
+        let is_lower =
+            priority.saturating_add(PREEMPTION_DISTANCE) <= request.spec.placement.priority;
         if !alloc.run {
             if !has_reservation {
                 totals.remove_alloc(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
             }
         } else if is_lower && alloc.key != *request.key && !alloc.is_release_step() {
             // A release command is never rerun, so it must not be interrupted.
-            candidates.push(Candidate { alloc, priority, spec: &release.spec });
+            candidates.push(Candidate {
+                alloc,
+                priority,
+                spec: &release.spec,
+            });
         }
     }
     if enough(&totals) {
-        return Some(PreemptionOption { cost: (0, 0, 0), victims: vec![], remaining: totals });
+        return Some(PreemptionOption {
+            cost: (0, 0, 0),
+            victims: vec![],
+            remaining: totals,
+        });
     }
     if has_reservation {
         return None; // Only one preemption per node at a time.
@@ -158,10 +248,21 @@ fn cheapest_option(
     for &n in &victims {
         totals.remove_alloc(candidates[n].alloc, Some(candidates[n].spec));
     }
-    let highest = victims.iter().map(|&n| candidates[n].priority).max().unwrap_or(0);
-    let sum = victims.iter().map(|&n| u32::from(candidates[n].priority)).sum();
+    let highest = victims
+        .iter()
+        .map(|&n| candidates[n].priority)
+        .max()
+        .unwrap_or(0);
+    let sum = victims
+        .iter()
+        .map(|&n| u32::from(candidates[n].priority))
+        .sum();
     let cost = (victims.len(), highest, sum);
-    Some(PreemptionOption { cost, victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(), remaining: totals })
+    Some(PreemptionOption {
+        cost,
+        victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(),
+        remaining: totals,
+    })
 }
 
 /// Selects a minimal set of victims from `candidates`, which are sorted by ascending priority.
@@ -175,7 +276,9 @@ fn select_victims(
 ) -> Option<Vec<usize>> {
     let without = |victims: &[usize]| {
         let mut totals = allocated.clone();
-        victims.iter().for_each(|&n| totals.remove_alloc(candidates[n].alloc, Some(candidates[n].spec)));
+        victims
+            .iter()
+            .for_each(|&n| totals.remove_alloc(candidates[n].alloc, Some(candidates[n].spec)));
         totals
     };
     let all: Vec<usize> = (0..candidates.len()).collect();
@@ -186,7 +289,9 @@ fn select_victims(
         return Some(vec![*one]);
     }
     if candidates.len() <= MAX_CANDIDATES_FOR_PAIRS {
-        let pairs = all.iter().flat_map(|&a| all[a + 1..].iter().map(move |&b| vec![a, b]));
+        let pairs = all
+            .iter()
+            .flat_map(|&a| all[a + 1..].iter().map(move |&b| vec![a, b]));
         let cost = |pair: &Vec<usize>| (candidates[pair[1]].priority, candidates[pair[0]].priority);
         if let Some(pair) = pairs.filter(|pair| enough(&without(pair))).min_by_key(cost) {
             return Some(pair);
@@ -195,14 +300,20 @@ fn select_victims(
     // Greedily take the candidates that free most of the scarce resource. Then spare any that are not needed, highest
     // priority first.
     let mut victims: Vec<usize> = Vec::new();
-    while let Err(refusal) = fit::check_resources(node, &without(&victims), request.spec, None, now) {
+    while let Err(refusal) = fit::check_resources(node, &without(&victims), request.spec, None, now)
+    {
         let staying = all.iter().filter(|n| !victims.contains(n));
-        let next = staying.max_by_key(|&&n| (amount_freed(&candidates[n], &refusal), std::cmp::Reverse(n)))?;
+        let next = staying
+            .max_by_key(|&&n| (amount_freed(&candidates[n], &refusal), std::cmp::Reverse(n)))?;
         victims.push(*next);
     }
     victims.sort_unstable();
     for n in victims.clone().into_iter().rev() {
-        let fewer: Vec<usize> = victims.iter().copied().filter(|&other| other != n).collect();
+        let fewer: Vec<usize> = victims
+            .iter()
+            .copied()
+            .filter(|&other| other != n)
+            .collect();
         if enough(&without(&fewer)) {
             victims = fewer;
         }
@@ -218,7 +329,9 @@ fn amount_freed(candidate: &Candidate<'_>, refusal: &InfeasibleReason) -> u64 {
         InfeasibleReason::Memory { .. } => spec.resources.memory_request.0,
         InfeasibleReason::Disk { .. } => spec.placement.disk.0,
         InfeasibleReason::Devices { .. } => alloc.devices.len() as u64,
-        InfeasibleReason::PortReserved { port } => u64::from(alloc.ports.iter().any(|(_, held)| held == port)),
+        InfeasibleReason::PortReserved { port } => {
+            u64::from(alloc.ports.iter().any(|(_, held)| held == port))
+        }
         InfeasibleReason::NoFreePort => alloc.ports.len() as u64,
         _ => 0,
     }

@@ -12,7 +12,11 @@ pub fn usage(state: &State, key: &QuotaKey) -> ReservedResources {
     let all = state.usage_by_environment(&key.project);
     let mut sum = ReservedResources::default();
     for (environment, usage) in all {
-        if key.environment.as_ref().is_none_or(|wanted| wanted == environment) {
+        if key
+            .environment
+            .as_ref()
+            .is_none_or(|wanted| wanted == environment)
+        {
             sum.add(usage);
         }
     }
@@ -20,12 +24,20 @@ pub fn usage(state: &State, key: &QuotaKey) -> ReservedResources {
 }
 
 /// Returns the quotas that apply to a workload, the environment's first.
-fn quotas_of<'s>(state: &'s State, key: &WorkloadKey) -> impl Iterator<Item = (QuotaKey, &'s Quota)> {
-    let scope = |environment| QuotaKey { project: key.project.clone(), environment };
-    [scope(Some(key.environment.clone())), scope(None)].into_iter().filter_map(|key| {
-        let quota = state.quotas.get(&key)?;
-        Some((key, &**quota))
-    })
+fn quotas_of<'s>(
+    state: &'s State,
+    key: &WorkloadKey,
+) -> impl Iterator<Item = (QuotaKey, &'s Quota)> {
+    let scope = |environment| QuotaKey {
+        project: key.project.clone(),
+        environment,
+    };
+    [scope(Some(key.environment.clone())), scope(None)]
+        .into_iter()
+        .filter_map(|key| {
+            let quota = state.quotas.get(&key)?;
+            Some((key, &**quota))
+        })
 }
 
 /// Checks that one more replica stays within all of the workload's quotas. `used` returns the usage under a quota:
@@ -53,17 +65,42 @@ pub(super) fn report_quotas(
     for (key, quota) in quotas_of(state, key) {
         let used = used(&key);
         let limits = [
-            ("cpu", quota.cpu.map(|c| u64::from(c.0)), used.cpu, requested.cpu),
-            ("memory", quota.memory.map(|b| b.0), used.memory, requested.memory),
+            (
+                "cpu",
+                quota.cpu.map(|c| u64::from(c.0)),
+                used.cpu,
+                requested.cpu,
+            ),
+            (
+                "memory",
+                quota.memory.map(|b| b.0),
+                used.memory,
+                requested.memory,
+            ),
             ("disk", quota.disk.map(|b| b.0), used.disk, requested.disk),
-            ("copies", quota.replicas.map(u64::from), used.replicas, requested.replicas),
-            ("devices", quota.devices.map(u64::from), used.devices, requested.devices),
+            (
+                "copies",
+                quota.replicas.map(u64::from),
+                used.replicas,
+                requested.replicas,
+            ),
+            (
+                "devices",
+                quota.devices.map(u64::from),
+                used.devices,
+                requested.devices,
+            ),
         ];
         for (what, limit, used, requested) in limits {
             let Some(limit) = limit else { continue };
             let remaining = limit.saturating_sub(used);
             if requested > remaining {
-                report(InfeasibleReason::Quota { scope: key.to_string(), resource: what.into(), requested, remaining })?;
+                report(InfeasibleReason::Quota {
+                    scope: key.to_string(),
+                    resource: what.into(),
+                    requested,
+                    remaining,
+                })?;
             }
         }
     }

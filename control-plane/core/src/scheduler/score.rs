@@ -38,7 +38,8 @@ const ALONE_WEIGHT: u32 = 4;
 const ANTI_AFFINITY_WEIGHT: u32 = 2;
 const RESOURCE_FIT_WEIGHT: u32 = 3;
 const IDLE_WEIGHT: u32 = 1;
-const PREFERENCE_RANGE: u64 = ((AFFINITY_WEIGHT + ALONE_WEIGHT + ANTI_AFFINITY_WEIGHT) * MAX_TERM + 1) as u64;
+const PREFERENCE_RANGE: u64 =
+    ((AFFINITY_WEIGHT + ALONE_WEIGHT + ANTI_AFFINITY_WEIGHT) * MAX_TERM + 1) as u64;
 const UTILIZATION_RANGE: u64 = ((RESOURCE_FIT_WEIGHT + IDLE_WEIGHT) * MAX_TERM + 1) as u64;
 const SPREAD_WEIGHT: u64 = PREFERENCE_RANGE * UTILIZATION_RANGE;
 const NO_FAILURES_WEIGHT: u64 = (MAX_TERM as u64 + 1) * SPREAD_WEIGHT;
@@ -51,15 +52,37 @@ impl Score {
 
     /// Returns [`Score::total`] without the spread term. Placements on other nodes do not change this part.
     pub(crate) fn without_spread(self) -> u64 {
-        let Score { no_failures, spread: _, affinity, alone, anti_affinity, resource_fit, idle } = self;
-        let preference = u64::from(affinity * AFFINITY_WEIGHT + alone * ALONE_WEIGHT + anti_affinity * ANTI_AFFINITY_WEIGHT);
+        let Score {
+            no_failures,
+            spread: _,
+            affinity,
+            alone,
+            anti_affinity,
+            resource_fit,
+            idle,
+        } = self;
+        let preference = u64::from(
+            affinity * AFFINITY_WEIGHT
+                + alone * ALONE_WEIGHT
+                + anti_affinity * ANTI_AFFINITY_WEIGHT,
+        );
         let utilization = u64::from(resource_fit * RESOURCE_FIT_WEIGHT + idle * IDLE_WEIGHT);
-        u64::from(no_failures / MAX_TERM) * NO_FAILURES_WEIGHT + preference * UTILIZATION_RANGE + utilization
+        u64::from(no_failures / MAX_TERM) * NO_FAILURES_WEIGHT
+            + preference * UTILIZATION_RANGE
+            + utilization
     }
 
     /// Returns the terms with their display names.
     pub fn terms(self) -> [(&'static str, u32); 7] {
-        let Score { no_failures, spread, affinity, alone, anti_affinity, resource_fit, idle } = self;
+        let Score {
+            no_failures,
+            spread,
+            affinity,
+            alone,
+            anti_affinity,
+            resource_fit,
+            idle,
+        } = self;
         [
             ("no failures", no_failures),
             ("spread", spread),
@@ -100,8 +123,11 @@ impl Score {
         spread_score: u32,
         failed_recently: bool,
     ) -> Score {
-        let share =
-            |capacity: u64, used: u64| (capacity.saturating_sub(used) * u64::from(MAX_TERM)).checked_div(capacity).unwrap_or(0) as u32;
+        let share = |capacity: u64, used: u64| {
+            (capacity.saturating_sub(used) * u64::from(MAX_TERM))
+                .checked_div(capacity)
+                .unwrap_or(0) as u32
+        };
         let (cpu, memory, _) = capacity(node);
         let cpu = share(cpu, allocated.cpu + u64::from(spec.resources.cpu.0));
         let memory = share(memory, allocated.memory + spec.resources.memory_request.0);

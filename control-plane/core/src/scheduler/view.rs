@@ -10,7 +10,9 @@ use optimus_common::{AllocId, Name, NodeId, Timestamp, WorkloadKey};
 use super::batch::PlacementBatch;
 use super::score::Score;
 use super::{conditions, constraint, device, fit, quota};
-use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, Release, ReservedResources, State, VolumeKey};
+use crate::state::{
+    Alloc, AllocatedResources, Node, QuotaKey, Release, ReservedResources, State, VolumeKey,
+};
 
 /// A request to place one allocation.
 #[derive(Debug, Clone, Copy)]
@@ -72,7 +74,13 @@ impl<'a> SchedulerView<'a> {
             .map(|(id, node)| {
                 let next = class_indexes.len();
                 let class = *class_indexes.entry(state.class_of(node)).or_insert(next);
-                NodeEntry { id: *id, node, allocated: state.allocated_on(*id).unwrap_or(&empty).clone(), class, after_preemption: None }
+                NodeEntry {
+                    id: *id,
+                    node,
+                    allocated: state.allocated_on(*id).unwrap_or(&empty).clone(),
+                    class,
+                    after_preemption: None,
+                }
             })
             .collect();
         let placed = BTreeMap::new();
@@ -92,9 +100,21 @@ impl<'a> SchedulerView<'a> {
     }
 
     pub(super) fn batch(&mut self, key: &WorkloadKey, spec: &WorkloadSpec) -> &mut PlacementBatch {
-        let fresh = match self.batch.take().filter(|batch| batch.key == *key && batch.spec == *spec) {
+        let fresh = match self
+            .batch
+            .take()
+            .filter(|batch| batch.key == *key && batch.spec == *spec)
+        {
             Some(batch) => batch,
-            None => PlacementBatch::new(self.state, self.now, &self.rows, self.classes, key, spec, &self.placed),
+            None => PlacementBatch::new(
+                self.state,
+                self.now,
+                &self.rows,
+                self.classes,
+                key,
+                spec,
+                &self.placed,
+            ),
         };
         self.batch.insert(fresh)
     }
@@ -107,7 +127,11 @@ impl<'a> SchedulerView<'a> {
     fn used(&self, scope: &QuotaKey) -> ReservedResources {
         let mut sum = quota::usage(self.state, scope);
         for (environment, usage) in self.reserved.get(&scope.project).into_iter().flatten() {
-            if scope.environment.as_ref().is_none_or(|wanted| wanted == environment) {
+            if scope
+                .environment
+                .as_ref()
+                .is_none_or(|wanted| wanted == environment)
+            {
                 sum.add(usage);
             }
         }
@@ -116,14 +140,30 @@ impl<'a> SchedulerView<'a> {
 
     /// Checks that the quotas allow one more replica, and that no placement in this view has claimed one of its
     /// volumes.
-    pub(super) fn check_quota_and_volumes(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Result<(), InfeasibleReason> {
+    pub(super) fn check_quota_and_volumes(
+        &self,
+        key: &WorkloadKey,
+        spec: &WorkloadSpec,
+    ) -> Result<(), InfeasibleReason> {
         quota::check_quotas(self.state, key, spec, |scope| self.used(scope))?;
-        if let Some((volume, by)) = VolumeKey::all_of(key, spec).find_map(|volume| self.new_volumes.get_key_value(&volume)) {
-            return Err(InfeasibleReason::VolumeInUse { volume: volume.name.to_string(), by: by.to_string() });
+        if let Some((volume, by)) =
+            VolumeKey::all_of(key, spec).find_map(|volume| self.new_volumes.get_key_value(&volume))
+        {
+            return Err(InfeasibleReason::VolumeInUse {
+                volume: volume.name.to_string(),
+                by: by.to_string(),
+            });
         }
         for (volume, shares) in fit::volumes_held(key, spec) {
-            if let Some((by, _)) = self.volumes.get(&volume).filter(|(_, shared)| !(*shared && shares)) {
-                return Err(InfeasibleReason::VolumeInUse { volume: volume.name.to_string(), by: by.to_string() });
+            if let Some((by, _)) = self
+                .volumes
+                .get(&volume)
+                .filter(|(_, shared)| !(*shared && shares))
+            {
+                return Err(InfeasibleReason::VolumeInUse {
+                    volume: volume.name.to_string(),
+                    by: by.to_string(),
+                });
             }
         }
         Ok(())
@@ -132,20 +172,36 @@ impl<'a> SchedulerView<'a> {
     /// Reserves quota and volumes for a replica that was placed or is preempting others.
     pub(super) fn reserve(&mut self, request: &PlacementRequest<'_>) {
         if !self.state.quotas.is_empty() {
-            let of_project = self.reserved.entry(request.key.project.clone()).or_default();
-            of_project.entry(request.key.environment.clone()).or_default().add(&ReservedResources::for_replica(Some(request.spec)));
+            let of_project = self
+                .reserved
+                .entry(request.key.project.clone())
+                .or_default();
+            of_project
+                .entry(request.key.environment.clone())
+                .or_default()
+                .add(&ReservedResources::for_replica(Some(request.spec)));
         }
         let state = self.state;
-        let group = state.volumes_to_create(request.key, request.spec).flat_map(|volume| state.volume_group(&volume));
-        self.new_volumes.extend(group.filter(|volume| !state.volumes.contains_key(volume)).map(|volume| (volume, request.key.clone())));
+        let group = state
+            .volumes_to_create(request.key, request.spec)
+            .flat_map(|volume| state.volume_group(&volume));
+        self.new_volumes.extend(
+            group
+                .filter(|volume| !state.volumes.contains_key(volume))
+                .map(|volume| (volume, request.key.clone())),
+        );
         for (volume, shares) in fit::volumes_held(request.key, request.spec) {
-            self.volumes.entry(volume).or_insert_with(|| (request.key.clone(), true)).1 &= shares;
+            self.volumes
+                .entry(volume)
+                .or_insert_with(|| (request.key.clone(), true))
+                .1 &= shares;
         }
     }
 
     /// Chooses and reserves a node and ports for one more replica. Returns `None` if no node fits.
     pub fn place(&mut self, request: PlacementRequest<'_>) -> Option<(NodeId, Vec<(String, u16)>)> {
-        self.check_quota_and_volumes(request.key, request.spec).ok()?;
+        self.check_quota_and_volumes(request.key, request.spec)
+            .ok()?;
         self.batch(request.key, request.spec);
         let index = self.batch.as_mut()?.best(&self.rows, request.avoid_nodes)?;
         let ports = self.allocate_on(&request, index)?;
@@ -154,38 +210,68 @@ impl<'a> SchedulerView<'a> {
 
     /// Returns whether one more replica could be placed.
     pub fn could_place(&mut self, request: PlacementRequest<'_>) -> bool {
-        self.check_quota_and_volumes(request.key, request.spec).is_ok() && self.batch(request.key, request.spec).has_feasible_node()
+        self.check_quota_and_volumes(request.key, request.spec)
+            .is_ok()
+            && self.batch(request.key, request.spec).has_feasible_node()
     }
 
     /// Returns whether a replica fits on a node that the request does not avoid. Quotas are ignored, because a replica
     /// that moves frees its own share.
     pub fn fits_outside_avoided(&mut self, request: PlacementRequest<'_>) -> bool {
         self.batch(request.key, request.spec);
-        self.batch.as_ref().is_some_and(|batch| batch.has_feasible_node_outside(&self.rows, request.avoid_nodes))
+        self.batch
+            .as_ref()
+            .is_some_and(|batch| batch.has_feasible_node_outside(&self.rows, request.avoid_nodes))
     }
 
     /// Places a replica on a specific node and returns its ports. Used for daemons.
-    pub fn place_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> Result<Vec<(String, u16)>, InfeasibleReason> {
+    pub fn place_on(
+        &mut self,
+        node: NodeId,
+        request: PlacementRequest<'_>,
+    ) -> Result<Vec<(String, u16)>, InfeasibleReason> {
         self.check_quota_and_volumes(request.key, request.spec)?;
-        let index = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| InfeasibleReason::NodeDown)?;
+        let index = self
+            .rows
+            .binary_search_by_key(&node, |row| row.id)
+            .map_err(|_| InfeasibleReason::NodeDown)?;
         let state = self.state;
         let now = self.now;
         self.batch(request.key, request.spec);
         if let Some(batch) = &self.batch {
             batch.check(state, now, &self.rows[index], index)?;
         }
-        self.allocate_on(&request, index).ok_or(InfeasibleReason::NoFreePort)
+        self.allocate_on(&request, index)
+            .ok_or(InfeasibleReason::NoFreePort)
     }
 
-    fn allocate_on(&mut self, request: &PlacementRequest<'_>, index: usize) -> Option<Vec<(String, u16)>> {
+    fn allocate_on(
+        &mut self,
+        request: &PlacementRequest<'_>,
+        index: usize,
+    ) -> Option<Vec<(String, u16)>> {
         let row = &mut self.rows[index];
-        let ports = fit::choose_ports(row.node, &row.allocated, request.spec, request.alloc, self.now)?;
-        let devices = device::select_devices(row.node, &row.allocated.devices, &request.spec.placement.devices).ok()?;
+        let ports = fit::choose_ports(
+            row.node,
+            &row.allocated,
+            request.spec,
+            request.alloc,
+            self.now,
+        )?;
+        let devices = device::select_devices(
+            row.node,
+            &row.allocated.devices,
+            &request.spec.placement.devices,
+        )
+        .ok()?;
         Arc::make_mut(&mut row.allocated).add(&ports, &devices, request.spec);
         if let Some(after) = &mut row.after_preemption {
             after.add(&ports, &devices, request.spec);
         }
-        self.placed.entry(request.key.clone()).or_default().push(index);
+        self.placed
+            .entry(request.key.clone())
+            .or_default()
+            .push(index);
         self.reserve(request);
         if let Some(batch) = &mut self.batch {
             batch.record_placement(self.state, self.now, &self.rows[index], index);
@@ -204,24 +290,45 @@ impl<'a> SchedulerView<'a> {
     /// Returns whether `spec` would fit once `old` has stopped. Normally this checks the node of `old`. If `old` is
     /// migrating and only a full quota blocks its replacement, it checks the other nodes.
     pub fn fits_instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
-        let has_capacity =
-            |row: &NodeEntry<'_>, totals: &AllocatedResources| fit::check_resources(row.node, totals, spec, None, self.now).is_ok();
+        let has_capacity = |row: &NodeEntry<'_>, totals: &AllocatedResources| {
+            fit::check_resources(row.node, totals, spec, None, self.now).is_ok()
+        };
         if old.migrate && self.check_quota_and_volumes(&old.key, spec).is_err() {
-            let elsewhere =
-                |row: &NodeEntry<'_>| row.id != old.node && self.is_eligible_without(row, old, spec) && has_capacity(row, &row.allocated);
-            return self.quota_allows_replacement(old, old_release, spec) && self.rows.iter().any(elsewhere);
+            let elsewhere = |row: &NodeEntry<'_>| {
+                row.id != old.node
+                    && self.is_eligible_without(row, old, spec)
+                    && has_capacity(row, &row.allocated)
+            };
+            return self.quota_allows_replacement(old, old_release, spec)
+                && self.rows.iter().any(elsewhere);
         }
-        self.replacement_node(old, old_release, spec).is_some_and(|row| has_capacity(row, &row.allocated.without(old, &old_release.spec)))
+        self.replacement_node(old, old_release, spec)
+            .is_some_and(|row| has_capacity(row, &row.allocated.without(old, &old_release.spec)))
     }
 
     /// Returns the node of `old` if `spec` passes every check there except capacity once `old` has stopped.
-    pub(super) fn replacement_node(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> Option<&NodeEntry<'a>> {
-        let row = &self.rows[self.rows.binary_search_by_key(&old.node, |row| row.id).ok()?];
-        (self.quota_allows_replacement(old, old_release, spec) && self.is_eligible_without(row, old, spec)).then_some(row)
+    pub(super) fn replacement_node(
+        &self,
+        old: &Alloc,
+        old_release: &Release,
+        spec: &WorkloadSpec,
+    ) -> Option<&NodeEntry<'a>> {
+        let row = &self.rows[self
+            .rows
+            .binary_search_by_key(&old.node, |row| row.id)
+            .ok()?];
+        (self.quota_allows_replacement(old, old_release, spec)
+            && self.is_eligible_without(row, old, spec))
+        .then_some(row)
     }
 
     /// Returns whether the quotas allow `spec` once `old` has stopped.
-    fn quota_allows_replacement(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
+    fn quota_allows_replacement(
+        &self,
+        old: &Alloc,
+        old_release: &Release,
+        spec: &WorkloadSpec,
+    ) -> bool {
         let released = ReservedResources::for_replica(Some(&old_release.spec));
         let used = |scope: &QuotaKey| {
             let mut used = self.used(scope);
@@ -233,9 +340,11 @@ impl<'a> SchedulerView<'a> {
 
     /// Returns whether `spec` passes every check on a node except capacity, ignoring `old`.
     fn is_eligible_without(&self, row: &NodeEntry<'_>, old: &Alloc, spec: &WorkloadSpec) -> bool {
-        let is_other_replica = |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_resources();
+        let is_other_replica =
+            |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_resources();
         fit::check_volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
-            && !(spec.placement.distinct_hosts && self.state.allocs_on(row.id).any(|a| is_other_replica(&a)))
+            && !(spec.placement.distinct_hosts
+                && self.state.allocs_on(row.id).any(|a| is_other_replica(&a)))
             && fit::check_schedulable(row.node).is_ok()
             && conditions::check_conditions(self.state, row.node, spec).is_ok()
             && constraint::check_constraints(row.node, spec).is_ok()
@@ -247,7 +356,9 @@ impl<'a> SchedulerView<'a> {
         let state = self.state;
         let now = self.now;
         self.batch(request.key, request.spec);
-        let Some(batch) = &self.batch else { return vec![] };
+        let Some(batch) = &self.batch else {
+            return vec![];
+        };
         let verdict = |index: usize, row: &NodeEntry<'_>| {
             allowed.clone()?;
             batch.explain(state, now, row, index, request.avoid_nodes)
@@ -256,9 +367,14 @@ impl<'a> SchedulerView<'a> {
             .rows
             .iter()
             .enumerate()
-            .map(|(index, row)| NodeEvaluation { node: row.id, name: row.node.facts.name.clone(), result: verdict(index, row) })
+            .map(|(index, row)| NodeEvaluation {
+                node: row.id,
+                name: row.node.facts.name.clone(),
+                result: verdict(index, row),
+            })
             .collect();
-        evaluations.sort_by_key(|j| std::cmp::Reverse(j.result.as_ref().ok().map(|score| score.total())));
+        evaluations
+            .sort_by_key(|j| std::cmp::Reverse(j.result.as_ref().ok().map(|score| score.total())));
         evaluations
     }
 }

@@ -76,8 +76,13 @@ impl Access {
         **access == Access::default()
     }
 
-    pub fn sessions_of<'a>(&'a self, user: &'a UserName) -> impl Iterator<Item = (&'a SessionId, &'a Arc<Session>)> {
-        self.sessions.iter().filter(move |(_, session)| session.user == *user)
+    pub fn sessions_of<'a>(
+        &'a self,
+        user: &'a UserName,
+    ) -> impl Iterator<Item = (&'a SessionId, &'a Arc<Session>)> {
+        self.sessions
+            .iter()
+            .filter(move |(_, session)| session.user == *user)
     }
 }
 
@@ -146,7 +151,11 @@ pub struct Binding {
 
 impl std::fmt::Display for Binding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Binding { subject, scope, role } = self;
+        let Binding {
+            subject,
+            scope,
+            role,
+        } = self;
         write!(f, "{subject} has role {role} in {scope}")
     }
 }
@@ -247,7 +256,10 @@ impl IdentityProviderRow {
     /// Returns the key under which the client secret is encrypted. It cannot collide with a workload's secret, whose
     /// name has no spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { scope: SecretScope::cluster(), name: format!("identity provider {name}") }
+        SecretKey {
+            scope: SecretScope::cluster(),
+            name: format!("identity provider {name}"),
+        }
     }
 }
 
@@ -391,7 +403,9 @@ pub enum AccessChangeError {
     #[serde(rename = "NotAdmitted")]
     LoginNotApproved,
     /// A federated login named a user that is local or linked to another identity.
-    #[error("user {0} was created manually, or belongs to a different account at the identity provider")]
+    #[error(
+        "user {0} was created manually, or belongs to a different account at the identity provider"
+    )]
     #[serde(rename = "Another")]
     IdentityMismatch(UserName),
 }
@@ -400,6 +414,14 @@ impl AccessChangeError {
     /// Returns whether the error is about an object that does not exist.
     pub fn is_not_found(&self) -> bool {
         use AccessChangeError::*;
-        matches!(self, NoSuchUser(_) | NoSuchRole(_) | NoSuchBinding(_) | NoSuchKey(_) | NoSuchSession(_) | NoSuchProvider(_))
+        matches!(
+            self,
+            NoSuchUser(_)
+                | NoSuchRole(_)
+                | NoSuchBinding(_)
+                | NoSuchKey(_)
+                | NoSuchSession(_)
+                | NoSuchProvider(_)
+        )
     }
 }

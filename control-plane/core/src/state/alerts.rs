@@ -47,12 +47,19 @@ impl Alerts {
 
     /// Returns the active alerts, and then the resolved ones from the newest to the oldest.
     pub fn all(&self) -> impl Iterator<Item = &Alert> {
-        self.active.values().map(|row| &row.alert).chain(self.resolved.values().rev().map(|alert| &**alert))
+        self.active
+            .values()
+            .map(|row| &row.alert)
+            .chain(self.resolved.values().rev().map(|alert| &**alert))
     }
 
     /// Returns when the last silence that matches an alert ends, or `None` if the alert is not silenced.
     pub fn silenced_until(&self, alert: &Alert, now: Timestamp) -> Option<Timestamp> {
-        self.silences.values().filter(|silence| silence.ends_at > now && silence.matches(alert)).map(|silence| silence.ends_at).max()
+        self.silences
+            .values()
+            .filter(|silence| silence.ends_at > now && silence.matches(alert))
+            .map(|silence| silence.ends_at)
+            .max()
     }
 
     /// Returns whether an active alert is in a state that users must be notified of, and have not been yet.

@@ -62,13 +62,23 @@ pub struct SlotFailures {
 impl SlotFailures {
     /// Returns the record for one release.
     pub fn for_release(&self, release: u64) -> Option<&SlotFailures> {
-        if self.release == release { Some(self) } else { self.other.as_deref().filter(|other| other.release == release) }
+        if self.release == release {
+            Some(self)
+        } else {
+            self.other
+                .as_deref()
+                .filter(|other| other.release == release)
+        }
     }
 
     /// Returns the record without the failures of `release`.
     pub fn without(mut self, release: u64) -> Option<SlotFailures> {
         let other = self.other.take().filter(|other| other.release != release);
-        if self.release == release { other.map(|other| *other) } else { Some(SlotFailures { other, ..self }) }
+        if self.release == release {
+            other.map(|other| *other)
+        } else {
+            Some(SlotFailures { other, ..self })
+        }
     }
 }
 
@@ -93,12 +103,20 @@ impl Alloc {
     }
     /// Returns whether the allocation can receive traffic. A release command never can.
     pub fn is_ready(&self) -> bool {
-        !self.is_release_step() && self.status.as_ref().is_some_and(|s| s.ready && s.phase == Phase::Running)
+        !self.is_release_step()
+            && self
+                .status
+                .as_ref()
+                .is_some_and(|s| s.ready && s.phase == Phase::Running)
     }
     /// Returns whether the allocation runs with other limits than those of `spec`, because its agent has not applied
     /// them yet or cannot.
     pub fn awaits_limits(&self, spec: &WorkloadSpec) -> bool {
-        let reported = self.status.as_ref().filter(|s| s.phase == Phase::Running).and_then(|s| s.limits);
+        let reported = self
+            .status
+            .as_ref()
+            .filter(|s| s.phase == Phase::Running)
+            .and_then(|s| s.limits);
         reported.is_some_and(|limits| limits != spec.resources)
     }
     /// Returns whether the allocation is draining its traffic or is marked for migration.
@@ -114,7 +132,11 @@ impl Alloc {
         format!("{}-{}", self.key, self.slot_name())
     }
     fn slot_name(&self) -> String {
-        if self.is_release_step() { "release".to_owned() } else { self.index.to_string() }
+        if self.is_release_step() {
+            "release".to_owned()
+        } else {
+            self.index.to_string()
+        }
     }
 }
 

@@ -69,23 +69,38 @@ pub enum ArtifactChange {
 impl State {
     /// Returns how many servers must hold an artifact for it to count as stored: a majority.
     pub fn holders_needed(&self) -> usize {
-        self.servers.values().filter(|server| !server.leaving).count() / 2 + 1
+        self.servers
+            .values()
+            .filter(|server| !server.leaving)
+            .count()
+            / 2
+            + 1
     }
 
     /// Returns whether a majority of the servers hold the artifact, so that it survives the loss of any minority.
     pub fn is_stored(&self, artifact: &Artifact) -> bool {
         // A new cluster has not recorded its only server yet.
-        let is_active_server = |id: &&u64| self.servers.is_empty() || self.servers.get(*id).is_some_and(|server| !server.leaving);
+        let is_active_server = |id: &&u64| {
+            self.servers.is_empty() || self.servers.get(*id).is_some_and(|server| !server.leaving)
+        };
         artifact.holders.iter().filter(is_active_server).count() >= self.holders_needed()
     }
 
     /// Returns the digests that releases and unfinished pipeline runs refer to.
     fn referenced_artifacts(&self) -> BTreeSet<Digest> {
-        let mut digests: BTreeSet<Digest> = self.releases.values().flat_map(|release| release.spec.artifacts()).collect();
+        let mut digests: BTreeSet<Digest> = self
+            .releases
+            .values()
+            .flat_map(|release| release.spec.artifacts())
+            .collect();
         for run in self.pipelines.runs.values().filter(|run| run.is_live()) {
             // A checkpoint holds the digest of the run's project file.
             let checkpoints = run.checkpoints.values().flat_map(BTreeMap::values);
-            digests.extend(checkpoints.filter_map(|value| value.parse::<Digest>().ok()).chain(run.source));
+            digests.extend(
+                checkpoints
+                    .filter_map(|value| value.parse::<Digest>().ok())
+                    .chain(run.source),
+            );
         }
         digests
     }
@@ -94,7 +109,11 @@ impl State {
 /// Returns the unreferenced artifacts that are too old or exceed the size budget, least recently used first.
 pub fn collectable_artifacts(state: &State, now: Timestamp) -> Vec<Digest> {
     let referenced = state.referenced_artifacts();
-    let mut unreferenced: Vec<_> = state.artifacts.iter().filter(|(digest, _)| !referenced.contains(digest)).collect();
+    let mut unreferenced: Vec<_> = state
+        .artifacts
+        .iter()
+        .filter(|(digest, _)| !referenced.contains(digest))
+        .collect();
     // The age of an artifact with a far-future timestamp is unknown, so only the size budget can evict it.
     let unused = |artifact: &Artifact| match is_far_future(artifact.used_at, now) {
         true => UNREFERENCED_MIN_AGE,

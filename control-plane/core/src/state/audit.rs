@@ -84,7 +84,9 @@ impl AuditResult {
         match (self, wording) {
             (AuditResult::Done, _) => "done".into(),
             (AuditResult::Unchanged, _) => "unchanged".into(),
-            (AuditResult::Refused(reason), Wording::Export) => format!("refused: {}", super::audit_export::refusal(reason)),
+            (AuditResult::Refused(reason), Wording::Export) => {
+                format!("refused: {}", super::audit_export::refusal(reason))
+            }
             (AuditResult::Refused(reason), Wording::Display) => format!("refused: {reason}"),
             (AuditResult::Denied(reason), _) => format!("denied: {reason}"),
             (AuditResult::Responded(status), _) => format!("answered {status}"),
@@ -117,8 +119,20 @@ impl Audit {
     }
 
     pub(crate) fn push(&mut self, mut entry: AuditEntry) {
-        let Actor { principal, by, address, operation, object, request, trace } = &mut entry.actor;
-        for text in [principal, address, operation, object, request].into_iter().chain(by).chain(trace) {
+        let Actor {
+            principal,
+            by,
+            address,
+            operation,
+            object,
+            request,
+            trace,
+        } = &mut entry.actor;
+        for text in [principal, address, operation, object, request]
+            .into_iter()
+            .chain(by)
+            .chain(trace)
+        {
             truncate_utf8(text, TEXT_MAX);
         }
         if let AuditResult::Denied(reason) = &mut entry.result {
@@ -126,9 +140,17 @@ impl Audit {
         }
         self.newest += 1;
         self.head = chain_hash(&self.head, self.newest, &entry);
-        self.rows.insert(self.newest, Arc::new(AuditRow { entry, hash: self.head.clone() }));
+        self.rows.insert(
+            self.newest,
+            Arc::new(AuditRow {
+                entry,
+                hash: self.head.clone(),
+            }),
+        );
         while self.rows.len() > AUDIT_KEPT {
-            let Some(oldest) = self.rows.get_min().map(|(number, _)| *number) else { break };
+            let Some(oldest) = self.rows.get_min().map(|(number, _)| *number) else {
+                break;
+            };
             self.rows.remove(&oldest);
         }
     }
@@ -144,14 +166,18 @@ impl Audit {
             }
             previous = Some((*number, row.hash.as_slice()));
         }
-        (previous.map_or((0, &[][..]), |b| b) != (self.newest, self.head.as_slice())).then_some(self.newest)
+        (previous.map_or((0, &[][..]), |b| b) != (self.newest, self.head.as_slice()))
+            .then_some(self.newest)
     }
 }
 
 /// Truncates a text to at most `max_bytes`, at a character boundary.
 pub(crate) fn truncate_utf8(text: &mut String, max_bytes: usize) {
     if text.len() > max_bytes {
-        let end = (0..=max_bytes).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        let end = (0..=max_bytes)
+            .rev()
+            .find(|at| text.is_char_boundary(*at))
+            .unwrap_or(0);
         text.truncate(end);
     }
 }
@@ -172,7 +198,14 @@ mod tests {
             request: text("r"),
             trace: None,
         };
-        AuditEntry { at: Timestamp(n), actor, subject: None, result: AuditResult::Done, change: None, count: 1 }
+        AuditEntry {
+            at: Timestamp(n),
+            actor,
+            subject: None,
+            result: AuditResult::Done,
+            change: None,
+            count: 1,
+        }
     }
 
     #[test]
@@ -188,8 +221,17 @@ mod tests {
             tampered.broken_at()
         };
         assert_eq!(edit(&|a| drop(a.rows.remove(&100))), Some(101));
-        assert_eq!(edit(&|a| Arc::make_mut(a.rows.get_mut(&100).unwrap()).entry.actor.principal = "user eve".into()), Some(100));
-        assert_eq!(edit(&|a| drop(a.rows.remove(&a.newest.clone()))), Some(audit.newest));
+        assert_eq!(
+            edit(&|a| Arc::make_mut(a.rows.get_mut(&100).unwrap())
+                .entry
+                .actor
+                .principal = "user eve".into()),
+            Some(100)
+        );
+        assert_eq!(
+            edit(&|a| drop(a.rows.remove(&a.newest.clone()))),
+            Some(audit.newest)
+        );
         let swapped = |a: &mut Audit| {
             let one = a.rows[&100].clone();
             let two = a.rows[&101].clone();

@@ -90,12 +90,28 @@ fn ingress(error: &IngressError) -> String {
         NoSuchCertificate(name) => format!("there is no certificate {name}"),
         NoSuchDomain(host) => format!("there is no domain {host}"),
         AcmeDisabled(host) => format!("cannot order a certificate for {host}: ACME is off"),
-        NotOrderable(host) => format!("cannot order a certificate for {host}: it is a wildcard, localhost or reserved name"),
-        HasSuppliedCertificate { host, name } => format!("cannot order a certificate for {host}: it uses the supplied certificate {name}"),
-        HostTaken { key, host } => format!("domain {host} of {key} overlaps a domain of another project"),
-        RouteTaken { key, route, by } => format!("domain {route} of {key} is already routed to {by}"),
-        PortTaken { key, port, by: Some(by) } => format!("port {port} of {key} is already published by {by}"),
-        PortTaken { key, port, by: None } => format!("port {port} of {key} is already published by another project"),
+        NotOrderable(host) => format!(
+            "cannot order a certificate for {host}: it is a wildcard, localhost or reserved name"
+        ),
+        HasSuppliedCertificate { host, name } => format!(
+            "cannot order a certificate for {host}: it uses the supplied certificate {name}"
+        ),
+        HostTaken { key, host } => {
+            format!("domain {host} of {key} overlaps a domain of another project")
+        }
+        RouteTaken { key, route, by } => {
+            format!("domain {route} of {key} is already routed to {by}")
+        }
+        PortTaken {
+            key,
+            port,
+            by: Some(by),
+        } => format!("port {port} of {key} is already published by {by}"),
+        PortTaken {
+            key,
+            port,
+            by: None,
+        } => format!("port {port} of {key} is already published by another project"),
         ApiDomain { key, host } => format!("domain {host} of {key} conflicts with the API domain"),
         DefaultHost { key, host } => format!("domain {host} of {key} conflicts with default URLs"),
     }
@@ -110,14 +126,23 @@ fn deployment_action(error: &DeploymentActionError) -> String {
         NotRollingOut => "none is on its way forward".into(),
         NotInProgress => "none is under way".into(),
         NotFailed => "the newest did not fail".into(),
-        NoOtherRelease => "no other release was ever deployed with success, or it is no longer kept".into(),
+        NoOtherRelease => {
+            "no other release was ever deployed with success, or it is no longer kept".into()
+        }
         AlreadyCurrent(value) => format!("release {value} is what runs"),
         NothingToPromote => "it has nothing to promote".into(),
         AlreadyPromoted => "it is promoted already".into(),
-        ChecksPending(value) => format!("it is {}; its copies have not proved themselves", value.as_str()),
+        ChecksPending(value) => format!(
+            "it is {}; its copies have not proved themselves",
+            value.as_str()
+        ),
         NotReady { ready, wanted } => format!("only {ready} of its {wanted} copies are ready"),
-        JobNotResizable => "each run of a job has the limits it began with; deploy it with others".into(),
-        InProgress => "one is under way; when it has ended, or was aborted, its copies can be resized".into(),
+        JobNotResizable => {
+            "each run of a job has the limits it began with; deploy it with others".into()
+        }
+        InProgress => {
+            "one is under way; when it has ended, or was aborted, its copies can be resized".into()
+        }
     }
 }
 
@@ -126,10 +151,14 @@ fn run_input(error: &RunInputError) -> String {
     match error {
         Missing(value) => format!("the job needs the parameter {value}"),
         Unknown(value) => format!("the job has no parameter {value:?}"),
-        InvalidValue { name } => format!("the parameter {name} is longer than {PARAM_MAX} bytes or holds a NUL"),
+        InvalidValue { name } => {
+            format!("the parameter {name} is longer than {PARAM_MAX} bytes or holds a NUL")
+        }
         PayloadRequired => "the job needs a payload".into(),
         PayloadForbidden => "the job takes no payload".into(),
-        PayloadTooLarge { bytes } => format!("the payload has {bytes} bytes; at most {PAYLOAD_MAX} are taken"),
+        PayloadTooLarge { bytes } => {
+            format!("the payload has {bytes} bytes; at most {PAYLOAD_MAX} are taken")
+        }
     }
 }
 
@@ -146,18 +175,32 @@ fn access_change(error: &AccessChangeError) -> String {
         RoleInUse(first, second) => format!("the role {first} is in use: {second}"),
         NoSuchProvider(value) => format!("there is no identity provider {value}"),
         LoginNotApproved => "nobody has let this program in, or too long ago".into(),
-        IdentityMismatch(value) => format!("the user {value} was made by hand, or belongs to somebody else at the identity provider"),
+        IdentityMismatch(value) => format!(
+            "the user {value} was made by hand, or belongs to somebody else at the identity provider"
+        ),
     }
 }
 
 fn maximum(above: MaximumExceeded) -> String {
     match above {
-        MaximumExceeded::Cpu { requested, limit } => format!("cpu: asks for {requested}, at most {limit}"),
-        MaximumExceeded::Memory { requested, limit } => format!("memory: asks for {}, at most {}", requested.human(), limit.human()),
-        MaximumExceeded::Replicas { requested, limit } => format!("copies: asks for {requested}, at most {limit}"),
+        MaximumExceeded::Cpu { requested, limit } => {
+            format!("cpu: asks for {requested}, at most {limit}")
+        }
+        MaximumExceeded::Memory { requested, limit } => format!(
+            "memory: asks for {}, at most {}",
+            requested.human(),
+            limit.human()
+        ),
+        MaximumExceeded::Replicas { requested, limit } => {
+            format!("copies: asks for {requested}, at most {limit}")
+        }
     }
 }
 
 fn object(object: &ObjectRef) -> String {
-    if *object == ObjectRef::Rebalancing { "setting of rebalancing".into() } else { object.to_string() }
+    if *object == ObjectRef::Rebalancing {
+        "setting of rebalancing".into()
+    } else {
+        object.to_string()
+    }
 }

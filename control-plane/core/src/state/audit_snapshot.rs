@@ -9,7 +9,9 @@ use optimus_common::environment::{EnvironmentRules, ResourceDefaults, ResourceMa
 use optimus_common::join_token::Role;
 use optimus_common::model::notifications::ReceiverSettings;
 use optimus_common::model::webhooks::WebhookFormat;
-use optimus_common::{Bytes, Cidr, KeyId, Millicores, Name, NodeId, Span, Timestamp, UserName, WorkloadKey};
+use optimus_common::{
+    Bytes, Cidr, KeyId, Millicores, Name, NodeId, Span, Timestamp, UserName, WorkloadKey,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{AcmeSettings, Binding, IngressSettings, PlacementStrategy, Quota};
@@ -28,7 +30,9 @@ pub enum AuditSubject {
 impl fmt::Display for AuditSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AuditSubject::Workloads(keys) => f.write_str(&joined(keys.iter().map(|key| Some(key.to_string())))),
+            AuditSubject::Workloads(keys) => {
+                f.write_str(&joined(keys.iter().map(|key| Some(key.to_string()))))
+            }
             AuditSubject::User(name) => write!(f, "{name}"),
             AuditSubject::Binding(binding) => write!(f, "{binding}"),
             AuditSubject::Issuer(url) => f.write_str(url),
@@ -117,7 +121,12 @@ pub enum AuditSnapshot {
         hosts: Vec<String>,
         not_after: Timestamp,
     },
-    AlertRule(Box<(optimus_common::model::alerts::AlertScope, optimus_common::alert::AlertRuleSpec)>),
+    AlertRule(
+        Box<(
+            optimus_common::model::alerts::AlertScope,
+            optimus_common::alert::AlertRuleSpec,
+        )>,
+    ),
     Silence(Box<optimus_common::model::alerts::Silence>),
     Repository(Box<optimus_common::model::pipelines::RepositorySettings>),
 }
@@ -169,7 +178,11 @@ pub enum Wording {
 
 impl Wording {
     fn pick<T>(self, export: T, display: T) -> T {
-        if self == Wording::Export { export } else { display }
+        if self == Wording::Export {
+            export
+        } else {
+            display
+        }
     }
 }
 
@@ -177,78 +190,158 @@ impl AuditSnapshot {
     pub fn describe(&self, wording: Wording) -> String {
         match self {
             AuditSnapshot::Absent => wording.pick("not there", "does not exist").into(),
-            AuditSnapshot::Workloads(rows) => joined(rows.iter().map(|(key, row)| Some(format_workload(key, row.as_ref(), wording)))),
+            AuditSnapshot::Workloads(rows) => joined(
+                rows.iter()
+                    .map(|(key, row)| Some(format_workload(key, row.as_ref(), wording))),
+            ),
             AuditSnapshot::HealingPolicy(policy) => {
-                let modes = policy.modes.iter().map(|(action, mode)| Some(format!("{action} {mode}")));
+                let modes = policy
+                    .modes
+                    .iter()
+                    .map(|(action, mode)| Some(format!("{action} {mode}")));
                 joined(modes.chain([Some(format!("watch {}", policy.watch))]))
             }
             AuditSnapshot::SecretVersion(version) => format!("version {version}"),
-            AuditSnapshot::Quota(Quota { cpu, memory, disk, replicas, devices }) => joined([
+            AuditSnapshot::Quota(Quota {
+                cpu,
+                memory,
+                disk,
+                replicas,
+                devices,
+            }) => joined([
                 labelled("cpu", cpu),
                 labelled("memory", memory.map(Bytes::human)),
                 labelled("disk", disk.map(Bytes::human)),
                 labelled(wording.pick("copies", "replicas"), replicas),
                 labelled("devices", devices),
             ]),
-            AuditSnapshot::Node { cordoned, drained, pool, labels } => {
+            AuditSnapshot::Node {
+                cordoned,
+                drained,
+                pool,
+                labels,
+            } => {
                 let status = match (drained, cordoned) {
                     (true, _) => "drained",
                     (false, true) => "cordoned",
                     (false, false) => "open",
                 };
-                let labels = labels.iter().map(|(name, value)| Some(format!("{name}={value}")));
+                let labels = labels
+                    .iter()
+                    .map(|(name, value)| Some(format!("{name}={value}")));
                 joined(labels.chain([labelled("pool", pool), Some(status.to_owned())]))
             }
             AuditSnapshot::User { disabled, roles } => {
                 let status = if *disabled { "disabled" } else { "enabled" };
-                let roles = roles.iter().map(|(role, scope)| Some(format!("{role} in {scope}")));
+                let roles = roles
+                    .iter()
+                    .map(|(role, scope)| Some(format!("{role} in {scope}")));
                 joined([Some(status.to_owned())].into_iter().chain(roles))
             }
             AuditSnapshot::Role(permissions) => joined(permissions.iter().cloned().map(Some)),
             AuditSnapshot::Binding { role, scope } => format!("has {role} in {scope}"),
             AuditSnapshot::Key(key) => format_api_key(key, wording),
-            AuditSnapshot::Session { user, address } => format!("{} {user} from {address}", wording.pick("of", "session of")),
+            AuditSnapshot::Session { user, address } => {
+                format!("{} {user} from {address}", wording.pick("of", "session of"))
+            }
             AuditSnapshot::Provider(row) => format_provider(row, wording),
             AuditSnapshot::Issuer(url) => url.clone(),
             AuditSnapshot::Environment(row) => format_rules(row, wording),
-            AuditSnapshot::Pool(PlacementStrategy::Spread) => {
-                wording.pick("copies spread over its nodes", "spread replicas across nodes").into()
-            }
-            AuditSnapshot::Pool(PlacementStrategy::BinPack) => {
-                wording.pick("one node filled after the other", "bin-pack replicas onto nodes").into()
-            }
+            AuditSnapshot::Pool(PlacementStrategy::Spread) => wording
+                .pick(
+                    "copies spread over its nodes",
+                    "spread replicas across nodes",
+                )
+                .into(),
+            AuditSnapshot::Pool(PlacementStrategy::BinPack) => wording
+                .pick(
+                    "one node filled after the other",
+                    "bin-pack replicas onto nodes",
+                )
+                .into(),
             AuditSnapshot::Volume { node, name: None } => format!("on {node}"),
-            AuditSnapshot::Volume { node: _, name: Some(name) } => format!("on {name}"),
-            AuditSnapshot::Rebalance { automatic, moves, every } => {
-                let mode = if *automatic { wording.pick("by itself", "automatic") } else { wording.pick("when asked", "manual") };
-                format!("{mode}, {moves} {} {every}", wording.pick("copies each", "replicas every"))
+            AuditSnapshot::Volume {
+                node: _,
+                name: Some(name),
+            } => format!("on {name}"),
+            AuditSnapshot::Rebalance {
+                automatic,
+                moves,
+                every,
+            } => {
+                let mode = if *automatic {
+                    wording.pick("by itself", "automatic")
+                } else {
+                    wording.pick("when asked", "manual")
+                };
+                format!(
+                    "{mode}, {moves} {} {every}",
+                    wording.pick("copies each", "replicas every")
+                )
             }
             AuditSnapshot::AlertRule(rule) => {
-                format!("{}: {} ({})", rule.0, optimus_common::model::alerts::describe_rule(&rule.1), rule.1.severity)
+                format!(
+                    "{}: {} ({})",
+                    rule.0,
+                    optimus_common::model::alerts::describe_rule(&rule.1),
+                    rule.1.severity
+                )
             }
-            AuditSnapshot::Silence(silence) => format!("{} until {}", silence.describe(), silence.ends_at),
-            AuditSnapshot::Webhook { host, format: form, filter, address_set_at } => {
+            AuditSnapshot::Silence(silence) => {
+                format!("{} until {}", silence.describe(), silence.ends_at)
+            }
+            AuditSnapshot::Webhook {
+                host,
+                format: form,
+                filter,
+                address_set_at,
+            } => {
                 let form = match form {
                     WebhookFormat::Json => "JSON",
                     WebhookFormat::Text => "text",
                 };
                 let filter = labelled("if", Some(filter).filter(|filter| !filter.is_empty()));
-                joined([Some(format!("{form} to {host}, {} {address_set_at}", wording.pick("address of", "URL set at"))), filter])
+                joined([
+                    Some(format!(
+                        "{form} to {host}, {} {address_set_at}",
+                        wording.pick("address of", "URL set at")
+                    )),
+                    filter,
+                ])
             }
-            AuditSnapshot::Receiver { host, settings, url_set_at } => joined([
-                Some(format!("{} at {host}, URL set at {url_set_at}, receives {}", settings.kind, settings.describe_traffic())),
+            AuditSnapshot::Receiver {
+                host,
+                settings,
+                url_set_at,
+            } => joined([
+                Some(format!(
+                    "{} at {host}, URL set at {url_set_at}, receives {}",
+                    settings.kind,
+                    settings.describe_traffic()
+                )),
                 labelled("group wait", settings.group_wait),
                 labelled("from", &settings.from),
                 labelled("to", &settings.to),
                 labelled("console", &settings.console_url),
             ]),
-            AuditSnapshot::JoinToken { role, uses_left, expires_at } => wording.pick(
+            AuditSnapshot::JoinToken {
+                role,
+                uses_left,
+                expires_at,
+            } => wording.pick(
                 format!("lets in {uses_left} more, role {role}, until {expires_at}"),
                 format!("role {role}, uses left {uses_left}, expires at {expires_at}"),
             ),
-            AuditSnapshot::Server { name, leaving } => format!("{name}{}", if *leaving { ", leaving" } else { "" }),
-            AuditSnapshot::BackupKey(created_at) => format!("{} at {created_at}", wording.pick("made", "created")),
-            AuditSnapshot::Otlp { export, headers_set_at } => joined([
+            AuditSnapshot::Server { name, leaving } => {
+                format!("{name}{}", if *leaving { ", leaving" } else { "" })
+            }
+            AuditSnapshot::BackupKey(created_at) => {
+                format!("{} at {created_at}", wording.pick("made", "created"))
+            }
+            AuditSnapshot::Otlp {
+                export,
+                headers_set_at,
+            } => joined([
                 Some(format!("{} to {}", export.signals(), export.url)),
                 labelled("only", &export.only),
                 export.delta.then(|| "delta temporality".to_owned()),
@@ -256,15 +349,27 @@ impl AuditSnapshot {
                 labelled("headers set at", headers_set_at),
             ]),
             AuditSnapshot::Repository(settings) => joined([
-                Some(format!("{}, role {}, default environment {}", settings.url, settings.role, settings.environment)),
+                Some(format!(
+                    "{}, role {}, default environment {}",
+                    settings.url, settings.role, settings.environment
+                )),
                 labelled("directory", &settings.directory),
                 labelled("only", &settings.environments),
-                settings.previews.enabled.then(|| format!("up to {} previews", settings.previews.max)),
+                settings
+                    .previews
+                    .enabled
+                    .then(|| format!("up to {} previews", settings.previews.max)),
             ]),
             AuditSnapshot::Ingress(settings) => format_ingress(settings),
-            AuditSnapshot::Certificate { fingerprint, hosts, not_after } => {
-                joined([labelled("certificate", [fingerprint]), labelled("for", hosts), labelled("valid until", [not_after])])
-            }
+            AuditSnapshot::Certificate {
+                fingerprint,
+                hosts,
+                not_after,
+            } => joined([
+                labelled("certificate", [fingerprint]),
+                labelled("for", hosts),
+                labelled("valid until", [not_after]),
+            ]),
         }
     }
 }
@@ -283,7 +388,13 @@ fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>, wording: Wo
     match row {
         None => format!("{key} {}", AuditSnapshot::Absent.describe(wording)),
         Some(row) if row.stopped => format!("{key} stopped at release {}", row.release),
-        Some(AuditedWorkload { release, replicas, stopped: _, cpu, memory }) => {
+        Some(AuditedWorkload {
+            release,
+            replicas,
+            stopped: _,
+            cpu,
+            memory,
+        }) => {
             let memory = memory.human();
             wording.pick(
                 format!("{key} release {release} with {replicas} copies of cpu {cpu} and {memory}"),
@@ -293,10 +404,23 @@ fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>, wording: Wo
     }
 }
 
-fn format_api_key(AuditedApiKey { user, label, permissions, scopes, networks, expires_at }: &AuditedApiKey, wording: Wording) -> String {
+fn format_api_key(
+    AuditedApiKey {
+        user,
+        label,
+        permissions,
+        scopes,
+        networks,
+        expires_at,
+    }: &AuditedApiKey,
+    wording: Wording,
+) -> String {
     joined([
         Some(format!("{label} of {user}")),
-        permissions.as_ref().map(|names| labelled("may", names).unwrap_or_else(|| wording.pick("may nothing", "no permissions").into())),
+        permissions.as_ref().map(|names| {
+            labelled("may", names)
+                .unwrap_or_else(|| wording.pick("may nothing", "no permissions").into())
+        }),
         labelled("in", scopes),
         labelled("from", networks),
         labelled("until", expires_at),
@@ -304,15 +428,34 @@ fn format_api_key(AuditedApiKey { user, label, permissions, scopes, networks, ex
 }
 
 fn format_provider(row: &AuditedProvider, wording: Wording) -> String {
-    let AuditedProvider { label, issuer, client_id, secret_set_at, scopes, name_claim, groups_claim, require, ca, acts_as } = row;
+    let AuditedProvider {
+        label,
+        issuer,
+        client_id,
+        secret_set_at,
+        scopes,
+        name_claim,
+        groups_claim,
+        require,
+        ca,
+        acts_as,
+    } = row;
     joined([
         Some(format!("{label} at {issuer}")),
         labelled(wording.pick("as client", "client ID"), [client_id]),
-        labelled(wording.pick("with the secret of", "secret set at"), secret_set_at),
+        labelled(
+            wording.pick("with the secret of", "secret set at"),
+            secret_set_at,
+        ),
         labelled("scopes", scopes),
         labelled(wording.pick("names from", "name claim"), [name_claim]),
         labelled(wording.pick("groups from", "groups claim"), [groups_claim]),
-        labelled(wording.pick("only if", "required claims"), require.iter().map(|(claim, value)| format!("{claim}={value}"))),
+        labelled(
+            wording.pick("only if", "required claims"),
+            require
+                .iter()
+                .map(|(claim, value)| format!("{claim}={value}")),
+        ),
         labelled("CA", ca),
         labelled("acting as", acts_as),
     ])
@@ -320,14 +463,32 @@ fn format_provider(row: &AuditedProvider, wording: Wording) -> String {
 
 /// Formats ingress settings. The text is part of the export format.
 fn format_ingress(settings: &IngressSettings) -> String {
-    let IngressSettings { base_domain, api_domain, trusted_proxies, proxy_protocol, ingress_label, acme } = settings;
-    let AcmeSettings { enabled, directory, email, ca_pem, challenge } = acme;
+    let IngressSettings {
+        base_domain,
+        api_domain,
+        trusted_proxies,
+        proxy_protocol,
+        ingress_label,
+        acme,
+    } = settings;
+    let AcmeSettings {
+        enabled,
+        directory,
+        email,
+        ca_pem,
+        challenge,
+    } = acme;
     joined([
         labelled("base domain", base_domain),
         labelled("API domain", api_domain),
         labelled("trusted proxies", trusted_proxies),
         proxy_protocol.then(|| "PROXY protocol".to_owned()),
-        labelled("ingress label", ingress_label.iter().map(|(key, value)| format!("{key}={value}"))),
+        labelled(
+            "ingress label",
+            ingress_label
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        ),
         labelled("ACME", [if *enabled { "on" } else { "off" }]),
         labelled("directory", [directory]),
         labelled("e-mail", email),
@@ -337,24 +498,59 @@ fn format_ingress(settings: &IngressSettings) -> String {
 }
 
 fn format_rules(rules: &EnvironmentRules, wording: Wording) -> String {
-    let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen } = rules;
-    let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
-    let ResourceMaximum { cpu: max_cpu, memory, replicas } = maximum;
+    let EnvironmentRules {
+        description,
+        defaults,
+        maximum,
+        protected,
+        approve_within,
+        windows,
+        frozen,
+    } = rules;
+    let ResourceDefaults {
+        cpu,
+        memory_request,
+        memory_limit,
+    } = defaults;
+    let ResourceMaximum {
+        cpu: max_cpu,
+        memory,
+        replicas,
+    } = maximum;
     let with_reason = |subject: String, why: &Option<String>| match why {
         Some(why) => format!("{subject} ({why})"),
         None => subject,
     };
     joined([
-        labelled(wording.pick("described as", "description"), Some(description).filter(|text| !text.is_empty())),
+        labelled(
+            wording.pick("described as", "description"),
+            Some(description).filter(|text| !text.is_empty()),
+        ),
         labelled("default cpu", cpu),
         labelled("default memory request", memory_request.map(Bytes::human)),
         labelled("default memory limit", memory_limit.map(Bytes::human)),
         labelled(wording.pick("at most cpu", "max cpu"), max_cpu),
-        labelled(wording.pick("at most memory", "max memory"), memory.map(Bytes::human)),
+        labelled(
+            wording.pick("at most memory", "max memory"),
+            memory.map(Bytes::human),
+        ),
         labelled(wording.pick("at most copies", "max replicas"), replicas),
         Some(if *protected { "protected" } else { "open" }.to_owned()),
-        labelled(wording.pick("approved within", "approval timeout"), [approve_within]),
-        labelled(wording.pick("frozen at", "freeze windows"), windows.iter().map(|window| with_reason(window.to_string(), &window.why))),
-        labelled("frozen until", frozen.as_ref().map(|frozen| with_reason(frozen.until.to_string(), &frozen.why))),
+        labelled(
+            wording.pick("approved within", "approval timeout"),
+            [approve_within],
+        ),
+        labelled(
+            wording.pick("frozen at", "freeze windows"),
+            windows
+                .iter()
+                .map(|window| with_reason(window.to_string(), &window.why)),
+        ),
+        labelled(
+            "frozen until",
+            frozen
+                .as_ref()
+                .map(|frozen| with_reason(frozen.until.to_string(), &frozen.why)),
+        ),
     ])
 }

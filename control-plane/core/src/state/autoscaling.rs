@@ -42,7 +42,10 @@ impl AutoscaleRow {
     }
 
     fn since_use(&self, now: Timestamp) -> Span {
-        now.since(self.used_at.map_or(Timestamp(0), |at| zero_if_future(at, now)))
+        now.since(
+            self.used_at
+                .map_or(Timestamp(0), |at| zero_if_future(at, now)),
+        )
     }
 }
 
@@ -61,7 +64,12 @@ pub struct AutoscaleChange {
 
 impl AutoscaleChange {
     pub fn new(workload: &Workload, step: AutoscaleStep) -> Self {
-        AutoscaleChange { key: workload.key.clone(), revision: workload.revision, replicas: workload.replicas, step }
+        AutoscaleChange {
+            key: workload.key.clone(),
+            revision: workload.revision,
+            replicas: workload.replicas,
+            step,
+        }
     }
 }
 
@@ -84,11 +92,17 @@ pub enum AutoscaleStep {
 impl State {
     /// Returns the autoscaling policy of a workload's target release.
     pub fn autoscale_policy(&self, workload: &Workload) -> Option<&Autoscale> {
-        self.release(&workload.key, workload.release)?.spec.autoscale.as_deref()
+        self.release(&workload.key, workload.release)?
+            .spec
+            .autoscale
+            .as_deref()
     }
 
     /// Returns whether a workload's newest deployment has started and not ended.
     pub fn is_rolling_out(&self, workload: &Workload) -> bool {
-        workload.deployment.and_then(|id| self.deployments.get(&id)).is_some_and(|deployment| !deployment.phase.is_final())
+        workload
+            .deployment
+            .and_then(|id| self.deployments.get(&id))
+            .is_some_and(|deployment| !deployment.phase.is_final())
     }
 }

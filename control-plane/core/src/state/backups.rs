@@ -184,7 +184,10 @@ impl RecoveryPoint {
     }
     /// Identifies the repository within an environment: its node, if it is on a local disk, and its destination.
     pub fn repository(&self) -> (Option<NodeId>, Option<String>) {
-        (BackupDestination::is_local(self.to.as_deref()).then_some(self.node), self.to.clone())
+        (
+            BackupDestination::is_local(self.to.as_deref()).then_some(self.node),
+            self.to.clone(),
+        )
     }
     /// Returns whether both points are in the same repository.
     pub fn same_repository(&self, other: &RecoveryPoint) -> bool {
@@ -213,7 +216,11 @@ pub struct BackupRun {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
     /// The run was cancelled, and its agent is asked to stop.
-    #[serde(rename = "called_off", default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        rename = "called_off",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub cancelled: bool,
     pub created_at: Timestamp,
     /// Start time of the current phase.
@@ -284,12 +291,21 @@ pub enum BackupTask {
 impl BackupTask {
     /// Returns whether the task restores volumes on the target of a move. No other in-place restore names a node.
     pub fn is_restore_for_move(&self) -> bool {
-        matches!(self, BackupTask::Restore { in_place: true, on: Some(_), .. })
+        matches!(
+            self,
+            BackupTask::Restore {
+                in_place: true,
+                on: Some(_),
+                ..
+            }
+        )
     }
 
     pub fn kind(&self) -> model::BackupTask {
         match self {
-            BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => model::BackupTask::Backup,
+            BackupTask::Backup
+            | BackupTask::BackupDirectories { .. }
+            | BackupTask::Transfer { .. } => model::BackupTask::Backup,
             BackupTask::Restore { .. } => model::BackupTask::Restore,
             BackupTask::Check { .. } => model::BackupTask::Check,
             BackupTask::Forget { .. } => model::BackupTask::Forget,
@@ -324,7 +340,10 @@ pub enum BackupPhase {
 
 impl BackupPhase {
     pub fn is_final(self) -> bool {
-        matches!(self, BackupPhase::Succeeded | BackupPhase::Failed | BackupPhase::Cancelled)
+        matches!(
+            self,
+            BackupPhase::Succeeded | BackupPhase::Failed | BackupPhase::Cancelled
+        )
     }
 }
 
@@ -332,7 +351,10 @@ impl BackupRun {
     /// Returns whether the run can be cancelled. It cannot once the restored data is in place, or while the previous
     /// data is being put back.
     pub fn is_cancellable(&self) -> bool {
-        matches!(self.phase, BackupPhase::Waiting | BackupPhase::Stopping | BackupPhase::Working) && self.undo.is_none()
+        matches!(
+            self.phase,
+            BackupPhase::Waiting | BackupPhase::Stopping | BackupPhase::Working
+        ) && self.undo.is_none()
     }
 }
 
@@ -342,18 +364,39 @@ impl BackupRun {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum BackupStep {
     /// Activates the schedule of `release`.
-    Arm { release: u64, decided: Timestamp, next: Option<Timestamp> },
+    Arm {
+        release: u64,
+        decided: Timestamp,
+        next: Option<Timestamp>,
+    },
     /// The scheduled time `at` has come. `start` is false if the backup is skipped, for example because another one is
     /// active.
-    Due { at: Timestamp, id: RunId, start: bool, next: Option<Timestamp> },
+    Due {
+        at: Timestamp,
+        id: RunId,
+        start: bool,
+        next: Option<Timestamp>,
+    },
     /// Queues a task requested by a user or by the policy.
     #[serde(rename = "Ask")]
-    Request { id: RunId, task: BackupTask, trigger: Trigger },
+    Request {
+        id: RunId,
+        task: BackupTask,
+        trigger: Trigger,
+    },
     /// Moves a run to its next phase, when its turn has come or the replicas have stopped.
     #[serde(rename = "Enter")]
-    EnterPhase { number: u64, phase: BackupPhase, node: NodeId },
+    EnterPhase {
+        number: u64,
+        phase: BackupPhase,
+        node: NodeId,
+    },
     /// Records a run's result. `start` is the ID for the deployment that restarts a stopped workload.
-    End { number: u64, outcome: Result<BackupOutcome, String>, start: Option<DeploymentId> },
+    End {
+        number: u64,
+        outcome: Result<BackupOutcome, String>,
+        start: Option<DeploymentId>,
+    },
     /// Cancels a run. `start` is used as in `End` if the workload has been stopped.
     Cancel { number: u64, start: DeploymentId },
     /// Records whether the newest backup is older than the RPO.
@@ -418,13 +461,18 @@ impl BackupRow {
     /// Returns the runs recorded as failed or cancelled. They may in fact have completed, if their agent was
     /// disconnected or killed just then.
     pub fn lost(&self) -> Vec<RunId> {
-        let is_lost = |run: &&Arc<BackupRun>| matches!(run.phase, BackupPhase::Failed | BackupPhase::Cancelled);
+        let is_lost = |run: &&Arc<BackupRun>| {
+            matches!(run.phase, BackupPhase::Failed | BackupPhase::Cancelled)
+        };
         self.runs.iter().filter(is_lost).map(|run| run.id).collect()
     }
     /// Finds a point by its full ID, including deleted points.
     pub fn known_point(&self, snapshot: &str) -> Option<&Arc<RecoveryPoint>> {
         let deleted_points = self.deleted.iter().map(|deleted| &deleted.point);
-        self.points.iter().chain(deleted_points).find(|point| point.snapshot == snapshot)
+        self.points
+            .iter()
+            .chain(deleted_points)
+            .find(|point| point.snapshot == snapshot)
     }
     /// Returns the points that are not copies, oldest first.
     pub fn originals(&self) -> impl DoubleEndedIterator<Item = &Arc<RecoveryPoint>> {
@@ -433,17 +481,30 @@ impl BackupRow {
     /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
     /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let is_rewound = |point: &RecoveryPoint| self.rewinds.iter().any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at);
-        let before = self.points.iter().filter(|point| point.at <= at && !is_rewound(point));
+        let is_rewound = |point: &RecoveryPoint| {
+            self.rewinds
+                .iter()
+                .any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at)
+        };
+        let before = self
+            .points
+            .iter()
+            .filter(|point| point.at <= at && !is_rewound(point));
         before.max_by_key(|point| (point.at, point.copy_of.is_none()))
     }
     /// Returns the newest original, or the newest copy in the given destination.
     pub fn newest_in(&self, copies_in: Option<&str>) -> Option<&Arc<RecoveryPoint>> {
-        self.points.iter().rev().find(|point| point.copy_destination() == copies_in)
+        self.points
+            .iter()
+            .rev()
+            .find(|point| point.copy_destination() == copies_in)
     }
     /// Finds a point by a unique ID prefix of at least 6 characters.
     pub fn point_by_prefix(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {
-        let mut found = self.points.iter().filter(|point| id.len() >= 6 && point.snapshot.starts_with(id));
+        let mut found = self
+            .points
+            .iter()
+            .filter(|point| id.len() >= 6 && point.snapshot.starts_with(id));
         found.next().filter(|_| found.next().is_none())
     }
 }

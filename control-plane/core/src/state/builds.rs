@@ -122,7 +122,10 @@ pub enum BuildStep {
 
 /// Returns whether a spec still needs a build before it can run.
 pub fn is_unbuilt(spec: &WorkloadSpec) -> bool {
-    spec.build.as_ref().is_some_and(|plan| plan.provenance.is_none()) && spec.artifact.is_some()
+    spec.build
+        .as_ref()
+        .is_some_and(|plan| plan.provenance.is_none())
+        && spec.artifact.is_some()
 }
 
 /// Computes the cache key of a build from its project, source directory and plan.
@@ -135,7 +138,12 @@ pub fn plan_digest(project: &Name, dir: Option<&str>, plan: &BuildPlan) -> Diges
 impl Build {
     /// Returns `spec` updated to run this build's output, or `None` if the build has no output.
     pub fn applied_to(&self, spec: &WorkloadSpec) -> Option<WorkloadSpec> {
-        let BuildOutputRecord { artifact, image, tools, arch } = self.output.as_ref()?;
+        let BuildOutputRecord {
+            artifact,
+            image,
+            tools,
+            arch,
+        } = self.output.as_ref()?;
         let mut spec = spec.clone();
         let plan = spec.build.as_mut()?;
         plan.provenance = Some(Box::new(BuildProvenance {
@@ -154,33 +162,58 @@ impl Build {
 impl State {
     /// Returns an earlier build of the same source and plan whose output is still stored.
     pub(crate) fn cached_build(&self, source: Digest, digest: Digest) -> Option<&Arc<Build>> {
-        let stored =
-            |build: &Build| build.output.as_ref().and_then(|made| self.artifacts.get(&made.artifact)).is_some_and(|a| self.is_stored(a));
-        self.builds.values().rev().find(|build| build.source == source && build.digest == digest && stored(build))
+        let stored = |build: &Build| {
+            build
+                .output
+                .as_ref()
+                .and_then(|made| self.artifacts.get(&made.artifact))
+                .is_some_and(|a| self.is_stored(a))
+        };
+        self.builds
+            .values()
+            .rev()
+            .find(|build| build.source == source && build.digest == digest && stored(build))
     }
 
     /// Returns the build that a held deployment waits for, or `None` if its release needs no build or is already built.
     pub(crate) fn awaited_build(&self, held: &Deployment) -> Option<&Arc<Build>> {
-        self.release(&held.key, held.release).filter(|release| is_unbuilt(&release.spec))?;
+        self.release(&held.key, held.release)
+            .filter(|release| is_unbuilt(&release.spec))?;
         self.builds.get(&held.build?)
     }
 
     /// Returns whether any deployment still waits for the build.
     pub(crate) fn is_build_awaited(&self, build: &Build) -> bool {
         let waits = |key: &WorkloadKey| {
-            self.workload(key).and_then(|row| self.held_deployment(row)).is_some_and(|held| held.build == Some(build.id))
+            self.workload(key)
+                .and_then(|row| self.held_deployment(row))
+                .is_some_and(|held| held.build == Some(build.id))
         };
         build.wanted_by.iter().any(waits)
     }
 
     /// Marks a release as built, for dry runs.
     pub(crate) fn pretend_built(&mut self, key: &WorkloadKey, number: u64) {
-        let Some(release) = self.releases.get_mut(&(key.clone(), number)).filter(|release| is_unbuilt(&release.spec)) else { return };
+        let Some(release) = self
+            .releases
+            .get_mut(&(key.clone(), number))
+            .filter(|release| is_unbuilt(&release.spec))
+        else {
+            return;
+        };
         let release = Arc::make_mut(release);
         let spec: &mut WorkloadSpec = Arc::make_mut(&mut release.spec);
         if let (Some(plan), Some(source)) = (&mut spec.build, spec.artifact) {
-            let constraints = plan.tools.iter().filter_map(|tool| tool.run_constraint("")).collect();
-            plan.provenance = Some(Box::new(BuildProvenance { source, tools: BTreeMap::new(), constraints }));
+            let constraints = plan
+                .tools
+                .iter()
+                .filter_map(|tool| tool.run_constraint(""))
+                .collect();
+            plan.provenance = Some(Box::new(BuildProvenance {
+                source,
+                tools: BTreeMap::new(),
+                constraints,
+            }));
         }
     }
 
@@ -188,10 +221,17 @@ impl State {
     pub fn build_reason(&self, build: &Build) -> Option<Reason> {
         let steps = build.plan.display_steps();
         let working = |node: Option<NodeId>| Reason::Building {
-            node: node.map(|id| self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.facts.name.clone())),
+            node: node.map(|id| {
+                self.nodes
+                    .get(&id)
+                    .map_or_else(|| id.to_string(), |node| node.facts.name.clone())
+            }),
             step: build.step,
             total: steps.len() as u32,
-            command: steps.get((build.step as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
+            command: steps
+                .get((build.step as usize).wrapping_sub(1))
+                .cloned()
+                .unwrap_or_default(),
         };
         match build.phase {
             BuildPhase::Waiting => Some(build.reason.clone().unwrap_or_else(|| working(None))),

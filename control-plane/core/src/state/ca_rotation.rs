@@ -125,8 +125,14 @@ pub enum ClusterMember {
 impl Cluster {
     /// Returns the certificates (DER) of all trusted CAs, the signing one first.
     pub fn roots(&self) -> Vec<&[u8]> {
-        let other = self.authorities.rotation.iter().map(|r| r.certificate.as_slice());
-        std::iter::once(self.ca_certificate.as_slice()).chain(other).collect()
+        let other = self
+            .authorities
+            .rotation
+            .iter()
+            .map(|r| r.certificate.as_slice());
+        std::iter::once(self.ca_certificate.as_slice())
+            .chain(other)
+            .collect()
     }
 
     /// Returns a counter that increases with each rotation step. It shows whether a state that is being replayed is
@@ -145,7 +151,9 @@ impl Cluster {
 
     /// Returns the number of the trusted CA whose certificate matches, if any.
     pub fn number_of(&self, is_match: impl Fn(&[u8]) -> bool) -> Option<u32> {
-        let CaRotationState { signing, rotation, .. } = &self.authorities;
+        let CaRotationState {
+            signing, rotation, ..
+        } = &self.authorities;
         if is_match(&self.ca_certificate) {
             return Some(*signing);
         }

@@ -24,14 +24,22 @@ pub(crate) enum Claim {
 impl Claim {
     pub fn route(route: &Route) -> Claim {
         let (label, parent) = split_host(&route.host);
-        Claim::Route { parent: parent.to_owned(), label: label.to_owned(), path: route.path.clone() }
+        Claim::Route {
+            parent: parent.to_owned(),
+            label: label.to_owned(),
+            path: route.path.clone(),
+        }
     }
 
     fn is_in(&self, network: &NetworkSpec) -> bool {
         match self {
-            Claim::Route { parent, label, path } => {
-                network.domains.iter().any(|route| route.path == *path && split_host(&route.host) == (label.as_str(), parent.as_str()))
-            }
+            Claim::Route {
+                parent,
+                label,
+                path,
+            } => network.domains.iter().any(|route| {
+                route.path == *path && split_host(&route.host) == (label.as_str(), parent.as_str())
+            }),
             Claim::Port(port) => network.publish.values().any(|published| published == port),
         }
     }
@@ -61,7 +69,11 @@ pub(crate) struct ClaimIndex {
 
 impl ClaimIndex {
     pub fn set(&mut self, key: &WorkloadKey, claims: BTreeSet<Claim>) {
-        if self.claims.get(key).map_or(claims.is_empty(), |old| *old == claims) {
+        if self
+            .claims
+            .get(key)
+            .map_or(claims.is_empty(), |old| *old == claims)
+        {
             return;
         }
         for claim in self.claims.remove(key).unwrap_or_default() {
@@ -73,7 +85,10 @@ impl ClaimIndex {
             }
         }
         for claim in &claims {
-            self.claimants.entry(claim.clone()).or_default().insert(key.clone());
+            self.claimants
+                .entry(claim.clone())
+                .or_default()
+                .insert(key.clone());
         }
         if !claims.is_empty() {
             self.claims.insert(key.clone(), claims);
@@ -83,43 +98,97 @@ impl ClaimIndex {
 
 impl State {
     /// Returns the releases whose routes and published ports belong to a workload, in the order of their roles.
-    pub(crate) fn claiming_releases<'s>(&'s self, workload: &'s Workload) -> impl Iterator<Item = (ClaimRole, &'s Arc<Release>)> + 's {
-        let role = if workload.deployment.is_some() { ClaimRole::Target } else { ClaimRole::Reserved };
-        let previous = workload.stable.or_else(|| self.deployments.get(&workload.deployment?)?.from_release);
+    pub(crate) fn claiming_releases<'s>(
+        &'s self,
+        workload: &'s Workload,
+    ) -> impl Iterator<Item = (ClaimRole, &'s Arc<Release>)> + 's {
+        let role = if workload.deployment.is_some() {
+            ClaimRole::Target
+        } else {
+            ClaimRole::Reserved
+        };
+        let previous = workload
+            .stable
+            .or_else(|| self.deployments.get(&workload.deployment?)?.from_release);
         let numbers = [
             Some((role, workload.release)),
-            previous.filter(|number| *number != workload.release).map(|number| (ClaimRole::Previous, number)),
-            self.held_deployment(workload).map(|held| (ClaimRole::Reserved, held.release)),
+            previous
+                .filter(|number| *number != workload.release)
+                .map(|number| (ClaimRole::Previous, number)),
+            self.held_deployment(workload)
+                .map(|held| (ClaimRole::Reserved, held.release)),
         ];
-        let numbers = numbers.into_iter().flatten().filter(move |_| !workload.removing);
+        let numbers = numbers
+            .into_iter()
+            .flatten()
+            .filter(move |_| !workload.removing);
         numbers.filter_map(move |(role, number)| Some((role, self.release(&workload.key, number)?)))
     }
 
     pub(crate) fn claims_of(&self, workload: &Workload) -> BTreeSet<Claim> {
-        let networks = self.claiming_releases(workload).map(|(_, release)| &release.spec.network);
+        let networks = self
+            .claiming_releases(workload)
+            .map(|(_, release)| &release.spec.network);
         networks
-            .flat_map(|network| network.domains.iter().map(Claim::route).chain(network.publish.values().copied().map(Claim::Port)))
+            .flat_map(|network| {
+                network
+                    .domains
+                    .iter()
+                    .map(Claim::route)
+                    .chain(network.publish.values().copied().map(Claim::Port))
+            })
             .collect()
     }
 
     /// Returns the workloads that have a claim. A workload appears once for each role in which it has the claim.
     pub(crate) fn claimants<'s>(&'s self, claim: &Claim) -> Vec<(ClaimRole, &'s WorkloadKey)> {
-        let workloads = self.indexes.claims.claimants.get(claim).into_iter().flatten().filter_map(|key| self.workload(key));
+        let workloads = self
+            .indexes
+            .claims
+            .claimants
+            .get(claim)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.workload(key));
         let releases = workloads.flat_map(|workload| self.claiming_releases(workload));
-        releases.filter(|(_, release)| claim.is_in(&release.spec.network)).map(|(role, release)| (role, &release.key)).collect()
+        releases
+            .filter(|(_, release)| claim.is_in(&release.spec.network))
+            .map(|(role, release)| (role, &release.key))
+            .collect()
     }
 
     /// Returns the claims on hosts directly under `parent`: on the one with `label`, or on all of them.
-    pub(crate) fn host_claims<'s>(&'s self, parent: &'s str, label: Option<&'s str>) -> impl Iterator<Item = &'s Claim> + 's {
-        let first = Claim::Route { parent: parent.to_owned(), label: label.unwrap_or_default().to_owned(), path: String::new() };
-        self.indexes.claims.claimants.range(first..).map(|(claim, _)| claim).take_while(move |claim| match claim {
-            Claim::Route { parent: its_parent, label: its_label, .. } => its_parent == parent && label.is_none_or(|l| l == its_label),
-            Claim::Port(_) => false,
-        })
+    pub(crate) fn host_claims<'s>(
+        &'s self,
+        parent: &'s str,
+        label: Option<&'s str>,
+    ) -> impl Iterator<Item = &'s Claim> + 's {
+        let first = Claim::Route {
+            parent: parent.to_owned(),
+            label: label.unwrap_or_default().to_owned(),
+            path: String::new(),
+        };
+        self.indexes
+            .claims
+            .claimants
+            .range(first..)
+            .map(|(claim, _)| claim)
+            .take_while(move |claim| match claim {
+                Claim::Route {
+                    parent: its_parent,
+                    label: its_label,
+                    ..
+                } => its_parent == parent && label.is_none_or(|l| l == its_label),
+                Claim::Port(_) => false,
+            })
     }
 
     /// Returns the workloads that have a domain or a published port.
     pub(crate) fn claiming_workloads(&self) -> impl Iterator<Item = &Arc<Workload>> {
-        self.indexes.claims.claims.keys().filter_map(|key| self.workload(key))
+        self.indexes
+            .claims
+            .claims
+            .keys()
+            .filter_map(|key| self.workload(key))
     }
 }

@@ -47,7 +47,15 @@ impl Cluster {
     /// Returns the row without its recovery hold, for each server's local record. The hold can list thousands of
     /// allocations, and the record must stay small.
     pub fn without_recovery_hold(&self) -> Cluster {
-        let Cluster { id, created_at, ca_certificate, ca_key_sealed, version, authorities, recovery_hold: _ } = self;
+        let Cluster {
+            id,
+            created_at,
+            ca_certificate,
+            ca_key_sealed,
+            version,
+            authorities,
+            recovery_hold: _,
+        } = self;
         Cluster {
             id: *id,
             created_at: *created_at,
@@ -62,7 +70,9 @@ impl Cluster {
 
 impl State {
     pub fn is_in_recovery_hold(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.recovery_hold.is_some())
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.recovery_hold.is_some())
     }
 
     /// Checks that this build supports the state's cluster version.
@@ -71,7 +81,11 @@ impl State {
     /// Fails if the cluster version is newer than this build.
     pub fn check_version(&self) -> Result<(), ClusterVersionTooNew> {
         let cluster = self.cluster_version();
-        if cluster > LEVEL { Err(ClusterVersionTooNew { cluster }) } else { Ok(()) }
+        if cluster > LEVEL {
+            Err(ClusterVersionTooNew { cluster })
+        } else {
+            Ok(())
+        }
     }
 }
 

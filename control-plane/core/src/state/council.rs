@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use optimus_common::model::council::{
-    AppliedAction, CouncilSnapshot, CouncilSubject, Deliberation, HealingAction, HealingPolicy, HealingPolicyRequest, Mind,
-    RecommendationStatus, RecommendationTopic, ReplicaLimits, Stance,
+    AppliedAction, CouncilSnapshot, CouncilSubject, Deliberation, HealingAction, HealingPolicy,
+    HealingPolicyRequest, Mind, RecommendationStatus, RecommendationTopic, ReplicaLimits, Stance,
 };
 use optimus_common::{DeploymentId, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -80,7 +80,15 @@ impl Council {
 
     /// Returns the weight of every mind.
     pub fn all_weights(&self) -> BTreeMap<Mind, u32> {
-        Mind::ALL.iter().map(|mind| (*mind, self.weights.get(mind).copied().unwrap_or(WEIGHT_INITIAL))).collect()
+        Mind::ALL
+            .iter()
+            .map(|mind| {
+                (
+                    *mind,
+                    self.weights.get(mind).copied().unwrap_or(WEIGHT_INITIAL),
+                )
+            })
+            .collect()
     }
 
     /// Returns a subject's recommendations, oldest first.
@@ -88,16 +96,25 @@ impl Council {
         &'a self,
         subject: &CouncilSubject,
     ) -> impl Iterator<Item = (&'a RecommendationKey, &'a Arc<RecommendationRow>)> + use<'a> {
-        self.recommendations.range((subject.clone(), 0)..=(subject.clone(), u64::MAX))
+        self.recommendations
+            .range((subject.clone(), 0)..=(subject.clone(), u64::MAX))
     }
 
     /// Returns the subject's recommendation on a topic, unless it is closed.
-    pub fn live(&self, subject: &CouncilSubject, topic: RecommendationTopic) -> Option<(&RecommendationKey, &Arc<RecommendationRow>)> {
-        self.rows_of(subject).find(|(_, row)| row.is_live() && row.deliberation.topic == topic)
+    pub fn live(
+        &self,
+        subject: &CouncilSubject,
+        topic: RecommendationTopic,
+    ) -> Option<(&RecommendationKey, &Arc<RecommendationRow>)> {
+        self.rows_of(subject)
+            .find(|(_, row)| row.is_live() && row.deliberation.topic == topic)
     }
 
     pub fn count_live(&self) -> usize {
-        self.recommendations.values().filter(|row| row.is_live()).count()
+        self.recommendations
+            .values()
+            .filter(|row| row.is_live())
+            .count()
     }
 }
 
@@ -114,15 +131,22 @@ impl RecommendationRow {
 
     /// Returns whether the recommendation is neither applied nor withdrawn.
     pub fn is_pending(&self) -> bool {
-        matches!(self.status, RecommendationStatus::Open | RecommendationStatus::Dismissed)
+        matches!(
+            self.status,
+            RecommendationStatus::Open | RecommendationStatus::Dismissed
+        )
     }
 
     pub fn is_snoozed(&self, now: Timestamp) -> bool {
-        self.status == RecommendationStatus::Open && self.snoozed_until.is_some_and(|until| until > now)
+        self.status == RecommendationStatus::Open
+            && self.snoozed_until.is_some_and(|until| until > now)
     }
 
     pub fn is_vetoed(&self) -> bool {
-        self.deliberation.votes.iter().any(|vote| vote.stance == Stance::Veto)
+        self.deliberation
+            .votes
+            .iter()
+            .any(|vote| vote.stance == Stance::Veto)
     }
 
     /// Returns the release that the deliberation was about.
@@ -193,11 +217,15 @@ pub enum Outcome {
 pub enum CouncilError {
     #[error("the recommendation is not open; `optimus council` lists those that are")]
     NotOpen,
-    #[error("the recommendation is advice and has no action to apply; `optimus council show ID` gives its next step")]
+    #[error(
+        "the recommendation is advice and has no action to apply; `optimus council show ID` gives its next step"
+    )]
     NoAction,
     #[error("the recommendation was revised after it was read; review it again")]
     Revised,
-    #[error("the workload has changed since the recommendation was made; run `optimus council run` to deliberate again")]
+    #[error(
+        "the workload has changed since the recommendation was made; run `optimus council run` to deliberate again"
+    )]
     WorkloadChanged,
     #[error("a deployment of the workload is in progress; wait for it to finish")]
     Deploying,

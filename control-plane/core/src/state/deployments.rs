@@ -105,9 +105,18 @@ impl Deployment {
     /// Appends the current phase and weight to the history if they have changed.
     pub(crate) fn record_phase(&mut self, at: Timestamp) {
         let current = (self.phase, self.weight);
-        if self.phase_history.len() < PHASE_HISTORY_MAX && self.phase_history.last().is_none_or(|last| (last.phase, last.weight) != current)
+        if self.phase_history.len() < PHASE_HISTORY_MAX
+            && self
+                .phase_history
+                .last()
+                .is_none_or(|last| (last.phase, last.weight) != current)
         {
-            self.phase_history.push(PhaseHistoryEntry { at, phase: current.0, weight: current.1, observed_permille: None });
+            self.phase_history.push(PhaseHistoryEntry {
+                at,
+                phase: current.0,
+                weight: current.1,
+                observed_permille: None,
+            });
         }
     }
 
@@ -116,7 +125,11 @@ impl Deployment {
         let new = u128::from(self.traffic.new.requests);
         let old = u128::from(self.traffic.old.requests);
         let weight = self.weight;
-        if let Some(last) = self.phase_history.last_mut().filter(|last| last.weight == weight && new + old > 0) {
+        if let Some(last) = self
+            .phase_history
+            .last_mut()
+            .filter(|last| last.weight == weight && new + old > 0)
+        {
             last.observed_permille = Some((new * 1000 / (new + old)) as u32);
         }
         self.traffic = Traffic::default();
@@ -151,7 +164,8 @@ pub struct Pause {
 
 /// Returns whether replicas of the previous release may still be placed.
 pub(crate) fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
-    let left_in_place = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
+    let left_in_place =
+        newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
     newest.from_release.is_some() && (newest.phase.is_forward() || left_in_place)
 }
 

@@ -41,6 +41,12 @@ pub struct RebalanceRow {
 
 impl Default for RebalanceRow {
     fn default() -> Self {
-        RebalanceRow { automatic: false, moves: 3, every: Span::secs(600), since: Timestamp(0), moved: 0 }
+        RebalanceRow {
+            automatic: false,
+            moves: 3,
+            every: Span::secs(600),
+            since: Timestamp(0),
+            moved: 0,
+        }
     }
 }

@@ -41,7 +41,9 @@ pub struct Approval {
 impl State {
     /// Returns the rules of the workload's environment.
     pub fn rules_of(&self, key: &WorkloadKey) -> Option<&EnvironmentRules> {
-        self.environments.get(&EnvironmentKey::for_workload(key)).map(|row| &row.rules)
+        self.environments
+            .get(&EnvironmentKey::for_workload(key))
+            .map(|row| &row.rules)
     }
 
     /// Returns the most recently requested deployment, started or not. If none has ever started, returns the last

@@ -62,7 +62,10 @@ impl State {
         match row {
             // A workload already has a user-visible `revision`.
             ObjectRef::Workload(key) => self.workloads.get(key).map(|row| row.revision),
-            ObjectRef::Node(id) => self.nodes.get(id).map(|node| hash(&(&node.labels, &node.pool, node.cordoned, &node.drain))),
+            ObjectRef::Node(id) => self
+                .nodes
+                .get(id)
+                .map(|node| hash(&(&node.labels, &node.pool, node.cordoned, &node.drain))),
             ObjectRef::Quota(key) => self.quotas.get(key).map(|row| hash(&**row)),
             ObjectRef::Pool(name) => self.pools.get(name).map(|row| hash(&**row)),
             ObjectRef::Volume(key) => self.volumes.get(key).map(|row| hash(&**row)),
@@ -70,16 +73,28 @@ impl State {
             ObjectRef::Environment(key) => self.environments.get(key).map(|row| row.revision),
             // Groups are excluded because the provider sets them. The hash includes the password's salt, so the ETag
             // cannot be used to guess passwords.
-            ObjectRef::User(name) => self.access.users.get(name).map(|row| hash(&(&row.password, row.disabled, row.created_at))),
+            ObjectRef::User(name) => self
+                .access
+                .users
+                .get(name)
+                .map(|row| hash(&(&row.password, row.disabled, row.created_at))),
             ObjectRef::Role(name) => match BuiltinRole::from_name(name.as_str()) {
                 Some(role) => Some(hash(&role.as_str())),
                 None => self.access.roles.get(name).map(|row| hash(&**row)),
             },
-            ObjectRef::IdentityProvider(name) => self.access.providers.get(name).map(|row| hash(&**row)),
+            ObjectRef::IdentityProvider(name) => {
+                self.access.providers.get(name).map(|row| hash(&**row))
+            }
             ObjectRef::Receiver(name) => self.receivers.get(name).map(|row| row.revision),
             ObjectRef::Webhook(name) => self.webhooks.get(name).map(|row| row.revision),
             ObjectRef::Rebalancing => {
-                let RebalanceRow { automatic, moves, every, since: _, moved: _ } = self.rebalance.unwrap_or_default();
+                let RebalanceRow {
+                    automatic,
+                    moves,
+                    every,
+                    since: _,
+                    moved: _,
+                } = self.rebalance.unwrap_or_default();
                 Some(hash(&(automatic, moves, every)))
             }
             ObjectRef::Otlp => self.otlp.as_ref().map(|row| row.revision),
@@ -91,5 +106,9 @@ impl State {
 
 fn hash(value: &impl Serialize) -> u64 {
     let hash = blake3::hash(&codec::to_msgpack(value));
-    u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("a hash has 32 bytes"))
+    u64::from_le_bytes(
+        hash.as_bytes()[..8]
+            .try_into()
+            .expect("a hash has 32 bytes"),
+    )
 }

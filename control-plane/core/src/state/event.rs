@@ -362,9 +362,25 @@ impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
 impl EventDetail {
     fn render(&self, reason: Option<&Reason>) -> String {
         match (self, reason) {
-            (EventDetail::Repeated { count: 1, last_at, last }, _) => format!("{} (at {last_at})", last.render(reason)),
-            (EventDetail::Repeated { count, last_at, last }, _) => format!("{} ({count} times, last at {last_at})", last.render(reason)),
-            (EventDetail::ReplicaExited | EventDetail::ReplicaFailed, Some(reason)) => reason.to_string(),
+            (
+                EventDetail::Repeated {
+                    count: 1,
+                    last_at,
+                    last,
+                },
+                _,
+            ) => format!("{} (at {last_at})", last.render(reason)),
+            (
+                EventDetail::Repeated {
+                    count,
+                    last_at,
+                    last,
+                },
+                _,
+            ) => format!("{} ({count} times, last at {last_at})", last.render(reason)),
+            (EventDetail::ReplicaExited | EventDetail::ReplicaFailed, Some(reason)) => {
+                reason.to_string()
+            }
             (EventDetail::ReplicaBackoff, Some(reason)) => reason.root_cause().to_string(),
             _ => self.to_string(),
         }
@@ -372,14 +388,19 @@ impl EventDetail {
 
     /// Builds the detail for a rejected second host with a node's identity.
     pub fn duplicate_node(name: &str, address: &str) -> Self {
-        EventDetail::Text(format!("rejected another host with this node's identity: {name} at {address}"))
+        EventDetail::Text(format!(
+            "rejected another host with this node's identity: {name} at {address}"
+        ))
     }
 }
 
 impl Event {
     /// Returns the event's human-readable message.
     pub fn render_message(&self) -> String {
-        self.detail.as_ref().map_or_else(|| self.message.clone(), |detail| detail.render(self.reason.as_ref()))
+        self.detail.as_ref().map_or_else(
+            || self.message.clone(),
+            |detail| detail.render(self.reason.as_ref()),
+        )
     }
 
     /// Returns the number of occurrences, if the event stands for coalesced events.
@@ -399,11 +420,16 @@ impl fmt::Display for EventDetail {
             ClusterCreated => "cluster created",
             ClusterResumed => "restored cluster resumed",
             ClusterUpgraded(version) => return write!(f, "cluster upgraded to version {version}"),
-            ServerJoined { id, name, address } => return write!(f, "server {id} ({name}) joined at {address}"),
+            ServerJoined { id, name, address } => {
+                return write!(f, "server {id} ({name}) joined at {address}");
+            }
             ServerLeaving(id) => return write!(f, "server {id} is leaving"),
             ServerLeft(id) => return write!(f, "server {id} has left"),
             CaAnnounced { number, signing } => {
-                return write!(f, "distributing CA {number}; CA {signing} keeps signing until all members trust the new CA");
+                return write!(
+                    f,
+                    "distributing CA {number}; CA {signing} keeps signing until all members trust the new CA"
+                );
             }
             CaForced => "the CA rotation no longer waits for nodes in this phase",
             RootKeyReplaced => "root key rotated",
@@ -412,54 +438,99 @@ impl fmt::Display for EventDetail {
 
             TokenCreated { uses, role, until } => {
                 let s = if *uses == 1 { "" } else { "s" };
-                return write!(f, "join token created for {uses} {role}{s}, valid until {until}");
+                return write!(
+                    f,
+                    "join token created for {uses} {role}{s}, valid until {until}"
+                );
             }
             JoinRefused(refusal) => return write!(f, "join refused: {refusal}"),
             NodeJoined => "node joined the cluster",
             NodeUp => "node is up",
             NodeDown => "node is not responding",
-            NodeRemoved { replicas: copies } => return write!(f, "node removed; {copies} of its replicas are considered lost"),
+            NodeRemoved { replicas: copies } => {
+                return write!(
+                    f,
+                    "node removed; {copies} of its replicas are considered lost"
+                );
+            }
             NodeConditionCleared(description) => return write!(f, "resolved: {description}"),
             NodeLabelled => "node labels set",
             NodePoolChanged(pool) => return write!(f, "node assigned to pool {pool}"),
             NodeCordoned => "cordoned: no new replicas will be scheduled",
             NodeUncordoned => "uncordoned: accepting replicas again",
             NodeSet => "node settings changed",
-            Draining { until: Some(until) } => return write!(f, "draining; replicas that remain at {until} will be stopped"),
+            Draining { until: Some(until) } => {
+                return write!(
+                    f,
+                    "draining; replicas that remain at {until} will be stopped"
+                );
+            }
             Draining { until: None } => "draining",
             DrainingImmediately => "draining immediately: stopping its replicas",
             DrainCancelled => "drain cancelled",
             Drained(took) => return write!(f, "drained in {took}"),
-            RebalanceSet { automatic, moves, every } => {
-                let how = if *automatic { "automatically" } else { "only on request" };
-                return write!(f, "rebalancing moves at most {moves} replicas every {every}, {how}");
+            RebalanceSet {
+                automatic,
+                moves,
+                every,
+            } => {
+                let how = if *automatic {
+                    "automatically"
+                } else {
+                    "only on request"
+                };
+                return write!(
+                    f,
+                    "rebalancing moves at most {moves} replicas every {every}, {how}"
+                );
             }
-            Rebalancing(moves) => return write!(f, "moving {moves} replicas to rebalance the nodes"),
+            Rebalancing(moves) => {
+                return write!(f, "moving {moves} replicas to rebalance the nodes");
+            }
 
             Scaled { from, to } => return write!(f, "scaled from {from} to {to} replicas"),
             Autoscaled(decision) => return write!(f, "{decision}"),
-            AutoscaleLimited { replicas, hold } => return write!(f, "cannot scale above {replicas}: {hold}"),
+            AutoscaleLimited { replicas, hold } => {
+                return write!(f, "cannot scale above {replicas}: {hold}");
+            }
             Stopped => "stopped on request",
             Removing => "being removed on request",
             Removed => "removed",
-            DeploymentStarted { trigger, release } => return write!(f, "{trigger}: release {release}"),
+            DeploymentStarted { trigger, release } => {
+                return write!(f, "{trigger}: release {release}");
+            }
             DeploymentEnded { phase, release } => {
                 return match phase {
                     DeploymentPhase::Succeeded => write!(f, "release {release} is deployed"),
                     DeploymentPhase::Failed => write!(f, "release {release} failed"),
-                    DeploymentPhase::RollingBack => write!(f, "release {release} failed; rolling back to the previous release"),
+                    DeploymentPhase::RollingBack => write!(
+                        f,
+                        "release {release} failed; rolling back to the previous release"
+                    ),
                     DeploymentPhase::RolledBack => write!(f, "release {release} was rolled back"),
                     other => write!(f, "deployment of release {release} was {}", other.as_str()),
                 };
             }
-            DeploymentShifted { release, weight } => return write!(f, "release {release} receives {weight}% of the traffic"),
+            DeploymentShifted { release, weight } => {
+                return write!(f, "release {release} receives {weight}% of the traffic");
+            }
             DeploymentPromoted(release) => return write!(f, "release {release} was promoted"),
-            DeploymentPaused(release) => return write!(f, "deployment of release {release} paused"),
-            DeploymentResumed(release) => return write!(f, "deployment of release {release} resumed"),
-            DeploymentHeld(release) => return write!(f, "deployment of release {release} is on hold"),
-            DeploymentApproved { by, release } => return write!(f, "{by} approved the deployment of release {release}"),
+            DeploymentPaused(release) => {
+                return write!(f, "deployment of release {release} paused");
+            }
+            DeploymentResumed(release) => {
+                return write!(f, "deployment of release {release} resumed");
+            }
+            DeploymentHeld(release) => {
+                return write!(f, "deployment of release {release} is on hold");
+            }
+            DeploymentApproved { by, release } => {
+                return write!(f, "{by} approved the deployment of release {release}");
+            }
 
-            ReplicaPlaced { release, node } => return write!(f, "release {release} placed on {node}"),
+            ReplicaPlaced { release, node } => {
+                return write!(f, "release {release} placed on {node}");
+            }
             ReplicaUpdated(release) => return write!(f, "updated in place to release {release}"),
             ReplicaStarted { pid } => return write!(f, "started, pid {pid}"),
             ReplicaReady => "ready",
@@ -481,7 +552,9 @@ impl fmt::Display for EventDetail {
             Repeated { .. } => return f.write_str(&self.render(None)),
 
             RunDue { number, at } => return write!(f, "run {number}, due at {at}"),
-            RunDeployed { number, release } => return write!(f, "run {number} of release {release}"),
+            RunDeployed { number, release } => {
+                return write!(f, "run {number} of release {release}");
+            }
             RunRequested(number) => return write!(f, "run {number} on request"),
             RunEnded { number, phase } => {
                 let how = match phase {
@@ -504,7 +577,9 @@ impl fmt::Display for EventDetail {
             EnvironmentCreated => "environment created",
             EnvironmentChanged => "environment rules changed",
             EnvironmentRemoved => "environment removed",
-            SecretSet { name, version } => return write!(f, "secret {name} set to version {version}"),
+            SecretSet { name, version } => {
+                return write!(f, "secret {name} set to version {version}");
+            }
             SecretRemoved(name) => return write!(f, "secret {name} removed"),
 
             Building(reason) => return write!(f, "{reason}"),
@@ -512,9 +587,17 @@ impl fmt::Display for EventDetail {
             BuildFailed => "the build failed",
             BuildCancelled => "the build was cancelled",
 
-            BackupSkipped { another: true } => "scheduled backup skipped: another backup run is in progress",
-            BackupSkipped { another: false } => "scheduled backup skipped: it could not start in time",
-            BackupEnded { task, failed, message } => {
+            BackupSkipped { another: true } => {
+                "scheduled backup skipped: another backup run is in progress"
+            }
+            BackupSkipped { another: false } => {
+                "scheduled backup skipped: it could not start in time"
+            }
+            BackupEnded {
+                task,
+                failed,
+                message,
+            } => {
                 let description = match (task, failed) {
                     (BackupTask::Backup, true) => "a backup failed",
                     (BackupTask::Backup, false) => "backed up",
@@ -531,17 +614,28 @@ impl fmt::Display for EventDetail {
                 };
                 return write!(f, "{description}: {message}");
             }
-            BackupCancelled { message } => return write!(f, "backup operation cancelled: {message}"),
+            BackupCancelled { message } => {
+                return write!(f, "backup operation cancelled: {message}");
+            }
             WalUnarchived(Some(UnarchivedChanges { since, why })) => {
                 return write!(f, "database changes since {since} may be lost: {why}");
             }
             WalUnarchived(None) => "WAL archiving has caught up",
-            BackupOverdue(target) => return write!(f, "the latest backup is older than the RPO of {target}"),
+            BackupOverdue(target) => {
+                return write!(f, "the latest backup is older than the RPO of {target}");
+            }
             BackupUpToDate => "the latest backup meets the RPO again",
-            RestoreSlow { took, target } => return write!(f, "a restore takes {took}, longer than the RTO of {target}"),
-            BackupsDeleted { backups: 1, newest } => return write!(f, "the backup from {newest} is no longer retained"),
+            RestoreSlow { took, target } => {
+                return write!(f, "a restore takes {took}, longer than the RTO of {target}");
+            }
+            BackupsDeleted { backups: 1, newest } => {
+                return write!(f, "the backup from {newest} is no longer retained");
+            }
             BackupsDeleted { backups, newest } => {
-                return write!(f, "{backups} backups are no longer retained, the latest from {newest}");
+                return write!(
+                    f,
+                    "{backups} backups are no longer retained, the latest from {newest}"
+                );
             }
             BackupPassword => "backup password changed",
             RecoveryKey => "new backup recovery key set",
@@ -550,8 +644,16 @@ impl fmt::Display for EventDetail {
             UserRemoved => "the user was removed",
             UserGroupsChanged => "the user's groups have changed",
             UserSet { password, disabled } => {
-                let comma = if *password && disabled.is_some() { ", " } else { "" };
-                let password = if *password { "the password was changed" } else { "" };
+                let comma = if *password && disabled.is_some() {
+                    ", "
+                } else {
+                    ""
+                };
+                let password = if *password {
+                    "the password was changed"
+                } else {
+                    ""
+                };
                 let disabled = match disabled {
                     Some(true) => "the user was disabled",
                     Some(false) => "the user was enabled",
@@ -563,19 +665,36 @@ impl fmt::Display for EventDetail {
             RoleRemoved => "the role was removed",
             Bound(binding) => return write!(f, "{binding}"),
             Unbound(binding) => return write!(f, "role binding removed: {binding}"),
-            KeyCreated { id, label } => return write!(f, "API key {} `{label}` was created", id.short()),
-            KeyRevoked { id, label } => return write!(f, "API key {} `{label}` was revoked", id.short()),
+            KeyCreated { id, label } => {
+                return write!(f, "API key {} `{label}` was created", id.short());
+            }
+            KeyRevoked { id, label } => {
+                return write!(f, "API key {} `{label}` was revoked", id.short());
+            }
             ProviderSet => "identity provider configured",
             ProviderRemoved => "identity provider removed",
-            SigningKeysReplaced => "signing keys rotated: previously issued access tokens are rejected",
+            SigningKeysReplaced => {
+                "signing keys rotated: previously issued access tokens are rejected"
+            }
             RefreshTokenReused { address } => {
                 let description = "was reused, which means it was copied; the session was revoked";
-                return write!(f, "a refresh token of the session from {address} {description}");
+                return write!(
+                    f,
+                    "a refresh token of the session from {address} {description}"
+                );
             }
 
-            CertificateIssued { not_after } => return write!(f, "certificate issued, valid until {not_after}"),
-            CertificateFailed { error, next_attempt } => {
-                return write!(f, "certificate order failed: {error} (next attempt at {next_attempt})");
+            CertificateIssued { not_after } => {
+                return write!(f, "certificate issued, valid until {not_after}");
+            }
+            CertificateFailed {
+                error,
+                next_attempt,
+            } => {
+                return write!(
+                    f,
+                    "certificate order failed: {error} (next attempt at {next_attempt})"
+                );
             }
         };
         f.write_str(fixed)

@@ -46,7 +46,15 @@ pub struct RepeatedEvent {
 impl EventSeries {
     pub fn new(subject: &str, at: Timestamp) -> Self {
         let subject = subject.to_owned();
-        EventSeries { subject, last_index: 0, last_at: at, events: 0, interval: INTERVAL_FIRST, interval_ends: at, pending: vec![] }
+        EventSeries {
+            subject,
+            last_index: 0,
+            last_at: at,
+            events: 0,
+            interval: INTERVAL_FIRST,
+            interval_ends: at,
+            pending: vec![],
+        }
     }
 
     pub fn has_ended(&self, now: Timestamp) -> bool {
@@ -64,7 +72,12 @@ impl EventSeries {
 
     /// Returns when the pending repeats must be recorded, if there are any.
     pub fn due_at(&self, now: Timestamp) -> Option<Timestamp> {
-        self.has_pending().then(|| zero_if_future(self.interval_ends.min(self.last_at + SERIES_GAP), now + INTERVAL_MAX))
+        self.has_pending().then(|| {
+            zero_if_future(
+                self.interval_ends.min(self.last_at + SERIES_GAP),
+                now + INTERVAL_MAX,
+            )
+        })
     }
 
     /// Adds an event to the series. Returns the event if it must be recorded individually.
@@ -78,9 +91,23 @@ impl EventSeries {
         if self.pending.is_empty() {
             self.interval_ends = event.at + self.interval;
         }
-        let cause = |event: &RepeatedEvent| (event.kind, event.reason.as_ref().map(|reason| discriminant(reason.root_cause())));
-        if let Some(position) = self.pending.iter().position(|other| cause(other) == cause(&event)) {
-            event.count = event.count.saturating_add(self.pending.remove(position).count);
+        let cause = |event: &RepeatedEvent| {
+            (
+                event.kind,
+                event
+                    .reason
+                    .as_ref()
+                    .map(|reason| discriminant(reason.root_cause())),
+            )
+        };
+        if let Some(position) = self
+            .pending
+            .iter()
+            .position(|other| cause(other) == cause(&event))
+        {
+            event.count = event
+                .count
+                .saturating_add(self.pending.remove(position).count);
         }
         self.pending.push(event);
         None

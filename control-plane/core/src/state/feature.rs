@@ -49,8 +49,8 @@ impl Feature {
         match self {
             Audit | Environments | PhaseHistory | RootKeyChecks | StructuredEvents => 4,
             ProxyRouters => 5,
-            Alerts | Council | DockerfileOptions | EventRepeats | NodeFaults | Notifications | Pipelines | ProjectFiles | ReleaseWatch
-            | VolumeMoves | WalStatus => 6,
+            Alerts | Council | DockerfileOptions | EventRepeats | NodeFaults | Notifications
+            | Pipelines | ProjectFiles | ReleaseWatch | VolumeMoves | WalStatus => 6,
             Toolchains => toolchains::SINCE_VERSION,
         }
     }

@@ -12,8 +12,8 @@ use uuid::Uuid;
 
 use super::claims::ClaimIndex;
 use super::{
-    Alloc, AllocatedResources, Deployment, EnvironmentKey, IdempotencyRecord, JobRun, Node, Release, ReservedResources, State, Workload,
-    class_of, idempotency,
+    Alloc, AllocatedResources, Deployment, EnvironmentKey, IdempotencyRecord, JobRun, Node,
+    Release, ReservedResources, State, Workload, class_of, idempotency,
 };
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -105,9 +105,14 @@ impl Indexes {
         let environment = &alloc.key.environment;
         if counts {
             let project_usage = self.usage.entry(project.clone()).or_default();
-            return project_usage.entry(environment.clone()).or_default().add(&ReservedResources::for_replica(spec));
+            return project_usage
+                .entry(environment.clone())
+                .or_default()
+                .add(&ReservedResources::for_replica(spec));
         }
-        let Some(project_usage) = self.usage.get_mut(project) else { return };
+        let Some(project_usage) = self.usage.get_mut(project) else {
+            return;
+        };
         if let Some(usage) = project_usage.get_mut(environment) {
             usage.subtract(&ReservedResources::for_replica(spec));
             if *usage == ReservedResources::default() {
@@ -127,7 +132,10 @@ impl State {
 
     /// Returns the environments that have workloads, with their counts, without scanning the workloads.
     pub fn workloads_by_environment(&self) -> impl Iterator<Item = (&EnvironmentKey, u32)> {
-        self.indexes.workloads.iter().map(|(environment, count)| (environment, *count))
+        self.indexes
+            .workloads
+            .iter()
+            .map(|(environment, count)| (environment, *count))
     }
 
     pub fn release(&self, key: &WorkloadKey, number: u64) -> Option<&Arc<Release>> {
@@ -135,24 +143,51 @@ impl State {
     }
 
     /// Returns a workload's stored releases, oldest first.
-    pub fn releases_of<'a>(&'a self, key: &WorkloadKey) -> impl Iterator<Item = &'a Arc<Release>> + 'a {
-        self.releases.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, release)| release)
+    pub fn releases_of<'a>(
+        &'a self,
+        key: &WorkloadKey,
+    ) -> impl Iterator<Item = &'a Arc<Release>> + 'a {
+        self.releases
+            .range((key.clone(), 0)..=(key.clone(), u64::MAX))
+            .map(|(_, release)| release)
     }
 
     /// Returns all allocations of a workload, including ended ones, ordered by slot and age.
-    pub fn allocs_of<'a>(&'a self, key: &'a WorkloadKey) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
-        self.indexes.copies.get(key).into_iter().flatten().filter_map(|(_, id)| self.allocs.get(id))
+    pub fn allocs_of<'a>(
+        &'a self,
+        key: &'a WorkloadKey,
+    ) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
+        self.indexes
+            .copies
+            .get(key)
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, id)| self.allocs.get(id))
     }
 
     /// Returns all allocations of one slot, including ended ones, oldest first.
-    pub fn allocs_in_slot<'a>(&'a self, key: &WorkloadKey, index: u32) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
+    pub fn allocs_in_slot<'a>(
+        &'a self,
+        key: &WorkloadKey,
+        index: u32,
+    ) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
         let slot = (index, AllocId(Uuid::nil()))..=(index, AllocId(Uuid::max()));
-        self.indexes.copies.get(key).into_iter().flat_map(move |set| set.range(slot.clone())).filter_map(|(_, id)| self.allocs.get(id))
+        self.indexes
+            .copies
+            .get(key)
+            .into_iter()
+            .flat_map(move |set| set.range(slot.clone()))
+            .filter_map(|(_, id)| self.allocs.get(id))
     }
 
     /// Returns all allocations on a node, including ended ones.
     pub fn allocs_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
-        self.indexes.on_node.get(&node).into_iter().flatten().filter_map(|id| self.allocs.get(id))
+        self.indexes
+            .on_node
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.allocs.get(id))
     }
 
     /// Returns a node's allocated resources, or `None` if it has none.
@@ -161,30 +196,56 @@ impl State {
     }
 
     /// Returns a project's quota usage in each of its environments.
-    pub(crate) fn usage_by_environment<'s>(&'s self, project: &'s Name) -> impl Iterator<Item = (&'s Name, &'s ReservedResources)> {
+    pub(crate) fn usage_by_environment<'s>(
+        &'s self,
+        project: &'s Name,
+    ) -> impl Iterator<Item = (&'s Name, &'s ReservedResources)> {
         self.indexes.usage.get(project).into_iter().flatten()
     }
 
     /// Returns the lowest priority among the allocations that hold resources.
     pub(crate) fn lowest_priority(&self) -> Option<u8> {
-        self.indexes.priorities.get_min().map(|(priority, _)| *priority)
+        self.indexes
+            .priorities
+            .get_min()
+            .map(|(priority, _)| *priority)
     }
 
     pub(crate) fn class_of(&self, node: &Node) -> u128 {
-        self.indexes.classes.get(&node.id).copied().unwrap_or_else(|| class_of(node))
+        self.indexes
+            .classes
+            .get(&node.id)
+            .copied()
+            .unwrap_or_else(|| class_of(node))
     }
 
     /// Returns a workload's stored deployments, oldest first.
-    pub fn deployments_of<'a>(&'a self, key: &'a WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<Deployment>> + 'a {
-        self.indexes.deployments.get(key).into_iter().flatten().filter_map(|id| self.deployments.get(id))
+    pub fn deployments_of<'a>(
+        &'a self,
+        key: &'a WorkloadKey,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<Deployment>> + 'a {
+        self.indexes
+            .deployments
+            .get(key)
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.deployments.get(id))
     }
 
     pub(crate) fn insert_workload(&mut self, workload: Workload) {
         let key = workload.key.clone();
         let claims = self.claims_of(&workload);
         self.indexes.claims.set(&key, claims);
-        if self.workloads.insert(key.clone(), Arc::new(workload)).is_none() {
-            *self.indexes.workloads.entry(EnvironmentKey::for_workload(&key)).or_default() += 1;
+        if self
+            .workloads
+            .insert(key.clone(), Arc::new(workload))
+            .is_none()
+        {
+            *self
+                .indexes
+                .workloads
+                .entry(EnvironmentKey::for_workload(&key))
+                .or_default() += 1;
         }
     }
 
@@ -203,7 +264,11 @@ impl State {
     }
 
     pub(crate) fn insert_alloc(&mut self, alloc: Alloc) {
-        insert(&mut self.indexes.copies, alloc.key.clone(), (alloc.index, alloc.id));
+        insert(
+            &mut self.indexes.copies,
+            alloc.key.clone(),
+            (alloc.index, alloc.id),
+        );
         insert(&mut self.indexes.on_node, alloc.node, alloc.id);
         let alloc = Arc::new(alloc);
         self.allocs.insert(alloc.id, alloc.clone());
@@ -212,7 +277,9 @@ impl State {
 
     /// Modifies an allocation. Every change must go through here to keep the resource indexes correct.
     pub(crate) fn change_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc)) {
-        let Some(row) = self.allocs.get_mut(&id) else { return };
+        let Some(row) = self.allocs.get_mut(&id) else {
+            return;
+        };
         let before = row.clone();
         change(Arc::make_mut(row));
         let row = row.clone();
@@ -226,7 +293,9 @@ impl State {
 
     fn add_resources(&mut self, alloc: &Alloc) {
         if alloc.holds_resources() {
-            let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
+            let spec = self
+                .release(&alloc.key, alloc.release)
+                .map(|r| r.spec.clone());
             self.indexes.add_resources(alloc, spec.as_deref());
             if self.is_node_up(alloc.node) {
                 self.indexes.update_usage(alloc, spec.as_deref(), true);
@@ -235,7 +304,9 @@ impl State {
     }
 
     fn release_resources(&mut self, alloc: &Alloc) {
-        let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
+        let spec = self
+            .release(&alloc.key, alloc.release)
+            .map(|r| r.spec.clone());
         self.indexes.release_resources(alloc, spec.as_deref());
         if self.is_node_up(alloc.node) {
             self.indexes.update_usage(alloc, spec.as_deref(), false);
@@ -252,9 +323,15 @@ impl State {
         if is_up == was_up {
             return;
         }
-        let active_allocs: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_resources()).cloned().collect();
+        let active_allocs: Vec<Arc<Alloc>> = self
+            .allocs_on(id)
+            .filter(|a| a.holds_resources())
+            .cloned()
+            .collect();
         for alloc in active_allocs {
-            let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
+            let spec = self
+                .release(&alloc.key, alloc.release)
+                .map(|r| r.spec.clone());
             self.indexes.update_usage(&alloc, spec.as_deref(), is_up);
         }
     }
@@ -269,7 +346,9 @@ impl State {
 
     /// Recomputes a node's class, and whether it has open ingress ports, after its facts have changed.
     pub(crate) fn update_node_class(&mut self, id: NodeId) {
-        let Some(node) = self.nodes.get(&id) else { return };
+        let Some(node) = self.nodes.get(&id) else {
+            return;
+        };
         self.indexes.classes.insert(id, class_of(node));
         if is_listening(node) {
             self.indexes.listening.insert(id);
@@ -280,8 +359,16 @@ impl State {
 
     /// Returns the HTTP and HTTPS ports for URLs: those of the first node that listens, preferring one that is up.
     pub(crate) fn ingress_ports(&self) -> (Option<u16>, Option<u16>) {
-        let nodes = || self.indexes.listening.iter().filter_map(|id| self.nodes.get(id));
-        let proxy = nodes().find(|node| node.up).or_else(|| nodes().next()).and_then(|node| node.facts.proxy.as_ref());
+        let nodes = || {
+            self.indexes
+                .listening
+                .iter()
+                .filter_map(|id| self.nodes.get(id))
+        };
+        let proxy = nodes()
+            .find(|node| node.up)
+            .or_else(|| nodes().next())
+            .and_then(|node| node.facts.proxy.as_ref());
         proxy.map_or((None, None), |proxy| (proxy.http_port, proxy.https_port))
     }
 
@@ -296,7 +383,11 @@ impl State {
 
     pub(crate) fn remove_alloc(&mut self, id: AllocId) {
         // A series with pending repeats is removed when they are recorded.
-        if self.event_series.get(&id).is_some_and(|series| !series.has_pending()) {
+        if self
+            .event_series
+            .get(&id)
+            .is_some_and(|series| !series.has_pending())
+        {
             self.event_series.remove(&id);
         }
         if let Some(alloc) = self.allocs.remove(&id) {
@@ -309,7 +400,11 @@ impl State {
     }
 
     pub(crate) fn insert_deployment(&mut self, deployment: Deployment) {
-        insert(&mut self.indexes.deployments, deployment.key.clone(), deployment.id);
+        insert(
+            &mut self.indexes.deployments,
+            deployment.key.clone(),
+            deployment.id,
+        );
         self.deployments.insert(deployment.id, Arc::new(deployment));
     }
 
@@ -340,10 +435,17 @@ impl State {
         let mut rebuilt = Indexes::default();
         for (key, workload) in &self.workloads {
             rebuilt.claims.set(key, self.claims_of(workload));
-            *rebuilt.workloads.entry(EnvironmentKey::for_workload(key)).or_default() += 1;
+            *rebuilt
+                .workloads
+                .entry(EnvironmentKey::for_workload(key))
+                .or_default() += 1;
         }
         for alloc in self.allocs.values() {
-            insert(&mut rebuilt.copies, alloc.key.clone(), (alloc.index, alloc.id));
+            insert(
+                &mut rebuilt.copies,
+                alloc.key.clone(),
+                (alloc.index, alloc.id),
+            );
             insert(&mut rebuilt.on_node, alloc.node, alloc.id);
             if alloc.holds_resources() {
                 let spec = self.release(&alloc.key, alloc.release).map(|r| &*r.spec);
@@ -353,19 +455,42 @@ impl State {
                 }
             }
         }
-        rebuilt.classes = self.nodes.iter().map(|(id, node)| (*id, class_of(node))).collect();
-        rebuilt.listening = self.nodes.values().filter(|node| is_listening(node)).map(|node| node.id).collect();
+        rebuilt.classes = self
+            .nodes
+            .iter()
+            .map(|(id, node)| (*id, class_of(node)))
+            .collect();
+        rebuilt.listening = self
+            .nodes
+            .values()
+            .filter(|node| is_listening(node))
+            .map(|node| node.id)
+            .collect();
         for deployment in self.deployments.values() {
-            insert(&mut rebuilt.deployments, deployment.key.clone(), deployment.id);
+            insert(
+                &mut rebuilt.deployments,
+                deployment.key.clone(),
+                deployment.id,
+            );
         }
-        rebuilt.live_runs = self.runs.iter().filter(|(_, run)| !run.phase.is_final()).map(|(row, _)| row.clone()).collect();
-        self.requests.iter().for_each(|(id, row)| rebuilt.index_result(*id, row));
+        rebuilt.live_runs = self
+            .runs
+            .iter()
+            .filter(|(_, run)| !run.phase.is_final())
+            .map(|(row, _)| row.clone())
+            .collect();
+        self.requests
+            .iter()
+            .for_each(|(id, row)| rebuilt.index_result(*id, row));
         self.indexes = rebuilt;
     }
 }
 
 fn is_listening(node: &Node) -> bool {
-    node.facts.proxy.as_ref().is_some_and(|proxy| proxy.http_port.is_some() || proxy.https_port.is_some())
+    node.facts
+        .proxy
+        .as_ref()
+        .is_some_and(|proxy| proxy.http_port.is_some() || proxy.https_port.is_some())
 }
 
 fn insert<K: Ord + Clone, V: Ord + Clone>(index: &mut OrdMap<K, OrdSet<V>>, key: K, value: V) {

@@ -91,7 +91,13 @@ pub struct AcmeSettings {
 impl Default for AcmeSettings {
     fn default() -> Self {
         let directory = LETS_ENCRYPT_DIRECTORY.to_owned();
-        AcmeSettings { enabled: true, directory, email: None, ca_pem: None, challenge: AcmeChallengeType::Auto }
+        AcmeSettings {
+            enabled: true,
+            directory,
+            email: None,
+            ca_pem: None,
+            challenge: AcmeChallengeType::Auto,
+        }
     }
 }
 
@@ -220,7 +226,10 @@ pub enum IngressChange {
 impl IngressChange {
     pub fn is_user_action(&self) -> bool {
         use IngressChange::{RemoveCertificate, Renew, SetCertificate, SetSettings};
-        matches!(self, SetSettings(_) | SetCertificate { .. } | RemoveCertificate { .. } | Renew { .. })
+        matches!(
+            self,
+            SetSettings(_) | SetCertificate { .. } | RemoveCertificate { .. } | Renew { .. }
+        )
     }
 }
 
@@ -233,21 +242,41 @@ pub enum IngressError {
     NoSuchCertificate(Name),
     #[error("there is no domain {0}")]
     NoSuchDomain(String),
-    #[error("cannot order a certificate for {0}: ACME is off; enable it with `optimus domains set --acme on`")]
+    #[error(
+        "cannot order a certificate for {0}: ACME is off; enable it with `optimus domains set --acme on`"
+    )]
     AcmeDisabled(String),
-    #[error("cannot order a certificate for {0}: wildcard, localhost and reserved names do not get ACME certificates")]
+    #[error(
+        "cannot order a certificate for {0}: wildcard, localhost and reserved names do not get ACME certificates"
+    )]
     NotOrderable(String),
-    #[error("cannot order a certificate for {host}: it uses the supplied certificate {name}; replace or remove that certificate")]
+    #[error(
+        "cannot order a certificate for {host}: it uses the supplied certificate {name}; replace or remove that certificate"
+    )]
     HasSuppliedCertificate { host: String, name: String },
-    #[error("domain {host} of {key} is in use by another project, or overlaps one of its domains; choose another domain")]
+    #[error(
+        "domain {host} of {key} is in use by another project, or overlaps one of its domains; choose another domain"
+    )]
     HostTaken { key: WorkloadKey, host: String },
-    #[error("domain {route} of {key} is already routed to {by}; remove it there first, or use another host or path")]
-    RouteTaken { key: WorkloadKey, route: String, by: Box<WorkloadKey> },
+    #[error(
+        "domain {route} of {key} is already routed to {by}; remove it there first, or use another host or path"
+    )]
+    RouteTaken {
+        key: WorkloadKey,
+        route: String,
+        by: Box<WorkloadKey>,
+    },
     #[error("port {port} of {key} is already published by {}; publish another port", publisher(.by.as_deref()))]
-    PortTaken { key: WorkloadKey, port: u16, by: Option<Box<WorkloadKey>> },
+    PortTaken {
+        key: WorkloadKey,
+        port: u16,
+        by: Option<Box<WorkloadKey>>,
+    },
     #[error("domain {host} of {key} conflicts with the cluster's API domain; change one of them")]
     ApiDomain { key: WorkloadKey, host: String },
-    #[error("domain {host} of {key} conflicts with the default URLs of other workloads under the base domain; change one of them")]
+    #[error(
+        "domain {host} of {key} conflicts with the default URLs of other workloads under the base domain; change one of them"
+    )]
     DefaultHost { key: WorkloadKey, host: String },
 }
 

@@ -186,12 +186,23 @@ impl State {
         self.runs.get(&(key.clone(), number))
     }
     /// Returns a job's stored runs, oldest first.
-    pub fn runs_of<'a>(&'a self, key: &WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<JobRun>> + 'a {
-        self.runs.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, run)| run)
+    pub fn runs_of<'a>(
+        &'a self,
+        key: &WorkloadKey,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<JobRun>> + 'a {
+        self.runs
+            .range((key.clone(), 0)..=(key.clone(), u64::MAX))
+            .map(|(_, run)| run)
     }
     /// Returns a job's queued and active runs, oldest first.
-    pub fn live_runs<'a>(&'a self, key: &WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<JobRun>> + 'a {
-        self.indexes.live_runs.range((key.clone(), 0)..=(key.clone(), u64::MAX)).filter_map(|row| self.runs.get(row))
+    pub fn live_runs<'a>(
+        &'a self,
+        key: &WorkloadKey,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<JobRun>> + 'a {
+        self.indexes
+            .live_runs
+            .range((key.clone(), 0)..=(key.clone(), u64::MAX))
+            .filter_map(|row| self.runs.get(row))
     }
     /// Returns the run that owns a job's slot.
     pub fn run_of_slot<'a>(&'a self, key: &WorkloadKey, index: u32) -> Option<&'a Arc<JobRun>> {

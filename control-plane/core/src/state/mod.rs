@@ -58,11 +58,14 @@ pub use audit_snapshot::{AuditSnapshot, Wording};
 pub use autoscaling::*;
 pub use backups::*;
 pub use builds::*;
-pub use ca_rotation::{CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, Rewrap, Rotation, RotationPhase};
+pub use ca_rotation::{
+    CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, Rewrap, Rotation,
+    RotationPhase,
+};
 pub use cluster::*;
 pub use command::{
-    ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep, JobRunRequest, LEVEL, NewLimits, NodeChange,
-    Placement, Plan, Proposal, RunStep, ServerFacts,
+    ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep,
+    JobRunRequest, LEVEL, NewLimits, NodeChange, Placement, Plan, Proposal, RunStep, ServerFacts,
 };
 pub use council::*;
 pub use deployments::*;

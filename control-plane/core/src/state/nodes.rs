@@ -59,7 +59,10 @@ impl Node {
         labels
     }
     pub fn pool(&self) -> &str {
-        self.pool.as_ref().or(self.facts.pool.as_ref()).map_or(DEFAULT_POOL, |pool| pool.as_str())
+        self.pool
+            .as_ref()
+            .or(self.facts.pool.as_ref())
+            .map_or(DEFAULT_POOL, |pool| pool.as_str())
     }
     /// Returns whether the node has an unfinished drain.
     pub fn is_draining(&self) -> bool {
@@ -67,16 +70,44 @@ impl Node {
     }
     /// Returns whether the port is blocked because a foreign process recently held it.
     pub(crate) fn is_port_blocked(&self, port: u16, now: Timestamp) -> bool {
-        self.blocked_ports.get(&port).is_some_and(|until| zero_if_future(*until, now + PORT_BLOCKED_FOR) > now)
+        self.blocked_ports
+            .get(&port)
+            .is_some_and(|until| zero_if_future(*until, now + PORT_BLOCKED_FOR) > now)
     }
 }
 
 /// Hashes a node's attributes into a class. Nodes of one class get the same results from placement constraints, except
 /// for their unique attributes.
 pub(crate) fn class_of(node: &Node) -> u128 {
-    let NodeFingerprint { cpu, memory, arch, kernel, cgroup, drivers, attributes, disk, proxy, .. } = &node.facts;
-    let attributes: BTreeMap<&String, &String> = attributes.iter().filter(|(name, _)| *name != "hostname").collect();
-    let class_key = (cpu, memory, arch, kernel, cgroup, drivers, node.labels(), attributes, node.pool(), disk, proxy.is_some());
+    let NodeFingerprint {
+        cpu,
+        memory,
+        arch,
+        kernel,
+        cgroup,
+        drivers,
+        attributes,
+        disk,
+        proxy,
+        ..
+    } = &node.facts;
+    let attributes: BTreeMap<&String, &String> = attributes
+        .iter()
+        .filter(|(name, _)| *name != "hostname")
+        .collect();
+    let class_key = (
+        cpu,
+        memory,
+        arch,
+        kernel,
+        cgroup,
+        drivers,
+        node.labels(),
+        attributes,
+        node.pool(),
+        disk,
+        proxy.is_some(),
+    );
     let hash = blake3::hash(&codec::to_msgpack(&class_key));
     let mut first = [0; 16];
     first.copy_from_slice(&hash.as_bytes()[..16]);

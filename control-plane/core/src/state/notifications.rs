@@ -32,7 +32,10 @@ impl Receiver {
     /// Returns the key under which the URL is encrypted. It cannot collide with a workload's secret, whose name has no
     /// spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { scope: SecretScope::cluster(), name: format!("notification receiver {name}") }
+        SecretKey {
+            scope: SecretScope::cluster(),
+            name: format!("notification receiver {name}"),
+        }
     }
 }
 

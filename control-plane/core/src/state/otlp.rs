@@ -19,7 +19,10 @@ pub struct OtlpRow {
 impl OtlpRow {
     /// Returns the key under which the headers are encrypted.
     pub fn secret_key() -> SecretKey {
-        SecretKey { scope: SecretScope::cluster(), name: "otlp headers".to_owned() }
+        SecretKey {
+            scope: SecretScope::cluster(),
+            name: "otlp headers".to_owned(),
+        }
     }
 }
 

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use optimus_common::Name;
 use optimus_common::artifact::Digest;
 use optimus_common::commit::CommitInfo;
-use optimus_common::model::pipelines::{GitRef, PipelineTrigger, PullRequestInfo, RepositorySettings, StageBuild, StageJob, StageRelease};
+use optimus_common::model::pipelines::{
+    GitRef, PipelineTrigger, PullRequestInfo, RepositorySettings, StageBuild, StageJob,
+    StageRelease,
+};
 use optimus_common::spec::pipeline::StageSpec;
 use serde::{Deserialize, Serialize};
 
@@ -109,8 +112,19 @@ pub enum PipelineChange {
 impl PipelineChange {
     /// Returns whether the change belongs in the audit log.
     pub fn is_user_action(&self) -> bool {
-        use PipelineChange::{Approve, Cancel, ClosePullRequest, Connect, Disconnect, Retry, Start};
-        matches!(self, Connect { .. } | Disconnect | Start(_) | Cancel { .. } | Retry { .. } | Approve { .. } | ClosePullRequest { .. })
+        use PipelineChange::{
+            Approve, Cancel, ClosePullRequest, Connect, Disconnect, Retry, Start,
+        };
+        matches!(
+            self,
+            Connect { .. }
+                | Disconnect
+                | Start(_)
+                | Cancel { .. }
+                | Retry { .. }
+                | Approve { .. }
+                | ClosePullRequest { .. }
+        )
     }
 }
 
@@ -142,9 +156,16 @@ pub enum StageStep {
     /// Completes the `source` stage. `stages` are those that follow it, from [`crate::pipelines::plan_stages`]. The run
     /// is skipped if the ref's previous run has the same commit, and superseded if a fork's commit is not the approved
     /// one.
-    Fetched { commit: CommitInfo, source: Digest, stages: Vec<StageSpec> },
+    Fetched {
+        commit: CommitInfo,
+        source: Digest,
+        stages: Vec<StageSpec>,
+    },
     /// Ends the run as skipped, in the `source` stage.
-    Skip { commit: Option<CommitInfo>, reason: String },
+    Skip {
+        commit: Option<CommitInfo>,
+        reason: String,
+    },
     /// Completes a stage other than `source` and `approve`.
     Succeed,
     /// Fails the stage and the run. Any rollback must be complete.
@@ -192,7 +213,9 @@ pub enum PipelineError {
     NotRetryable(u64),
     #[error("pipeline run {0} is still stopping; try again shortly")]
     Aborting(u64),
-    #[error("stage {stage:?} of pipeline run {run} did not succeed; retry from that stage or an earlier one")]
+    #[error(
+        "stage {stage:?} of pipeline run {run} did not succeed; retry from that stage or an earlier one"
+    )]
     EarlierStageIncomplete { run: u64, stage: String },
     #[error("pipeline run {run} was superseded by run {by}; start a new run instead")]
     Superseded { run: u64, by: u64 },
@@ -202,6 +225,8 @@ pub enum PipelineError {
     EnvironmentTaken(Name),
     #[error("the previous preview environment {0} is still being removed")]
     PreviewRemoving(Name),
-    #[error("the project already has {0} previews; close a pull request or raise the connection's maximum")]
+    #[error(
+        "the project already has {0} previews; close a pull request or raise the connection's maximum"
+    )]
     TooManyPreviews(u32),
 }

@@ -7,8 +7,8 @@ use imbl::OrdMap;
 use optimus_common::artifact::Digest;
 use optimus_common::commit::CommitInfo;
 use optimus_common::model::pipelines::{
-    GitHostKind, GitRef, PipelineStage, PipelineStatus, PipelineTrigger, PullRequestInfo, RepositoryFailure, RepositorySettings,
-    StageStatus,
+    GitHostKind, GitRef, PipelineStage, PipelineStatus, PipelineTrigger, PullRequestInfo,
+    RepositoryFailure, RepositorySettings, StageStatus,
 };
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -61,13 +61,32 @@ impl Pipelines {
 
     /// Returns the tables without reasons and notes, for [`State::without_messages`].
     pub(super) fn without_messages(&self) -> Pipelines {
-        let stage = |stage: &PipelineStage| PipelineStage { reason: None, notes: Vec::new(), ..stage.clone() };
-        let run = |run: &PipelineRun| PipelineRun { reason: None, stages: run.stages.iter().map(stage).collect(), ..run.clone() };
-        let preview = |row: &Preview| Preview { removing: row.removing.as_ref().map(|_| String::new()), ..row.clone() };
+        let stage = |stage: &PipelineStage| PipelineStage {
+            reason: None,
+            notes: Vec::new(),
+            ..stage.clone()
+        };
+        let run = |run: &PipelineRun| PipelineRun {
+            reason: None,
+            stages: run.stages.iter().map(stage).collect(),
+            ..run.clone()
+        };
+        let preview = |row: &Preview| Preview {
+            removing: row.removing.as_ref().map(|_| String::new()),
+            ..row.clone()
+        };
         Pipelines {
             repositories: self.repositories.clone(),
-            runs: self.runs.iter().map(|(key, row)| (key.clone(), Arc::new(run(row)))).collect(),
-            previews: self.previews.iter().map(|(key, row)| (key.clone(), Arc::new(preview(row)))).collect(),
+            runs: self
+                .runs
+                .iter()
+                .map(|(key, row)| (key.clone(), Arc::new(run(row))))
+                .collect(),
+            previews: self
+                .previews
+                .iter()
+                .map(|(key, row)| (key.clone(), Arc::new(preview(row))))
+                .collect(),
         }
     }
 }
@@ -141,7 +160,10 @@ impl Repository {
             RepositorySecret::DeployKey => "deploy key",
             RepositorySecret::WebhookSecret => "webhook secret",
         };
-        SecretKey { scope: SecretScope::cluster(), name: format!("repository {project} {kind}") }
+        SecretKey {
+            scope: SecretScope::cluster(),
+            name: format!("repository {project} {kind}"),
+        }
     }
 
     /// Returns one of the encrypted values, with the key under which it is encrypted.
@@ -151,7 +173,10 @@ impl Repository {
             RepositorySecret::DeployKey => &self.credentials.deploy_key,
             RepositorySecret::WebhookSecret => &self.credentials.webhook_secret,
         };
-        Some((Repository::secret_key(&self.project, secret), version.as_ref()?))
+        Some((
+            Repository::secret_key(&self.project, secret),
+            version.as_ref()?,
+        ))
     }
 
     /// Returns the pipeline's name in the audit log.
@@ -218,12 +243,17 @@ pub struct PipelineRun {
 impl PipelineRun {
     /// Returns the position and record of the first stage that has not succeeded. `None` once the run has ended.
     pub fn current_stage(&self) -> Option<(u32, &PipelineStage)> {
-        (0..).zip(&self.stages).find(|(_, stage)| stage.status != StageStatus::Succeeded).filter(|_| !self.status.is_final())
+        (0..)
+            .zip(&self.stages)
+            .find(|(_, stage)| stage.status != StageStatus::Succeeded)
+            .filter(|_| !self.status.is_final())
     }
 
     /// Returns the last `deploy` or `promote` stage before position `stage`, which a `check` or `promote` refers to.
     pub fn deploy_before(&self, stage: u32) -> Option<(u32, &PipelineStage)> {
-        (0..stage).zip(&self.stages).rfind(|(_, stage)| stage.spec.kind.deploys())
+        (0..stage)
+            .zip(&self.stages)
+            .rfind(|(_, stage)| stage.spec.kind.deploys())
     }
 
     pub fn checkpoint(&self, stage: u32, name: &str) -> Option<&str> {
@@ -232,11 +262,16 @@ impl PipelineRun {
 
     /// Returns the hash of the fetched commit, or else the announced one.
     pub fn sha(&self) -> Option<&str> {
-        self.commit.as_ref().map(|commit| commit.sha.as_str()).or(self.announced.as_deref())
+        self.commit
+            .as_ref()
+            .map(|commit| commit.sha.as_str())
+            .or(self.announced.as_deref())
     }
 
     pub fn is_fork(&self) -> bool {
-        self.pull_request.as_ref().is_some_and(|request| request.fork)
+        self.pull_request
+            .as_ref()
+            .is_some_and(|request| request.fork)
     }
 
     /// Returns whether the run may use a commit. A fork's run is limited to the one that a user approves.
@@ -251,12 +286,17 @@ impl PipelineRun {
 
     /// Returns whether the run was skipped, or superseded before it had fetched its commit.
     pub fn did_nothing(&self) -> bool {
-        matches!(self.status, PipelineStatus::Skipped | PipelineStatus::Superseded) && self.source.is_none()
+        matches!(
+            self.status,
+            PipelineStatus::Skipped | PipelineStatus::Superseded
+        ) && self.source.is_none()
     }
 
     /// Returns the preview environment of a pull request's run.
     pub fn preview_environment(&self) -> Option<Name> {
-        self.pull_request.as_ref().map(|request| preview_environment(request.number))
+        self.pull_request
+            .as_ref()
+            .map(|request| preview_environment(request.number))
     }
 
     /// Returns whether the run has not ended, or its interrupted stage has not been aborted yet.
@@ -267,7 +307,10 @@ impl PipelineRun {
     /// Returns whether a commit status is due. A run reports nothing until it is known not to be skipped or a
     /// duplicate, except that a fork reports that it awaits approval.
     pub fn needs_report(&self) -> bool {
-        let is_reportable = self.source.is_some() || self.is_fork() || self.status == PipelineStatus::Failed || self.reported_version > 0;
+        let is_reportable = self.source.is_some()
+            || self.is_fork()
+            || self.status == PipelineStatus::Failed
+            || self.reported_version > 0;
         self.reported_version < self.status_version
             && (self.status != PipelineStatus::Skipped || self.reported_version > 0)
             && is_reportable
@@ -300,7 +343,10 @@ pub fn preview_environment(pull_request: u64) -> Name {
 impl State {
     /// Returns a project's connection, unless it is being disconnected.
     pub fn repository(&self, project: &Name) -> Option<&Arc<Repository>> {
-        self.pipelines.repositories.get(project).filter(|row| !row.disconnecting)
+        self.pipelines
+            .repositories
+            .get(project)
+            .filter(|row| !row.disconnecting)
     }
 
     pub fn pipeline_run(&self, project: &Name, number: u64) -> Option<&Arc<PipelineRun>> {
@@ -308,27 +354,56 @@ impl State {
     }
 
     /// Returns a project's runs, oldest first.
-    pub fn pipeline_runs<'s>(&'s self, project: &Name) -> impl DoubleEndedIterator<Item = &'s Arc<PipelineRun>> + use<'s> {
-        self.pipelines.runs.range((project.clone(), 0)..=(project.clone(), u64::MAX)).map(|(_, run)| run)
+    pub fn pipeline_runs<'s>(
+        &'s self,
+        project: &Name,
+    ) -> impl DoubleEndedIterator<Item = &'s Arc<PipelineRun>> + use<'s> {
+        self.pipelines
+            .runs
+            .range((project.clone(), 0)..=(project.clone(), u64::MAX))
+            .map(|(_, run)| run)
     }
 
     /// Returns the run that a [`super::PipelineChange::Start`] created at `index`, or else the ref's newest run.
-    pub fn started_run(&self, project: &Name, git_ref: &GitRef, index: u64) -> Option<&Arc<PipelineRun>> {
-        let newest_first = || self.pipeline_runs(project).rev().filter(|run| run.git_ref == *git_ref);
-        newest_first().find(|run| run.created_index == index).or_else(|| newest_first().next())
+    pub fn started_run(
+        &self,
+        project: &Name,
+        git_ref: &GitRef,
+        index: u64,
+    ) -> Option<&Arc<PipelineRun>> {
+        let newest_first = || {
+            self.pipeline_runs(project)
+                .rev()
+                .filter(|run| run.git_ref == *git_ref)
+        };
+        newest_first()
+            .find(|run| run.created_index == index)
+            .or_else(|| newest_first().next())
     }
 
     /// Returns the commit of the ref's last successful run, which the `paths` trigger compares with.
     pub fn last_successful_commit(&self, project: &Name, git_ref: &GitRef) -> Option<&CommitInfo> {
-        self.pipeline_runs(project).rev().find(|run| run.git_ref == *git_ref && run.status == PipelineStatus::Succeeded)?.commit.as_ref()
+        self.pipeline_runs(project)
+            .rev()
+            .find(|run| run.git_ref == *git_ref && run.status == PipelineStatus::Succeeded)?
+            .commit
+            .as_ref()
     }
 
     pub fn preview(&self, project: &Name, pull_request: u64) -> Option<&Arc<Preview>> {
-        self.pipelines.previews.get(&(project.clone(), pull_request))
+        self.pipelines
+            .previews
+            .get(&(project.clone(), pull_request))
     }
 
     /// Returns a project's previews, by pull request number.
-    pub fn previews<'s>(&'s self, project: &Name) -> impl Iterator<Item = &'s Arc<Preview>> + use<'s> {
-        self.pipelines.previews.range((project.clone(), 0)..=(project.clone(), u64::MAX)).map(|(_, preview)| preview)
+    pub fn previews<'s>(
+        &'s self,
+        project: &Name,
+    ) -> impl Iterator<Item = &'s Arc<Preview>> + use<'s> {
+        self.pipelines
+            .previews
+            .range((project.clone(), 0)..=(project.clone(), u64::MAX))
+            .map(|(_, preview)| preview)
     }
 }

@@ -43,8 +43,12 @@ fn decrement<K: Ord>(counts: &mut BTreeMap<K, u32>, key: &K) {
 impl AllocatedResources {
     pub(crate) fn add(&mut self, ports: &[(String, u16)], devices: &[Device], spec: &WorkloadSpec) {
         self.allocs += 1;
-        ports.iter().for_each(|(_, port)| increment(&mut self.ports, *port));
-        devices.iter().for_each(|device| increment(&mut self.devices, device.clone()));
+        ports
+            .iter()
+            .for_each(|(_, port)| increment(&mut self.ports, *port));
+        devices
+            .iter()
+            .for_each(|device| increment(&mut self.devices, device.clone()));
         increment(&mut self.priorities, spec.placement.priority);
         self.cpu += u64::from(spec.resources.cpu.0);
         self.memory += spec.resources.memory_request.0;
@@ -62,8 +66,14 @@ impl AllocatedResources {
     pub(crate) fn remove_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
         self.allocs = self.allocs.saturating_sub(1);
         let Some(spec) = spec else { return };
-        alloc.ports.iter().for_each(|(_, port)| decrement(&mut self.ports, port));
-        alloc.devices.iter().for_each(|device| decrement(&mut self.devices, device));
+        alloc
+            .ports
+            .iter()
+            .for_each(|(_, port)| decrement(&mut self.ports, port));
+        alloc
+            .devices
+            .iter()
+            .for_each(|device| decrement(&mut self.devices, device));
         decrement(&mut self.priorities, &spec.placement.priority);
         self.cpu = self.cpu.saturating_sub(u64::from(spec.resources.cpu.0));
         self.memory = self.memory.saturating_sub(spec.resources.memory_request.0);
@@ -96,18 +106,34 @@ pub struct ReservedResources {
 impl ReservedResources {
     /// Returns the reservation of one replica. If its release is gone, only the replica is counted.
     pub fn for_replica(spec: Option<&WorkloadSpec>) -> ReservedResources {
-        let Some(spec) = spec else { return ReservedResources { replicas: 1, ..ReservedResources::default() } };
+        let Some(spec) = spec else {
+            return ReservedResources {
+                replicas: 1,
+                ..ReservedResources::default()
+            };
+        };
         ReservedResources {
             cpu: u64::from(spec.resources.cpu.0),
             memory: spec.resources.memory_request.0,
             disk: spec.placement.disk.0,
             replicas: 1,
-            devices: spec.placement.devices.iter().map(|d| u64::from(d.count)).sum(),
+            devices: spec
+                .placement
+                .devices
+                .iter()
+                .map(|d| u64::from(d.count))
+                .sum(),
         }
     }
 
     pub fn add(&mut self, other: &ReservedResources) {
-        let ReservedResources { cpu, memory, disk, replicas: copies, devices } = other;
+        let ReservedResources {
+            cpu,
+            memory,
+            disk,
+            replicas: copies,
+            devices,
+        } = other;
         self.cpu = self.cpu.saturating_add(*cpu);
         self.memory = self.memory.saturating_add(*memory);
         self.disk = self.disk.saturating_add(*disk);
@@ -116,7 +142,13 @@ impl ReservedResources {
     }
 
     pub fn subtract(&mut self, other: &ReservedResources) {
-        let ReservedResources { cpu, memory, disk, replicas: copies, devices } = other;
+        let ReservedResources {
+            cpu,
+            memory,
+            disk,
+            replicas: copies,
+            devices,
+        } = other;
         self.cpu = self.cpu.saturating_sub(*cpu);
         self.memory = self.memory.saturating_sub(*memory);
         self.disk = self.disk.saturating_sub(*disk);

@@ -29,14 +29,20 @@ pub struct SecretScope {
 impl SecretScope {
     /// Returns the scope of a workload's environment.
     pub fn for_workload(workload: &WorkloadKey) -> Self {
-        SecretScope { project: workload.project.clone(), environment: workload.environment.clone() }
+        SecretScope {
+            project: workload.project.clone(),
+            environment: workload.environment.clone(),
+        }
     }
 
     /// Returns the scope for secrets that belong to no environment. A real environment with this name would share the
     /// data key, but nothing else.
     pub fn cluster() -> Self {
         let name = |text: &str| Name::new(text).expect("the literal is a valid name");
-        SecretScope { project: name("optimus"), environment: name("cluster") }
+        SecretScope {
+            project: name("optimus"),
+            environment: name("cluster"),
+        }
     }
 }
 
@@ -77,7 +83,10 @@ impl fmt::Display for SecretKey {
 impl SecretKey {
     /// Returns the key of the secret that a workload's spec calls `name`.
     pub fn for_workload(workload: &WorkloadKey, name: &str) -> Self {
-        SecretKey { scope: SecretScope::for_workload(workload), name: name.to_owned() }
+        SecretKey {
+            scope: SecretScope::for_workload(workload),
+            name: name.to_owned(),
+        }
     }
 }
 
@@ -99,15 +108,35 @@ pub struct SecretVersion {
 
 impl State {
     /// Returns the current version of each secret in `spec`. Missing secrets are omitted.
-    pub(crate) fn secret_versions(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> BTreeMap<String, u64> {
-        let newest = |name: &String| Some((name.clone(), self.secrets.get(&SecretKey::for_workload(key, name))?.newest));
+    pub(crate) fn secret_versions(
+        &self,
+        key: &WorkloadKey,
+        spec: &WorkloadSpec,
+    ) -> BTreeMap<String, u64> {
+        let newest = |name: &String| {
+            Some((
+                name.clone(),
+                self.secrets
+                    .get(&SecretKey::for_workload(key, name))?
+                    .newest,
+            ))
+        };
         spec.all_secrets().into_iter().filter_map(newest).collect()
     }
 
     /// Returns an environment's secrets in name order, without scanning other secrets.
-    pub fn secrets_in<'s>(&'s self, vault: &'s SecretScope) -> impl Iterator<Item = (&'s String, &'s Arc<Secret>)> + 's {
-        let first = SecretKey { scope: vault.clone(), name: String::new() };
-        self.secrets.range(first..).take_while(move |(key, _)| key.scope == *vault).map(|(key, row)| (&key.name, row))
+    pub fn secrets_in<'s>(
+        &'s self,
+        vault: &'s SecretScope,
+    ) -> impl Iterator<Item = (&'s String, &'s Arc<Secret>)> + 's {
+        let first = SecretKey {
+            scope: vault.clone(),
+            name: String::new(),
+        };
+        self.secrets
+            .range(first..)
+            .take_while(move |(key, _)| key.scope == *vault)
+            .map(|(key, row)| (&key.name, row))
     }
 
     /// Expands `secrets = "all"` to the secrets that the spec names and all others in the environment. Excluded are
@@ -115,38 +144,75 @@ impl State {
     pub fn all_secrets_for(&self, vault: &SecretScope, spec: &WorkloadSpec) -> Vec<String> {
         let mut backup_credentials = backup_credential_names(spec);
         for row in self.workloads_in(&vault.project, &vault.environment) {
-            backup_credentials
-                .extend(self.release(&row.key, row.release).into_iter().flat_map(|release| backup_credential_names(&release.spec)));
+            backup_credentials.extend(
+                self.release(&row.key, row.release)
+                    .into_iter()
+                    .flat_map(|release| backup_credential_names(&release.spec)),
+            );
         }
-        let should_add =
-            |name: &&String| !spec.secrets.contains(name) && !spec.env.contains_key(*name) && !backup_credentials.contains(*name);
-        spec.secrets.iter().chain(self.secrets_in(vault).map(|(name, _)| name).filter(should_add)).cloned().collect()
+        let should_add = |name: &&String| {
+            !spec.secrets.contains(name)
+                && !spec.env.contains_key(*name)
+                && !backup_credentials.contains(*name)
+        };
+        spec.secrets
+            .iter()
+            .chain(
+                self.secrets_in(vault)
+                    .map(|(name, _)| name)
+                    .filter(should_add),
+            )
+            .cloned()
+            .collect()
     }
 
     /// Returns the version of a secret that a release's replicas receive.
-    pub fn secret_of(&self, release: &Release, name: &str) -> Option<(SecretKey, &Arc<SecretVersion>)> {
+    pub fn secret_of(
+        &self,
+        release: &Release,
+        name: &str,
+    ) -> Option<(SecretKey, &Arc<SecretVersion>)> {
         let key = SecretKey::for_workload(&release.key, name);
         let number = release.secrets.get(name)?;
-        let version = self.secrets.get(&key)?.versions.iter().find(|v| v.number == *number)?;
+        let version = self
+            .secrets
+            .get(&key)?
+            .versions
+            .iter()
+            .find(|v| v.number == *number)?;
         Some((key, version))
     }
 
     /// Returns the workloads whose current release uses the secret.
-    pub fn secret_readers<'s>(&'s self, key: &'s SecretKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+    pub fn secret_readers<'s>(
+        &'s self,
+        key: &'s SecretKey,
+    ) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         let workloads = self.workloads_in(&key.scope.project, &key.scope.environment);
-        workloads.filter(move |row| !row.removing && self.release_uses_secret(key, row, row.release))
+        workloads
+            .filter(move |row| !row.removing && self.release_uses_secret(key, row, row.release))
     }
 
     fn release_uses_secret(&self, key: &SecretKey, row: &Workload, release: u64) -> bool {
-        self.release(&row.key, release).is_some_and(|r| r.spec.all_secrets().contains(&key.name))
+        self.release(&row.key, release)
+            .is_some_and(|r| r.spec.all_secrets().contains(&key.name))
     }
 
     /// Returns the kept releases that need the secret, by workload. A rollback may return to any of them.
     pub fn secret_releases(&self, key: &SecretKey) -> BTreeMap<Name, Vec<u64>> {
         let mut found: BTreeMap<Name, Vec<u64>> = BTreeMap::new();
-        for row in self.workloads_in(&key.scope.project, &key.scope.environment).filter(|row| !row.removing) {
-            for release in self.releases_of(&row.key).filter(|release| release.spec.all_secrets().contains(&key.name)) {
-                found.entry(row.key.workload.clone()).or_default().push(release.number);
+        for row in self
+            .workloads_in(&key.scope.project, &key.scope.environment)
+            .filter(|row| !row.removing)
+        {
+            for release in self
+                .releases_of(&row.key)
+                .filter(|release| release.spec.all_secrets().contains(&key.name))
+            {
+                found
+                    .entry(row.key.workload.clone())
+                    .or_default()
+                    .push(release.number);
             }
         }
         found
@@ -154,18 +220,34 @@ impl State {
 
     /// Returns a workload that may need the secret, through its target, stable, rollback or held release.
     pub fn secret_user<'s>(&'s self, key: &'s SecretKey) -> Option<&'s Arc<Workload>> {
-        self.workloads_in(&key.scope.project, &key.scope.environment).filter(|row| !row.removing).find(|row| {
-            let deployment = row.deployment.and_then(|id| self.deployments.get(&id)).filter(|d| d.phase != DeploymentPhase::Succeeded);
-            let held = self.held_deployment(row).map(|d| d.release);
-            let releases = [Some(row.release), row.stable, deployment.and_then(|d| d.from_release), held];
-            releases.into_iter().flatten().any(|release| self.release_uses_secret(key, row, release))
-        })
+        self.workloads_in(&key.scope.project, &key.scope.environment)
+            .filter(|row| !row.removing)
+            .find(|row| {
+                let deployment = row
+                    .deployment
+                    .and_then(|id| self.deployments.get(&id))
+                    .filter(|d| d.phase != DeploymentPhase::Succeeded);
+                let held = self.held_deployment(row).map(|d| d.release);
+                let releases = [
+                    Some(row.release),
+                    row.stable,
+                    deployment.and_then(|d| d.from_release),
+                    held,
+                ];
+                releases
+                    .into_iter()
+                    .flatten()
+                    .any(|release| self.release_uses_secret(key, row, release))
+            })
     }
 }
 
 /// Returns the names of the secrets that hold the credentials of a workload's backup buckets.
 fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
-    let destinations = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.secondary_destinations));
+    let destinations = spec
+        .backup
+        .iter()
+        .flat_map(|policy| policy.to.iter().chain(&policy.secondary_destinations));
     let keys = destinations.filter_map(|to| match BackupDestination::parse(to) {
         Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
         _ => None,

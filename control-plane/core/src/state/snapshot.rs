@@ -36,15 +36,41 @@ impl State {
     /// result is therefore comparable across versions.
     pub fn without_messages(&self) -> State {
         let without_message = |event: &Arc<Event>| {
-            let detail = event.detail.clone().filter(|detail| !matches!(detail, EventDetail::Text(_)));
-            Arc::new(Event { message: String::new(), detail, ..Event::clone(event) })
+            let detail = event
+                .detail
+                .clone()
+                .filter(|detail| !matches!(detail, EventDetail::Text(_)));
+            Arc::new(Event {
+                message: String::new(),
+                detail,
+                ..Event::clone(event)
+            })
         };
-        let events = self.events.iter().map(|(key, event)| (*key, without_message(event))).collect();
+        let events = self
+            .events
+            .iter()
+            .map(|(key, event)| (*key, without_message(event)))
+            .collect();
         let without_revert_reasons = |row: &BackupRow| {
-            let runs = row.runs.iter().map(|run| BackupRun { undo: run.undo.as_ref().map(|_| String::new()), ..BackupRun::clone(run) });
-            Arc::new(BackupRow { runs: runs.map(Arc::new).collect(), ..row.clone() })
+            let runs = row.runs.iter().map(|run| BackupRun {
+                undo: run.undo.as_ref().map(|_| String::new()),
+                ..BackupRun::clone(run)
+            });
+            Arc::new(BackupRow {
+                runs: runs.map(Arc::new).collect(),
+                ..row.clone()
+            })
         };
-        let backups = self.backups.iter().map(|(key, row)| (key.clone(), without_revert_reasons(row))).collect();
-        State { events, backups, pipelines: self.pipelines.without_messages(), ..self.clone() }
+        let backups = self
+            .backups
+            .iter()
+            .map(|(key, row)| (key.clone(), without_revert_reasons(row)))
+            .collect();
+        State {
+            events,
+            backups,
+            pipelines: self.pipelines.without_messages(),
+            ..self.clone()
+        }
     }
 }

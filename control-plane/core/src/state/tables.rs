@@ -9,9 +9,10 @@ use optimus_common::{AllocId, DeploymentId, Name, NodeId, TokenId, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Access, Alloc, Artifact, Audit, BackupKey, BackupRow, Build, Cluster, Deployment, Environment, EnvironmentKey, Event,
-    IdempotencyRecord, Ingress, JobRow, JobRun, JoinToken, Node, Pool, Quota, QuotaKey, RebalanceRow, Release, RouterRow, Secret,
-    SecretKey, SecretScope, ServerRow, SlotFailures, Subscriber, Volume, VolumeKey, VolumeMove, Webhook, Workload, WrappedDataKey,
+    Access, Alloc, Artifact, Audit, BackupKey, BackupRow, Build, Cluster, Deployment, Environment,
+    EnvironmentKey, Event, IdempotencyRecord, Ingress, JobRow, JobRun, JoinToken, Node, Pool,
+    Quota, QuotaKey, RebalanceRow, Release, RouterRow, Secret, SecretKey, SecretScope, ServerRow,
+    SlotFailures, Subscriber, Volume, VolumeKey, VolumeMove, Webhook, Workload, WrappedDataKey,
 };
 
 /// The whole replicated state. A clone copies only a few pointers.

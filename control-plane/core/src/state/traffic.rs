@@ -20,7 +20,11 @@ impl Sample {
     pub fn add(&mut self, more: &Sample) {
         self.requests = self.requests.saturating_add(more.requests);
         self.errors = self.errors.saturating_add(more.errors);
-        let buckets = self.latency.len().max(more.latency.len()).min(LATENCY_BUCKETS);
+        let buckets = self
+            .latency
+            .len()
+            .max(more.latency.len())
+            .min(LATENCY_BUCKETS);
         self.latency.resize(buckets, 0);
         for (sum, count) in self.latency.iter_mut().zip(&more.latency) {
             *sum = sum.saturating_add(*count);

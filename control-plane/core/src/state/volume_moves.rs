@@ -46,19 +46,30 @@ pub struct VolumeMove {
 impl VolumeMove {
     /// Returns whether no replica may start on the volumes.
     pub fn locks_volumes(&self) -> bool {
-        matches!(self.phase, VolumeMovePhase::Stopping | VolumeMovePhase::Copying | VolumeMovePhase::Restoring)
+        matches!(
+            self.phase,
+            VolumeMovePhase::Stopping | VolumeMovePhase::Copying | VolumeMovePhase::Restoring
+        )
     }
 
     /// Returns the keys of the volumes. `key` is any volume of the same environment.
     pub fn keys<'a>(&'a self, key: &'a VolumeKey) -> impl Iterator<Item = VolumeKey> + 'a {
-        self.volumes.iter().map(|name| VolumeKey { name: name.clone(), ..key.clone() })
+        self.volumes.iter().map(|name| VolumeKey {
+            name: name.clone(),
+            ..key.clone()
+        })
     }
 
     /// Returns the owner of the temporary backup that carries the data. It is not a workload, so that this backup stays
     /// out of the recovery points of the volumes' users.
     pub fn transfer_key(&self, key: &VolumeKey) -> WorkloadKey {
-        let workload = Name::new(format!("volume-move-{}", self.id.short())).expect("hex digits are valid in a name");
-        WorkloadKey { project: key.project.clone(), environment: key.environment.clone(), workload }
+        let workload = Name::new(format!("volume-move-{}", self.id.short()))
+            .expect("hex digits are valid in a name");
+        WorkloadKey {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+            workload,
+        }
     }
 }
 

@@ -36,7 +36,10 @@ impl State {
         let mut group = vec![key.clone()];
         let mut next = 0;
         while let Some(member) = group.get(next).cloned() {
-            for release in self.volume_workloads(&member).filter_map(|row| self.release(&row.key, row.release)) {
+            for release in self
+                .volume_workloads(&member)
+                .filter_map(|row| self.release(&row.key, row.release))
+            {
                 for other in VolumeKey::all_of(&release.key, &release.spec) {
                     if !group.contains(&other) {
                         group.push(other);
@@ -50,21 +53,38 @@ impl State {
 
     /// Returns the existing volume that decides the node of `key`: the volume itself, or else one of its group.
     fn anchor_volume(&self, key: &VolumeKey) -> Option<(&VolumeKey, NodeId)> {
-        let in_group = || self.volume_group(key).iter().find_map(|member| self.volumes.get(member));
-        self.volumes.get(key).or_else(in_group).map(|row| (&row.key, row.node))
+        let in_group = || {
+            self.volume_group(key)
+                .iter()
+                .find_map(|member| self.volumes.get(member))
+        };
+        self.volumes
+            .get(key)
+            .or_else(in_group)
+            .map(|row| (&row.key, row.node))
     }
 
     pub fn volume_location(&self, key: &VolumeKey) -> VolumeLocation {
         if !self.volumes.contains_key(key) && !self.creates_volumes_on_use() {
             return VolumeLocation::Missing;
         }
-        let Some((anchor, node)) = self.anchor_volume(key) else { return VolumeLocation::Anywhere };
-        self.locking_move(anchor).map_or(VolumeLocation::On(node), |row| VolumeLocation::MovingTo(row.to))
+        let Some((anchor, node)) = self.anchor_volume(key) else {
+            return VolumeLocation::Anywhere;
+        };
+        self.locking_move(anchor)
+            .map_or(VolumeLocation::On(node), |row| {
+                VolumeLocation::MovingTo(row.to)
+            })
     }
 
     /// Returns the volumes of the spec that placing a replica creates.
-    pub fn volumes_to_create<'a>(&'a self, key: &'a WorkloadKey, spec: &'a WorkloadSpec) -> impl Iterator<Item = VolumeKey> + 'a {
-        VolumeKey::all_of(key, spec).filter(|volume| self.creates_volumes_on_use() && !self.volumes.contains_key(volume))
+    pub fn volumes_to_create<'a>(
+        &'a self,
+        key: &'a WorkloadKey,
+        spec: &'a WorkloadSpec,
+    ) -> impl Iterator<Item = VolumeKey> + 'a {
+        VolumeKey::all_of(key, spec)
+            .filter(|volume| self.creates_volumes_on_use() && !self.volumes.contains_key(volume))
     }
 
     /// Reports a volume of the spec that stays unavailable until a user acts.
@@ -87,20 +107,36 @@ impl State {
         let wait = |volume: VolumeKey| {
             let (anchor, node) = self.anchor_volume(&volume)?;
             if let Some(row) = self.locking_move(anchor) {
-                return Some(format!("volume {anchor} is being moved to {}", self.volume_node_name(row.to)));
+                return Some(format!(
+                    "volume {anchor} is being moved to {}",
+                    self.volume_node_name(row.to)
+                ));
             }
-            let host = self.nodes.get(&node).filter(|host| !host.up || host.cordoned)?;
-            let (status, remedy) = if host.up { ("cordoned", "uncordon") } else { ("down", "wait for") };
+            let host = self
+                .nodes
+                .get(&node)
+                .filter(|host| !host.up || host.cordoned)?;
+            let (status, remedy) = if host.up {
+                ("cordoned", "uncordon")
+            } else {
+                ("down", "wait for")
+            };
             Some(format!(
                 "volume {anchor} is on {}, which is {status}; {remedy} the node, or move the volume: optimus volume move {anchor} --to NODE",
                 host.facts.name
             ))
         };
-        self.lost_volume_reason(key, spec).or_else(|| VolumeKey::all_of(key, spec).find_map(wait).map(|what| Reason::Missing { what }))
+        self.lost_volume_reason(key, spec).or_else(|| {
+            VolumeKey::all_of(key, spec)
+                .find_map(wait)
+                .map(|what| Reason::Missing { what })
+        })
     }
 
     /// Returns the name of a volume's node, or its ID if the node was removed.
     pub fn volume_node_name(&self, node: NodeId) -> String {
-        self.nodes.get(&node).map_or_else(|| node.to_string(), |host| host.facts.name.clone())
+        self.nodes
+            .get(&node)
+            .map_or_else(|| node.to_string(), |host| host.facts.name.clone())
     }
 }

@@ -21,8 +21,15 @@ pub struct VolumeKey {
 
 impl VolumeKey {
     /// Returns the volumes that a spec of the workload `key` uses.
-    pub fn all_of<'a>(key: &'a WorkloadKey, spec: &'a WorkloadSpec) -> impl Iterator<Item = VolumeKey> + 'a {
-        let key_of = |name: &Name| VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
+    pub fn all_of<'a>(
+        key: &'a WorkloadKey,
+        spec: &'a WorkloadSpec,
+    ) -> impl Iterator<Item = VolumeKey> + 'a {
+        let key_of = |name: &Name| VolumeKey {
+            project: key.project.clone(),
+            environment: key.environment.clone(),
+            name: name.clone(),
+        };
         spec.placement.volumes.iter().map(key_of)
     }
 }
@@ -41,24 +48,42 @@ pub struct Volume {
 }
 
 impl State {
-    fn workloads_in_volume_environment<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+    fn workloads_in_volume_environment<'s>(
+        &'s self,
+        key: &'s VolumeKey,
+    ) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         self.workloads_in(&key.project, &key.environment)
     }
 
     /// Returns the allocations that use a volume and have not ended.
-    pub fn volume_holders<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Alloc>> + 's {
+    pub fn volume_holders<'s>(
+        &'s self,
+        key: &'s VolumeKey,
+    ) -> impl Iterator<Item = &'s Arc<Alloc>> + 's {
         let uses = |alloc: &&Arc<Alloc>| {
-            !alloc.has_ended() && self.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
+            !alloc.has_ended()
+                && self
+                    .release(&alloc.key, alloc.release)
+                    .is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
         };
-        self.workloads_in_volume_environment(key).flat_map(|row| self.allocs_of(&row.key)).filter(uses)
+        self.workloads_in_volume_environment(key)
+            .flat_map(|row| self.allocs_of(&row.key))
+            .filter(uses)
     }
 
     /// Returns the workloads whose current release uses a volume.
-    pub fn volume_workloads<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+    pub fn volume_workloads<'s>(
+        &'s self,
+        key: &'s VolumeKey,
+    ) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         let uses_volume = |row: &&Arc<Workload>| {
-            !row.removing && self.release(&row.key, row.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
+            !row.removing
+                && self
+                    .release(&row.key, row.release)
+                    .is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
         };
-        self.workloads_in_volume_environment(key).filter(uses_volume)
+        self.workloads_in_volume_environment(key)
+            .filter(uses_volume)
     }
 
     /// Names one user of a volume, preferring a live allocation over a workload that merely refers to it.
@@ -67,6 +92,10 @@ impl State {
             return Some("a move to another node".into());
         }
         let holder = self.volume_holders(key).next().map(|alloc| alloc.subject());
-        holder.or_else(|| self.volume_workloads(key).next().map(|row| row.key.to_string()))
+        holder.or_else(|| {
+            self.volume_workloads(key)
+                .next()
+                .map(|row| row.key.to_string())
+        })
     }
 }

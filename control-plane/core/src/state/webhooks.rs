@@ -46,7 +46,10 @@ impl Webhook {
     /// Returns the key under which the URL is encrypted. It cannot collide with a workload's secret, whose name has no
     /// spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { scope: SecretScope::cluster(), name: format!("webhook {name}") }
+        SecretKey {
+            scope: SecretScope::cluster(),
+            name: format!("webhook {name}"),
+        }
     }
 }
 

@@ -93,15 +93,27 @@ impl Release {
     }
 
     /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.
-    pub fn secrets_require_restart(&self, spec: &WorkloadSpec, secrets: &BTreeMap<String, u64>) -> bool {
-        let needs_restart = |name: &String| self.spec.restarts_for_secret(name) || spec.restarts_for_secret(name);
-        self.secrets.keys().chain(secrets.keys()).any(|name| self.secrets.get(name) != secrets.get(name) && needs_restart(name))
+    pub fn secrets_require_restart(
+        &self,
+        spec: &WorkloadSpec,
+        secrets: &BTreeMap<String, u64>,
+    ) -> bool {
+        let needs_restart =
+            |name: &String| self.spec.restarts_for_secret(name) || spec.restarts_for_secret(name);
+        self.secrets
+            .keys()
+            .chain(secrets.keys())
+            .any(|name| self.secrets.get(name) != secrets.get(name) && needs_restart(name))
     }
 }
 
 impl State {
     /// Returns an environment's workloads in name order, without scanning other workloads.
-    pub fn workloads_in<'s>(&'s self, project: &'s Name, environment: &'s Name) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+    pub fn workloads_in<'s>(
+        &'s self,
+        project: &'s Name,
+        environment: &'s Name,
+    ) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         self.workloads_after(project, environment, None)
     }
 
@@ -113,20 +125,31 @@ impl State {
         after: Option<&WorkloadKey>,
     ) -> impl Iterator<Item = &'s Arc<Workload>> + use<'s> {
         // No valid name sorts before this one.
-        let first =
-            Name::new("a").ok().map(|workload| WorkloadKey { project: project.clone(), environment: environment.clone(), workload });
+        let first = Name::new("a").ok().map(|workload| WorkloadKey {
+            project: project.clone(),
+            environment: environment.clone(),
+            workload,
+        });
         let from = first.map(|first| match after.filter(|after| **after >= first) {
             Some(after) => Bound::Excluded(after.clone()),
             None => Bound::Included(first),
         });
-        let rows = from.map(|from| self.workloads.range((from, Bound::Unbounded))).into_iter().flatten();
-        rows.take_while(move |(key, _)| key.project == *project && key.environment == *environment).map(|(_, row)| row)
+        let rows = from
+            .map(|from| self.workloads.range((from, Bound::Unbounded)))
+            .into_iter()
+            .flatten();
+        rows.take_while(move |(key, _)| key.project == *project && key.environment == *environment)
+            .map(|(_, row)| row)
     }
 }
 
 /// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
 pub fn can_update_in_place(state: &State, from: &Release, to: &Release) -> bool {
-    let forces_restart = |number: u64| state.release(&to.key, number).is_none_or(|r| r.force_restart);
+    let forces_restart = |number: u64| {
+        state
+            .release(&to.key, number)
+            .is_none_or(|r| r.force_restart)
+    };
     from.number != to.number
         && !from.secrets_require_restart(&to.spec, &to.secrets)
         && !(from.number + 1..=to.number).any(forces_restart)

@@ -41,18 +41,47 @@ impl Monitor {
             let state = &world.state;
             let observation = Observation {
                 at: world.now,
-                nodes: state.nodes.values().filter(|node| node.up).map(|node| (node.id, self.node)).collect(),
-                workloads: state.workloads.keys().map(|key| (key.clone(), self.workload)).collect(),
-                servers: state.servers.keys().copied().rev().skip(self.silent_servers).collect(),
+                nodes: state
+                    .nodes
+                    .values()
+                    .filter(|node| node.up)
+                    .map(|node| (node.id, self.node))
+                    .collect(),
+                workloads: state
+                    .workloads
+                    .keys()
+                    .map(|key| (key.clone(), self.workload))
+                    .collect(),
+                servers: state
+                    .servers
+                    .keys()
+                    .copied()
+                    .rev()
+                    .skip(self.silent_servers)
+                    .collect(),
                 ..Observation::default()
             };
-            if let Some(change) = self.evaluator.evaluate(state, self.has_observation.then_some(&observation), world.now) {
-                assert!(matches!(world.apply(Command::Alerts(change)), ApplyResult::Done { .. }));
+            if let Some(change) = self.evaluator.evaluate(
+                state,
+                self.has_observation.then_some(&observation),
+                world.now,
+            ) {
+                assert!(matches!(
+                    world.apply(Command::Alerts(change)),
+                    ApplyResult::Done { .. }
+                ));
             }
         }
         let after = std::mem::replace(&mut self.cursor, world.state.alerts.last_transition());
-        let alerts = world.state.alerts.transitions.range(after + 1..).map(|(_, transition)| &transition.alert);
-        alerts.map(|alert| format!("{} {} {}", alert.state.as_str(), alert.rule, alert.subject)).collect()
+        let alerts = world
+            .state
+            .alerts
+            .transitions
+            .range(after + 1..)
+            .map(|(_, transition)| &transition.alert);
+        alerts
+            .map(|alert| format!("{} {} {}", alert.state.as_str(), alert.rule, alert.subject))
+            .collect()
     }
 
     /// Asserts that evaluating the rules for `seconds` commits nothing.
@@ -67,13 +96,27 @@ impl Monitor {
 /// Returns a cluster that runs one replica of `web`.
 pub(super) fn running(nodes: usize) -> (World, Monitor) {
     let mut world = World::new(nodes);
-    world.deploy("web", WorkloadSpec { replicas: Some(1), ..spec() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            replicas: Some(1),
+            ..spec()
+        },
+    );
     world.run(20);
     (world, Monitor::new())
 }
 
 pub(super) fn active(world: &World, rule: &str) -> Alert {
-    world.state.alerts.active.values().find(|row| row.alert.rule.as_str() == rule).unwrap().alert.clone()
+    world
+        .state
+        .alerts
+        .active
+        .values()
+        .find(|row| row.alert.rule.as_str() == rule)
+        .unwrap()
+        .alert
+        .clone()
 }
 
 fn name(text: &str) -> Name {
@@ -81,11 +124,20 @@ fn name(text: &str) -> Name {
 }
 
 fn cpu_above(threshold: f64) -> AlertRuleSpec {
-    AlertRuleSpec { metric: Some(Gauge::CpuPercent), above: Some(Finite::new(threshold)), duration: Span::secs(60), ..Default::default() }
+    AlertRuleSpec {
+        metric: Some(Gauge::CpuPercent),
+        above: Some(Finite::new(threshold)),
+        duration: Span::secs(60),
+        ..Default::default()
+    }
 }
 
 fn set_rule(world: &mut World, scope: AlertScope, rule: &str, spec: AlertRuleSpec) -> ApplyResult {
-    world.apply(Command::Alerts(AlertChange::SetRule { scope, name: name(rule), spec }))
+    world.apply(Command::Alerts(AlertChange::SetRule {
+        scope,
+        name: name(rule),
+        spec,
+    }))
 }
 
 /// Returns a cluster in which `web` is over the threshold of the rule `busy`, which has not been evaluated yet.
@@ -104,7 +156,13 @@ fn alert_is_pending_fires_once_and_does_not_flap() {
     assert_eq!(active(&world, "busy").state.as_str(), "pending");
     assert_eq!(monitor.watch(&mut world, 10), ["firing busy shop/dev/web"]);
     let alert = active(&world, "busy");
-    assert_eq!((&*alert.summary, &*alert.next_step), ("cpu_percent is 95%, above 80%", "optimus diagnose shop/dev/web"));
+    assert_eq!(
+        (&*alert.summary, &*alert.next_step),
+        (
+            "cpu_percent is 95%, above 80%",
+            "optimus diagnose shop/dev/web"
+        )
+    );
     assert_eq!(alert.console_path, format!("/alerts?id={}", alert.id));
 
     for (value, seconds) in [(79.0, 600), (81.0, 10), (10.0, 50), (90.0, 10)] {
@@ -112,10 +170,29 @@ fn alert_is_pending_fires_once_and_does_not_flap() {
         monitor.assert_quiet(&mut world, seconds);
     }
     monitor.workload.set(Gauge::CpuPercent, 10.0);
-    assert_eq!(monitor.watch(&mut world, 70), ["resolved busy shop/dev/web"]);
-    assert_eq!(world.state.alerts.all().map(|alert| &alert.id).collect::<Vec<_>>(), [&alert.id]);
-    let kinds = world.state.events.values().map(|event| view::event(event).kind).filter(|kind| kind.starts_with("alert"));
-    assert_eq!(kinds.collect::<Vec<_>>(), ["alert_firing", "alert_resolved"]);
+    assert_eq!(
+        monitor.watch(&mut world, 70),
+        ["resolved busy shop/dev/web"]
+    );
+    assert_eq!(
+        world
+            .state
+            .alerts
+            .all()
+            .map(|alert| &alert.id)
+            .collect::<Vec<_>>(),
+        [&alert.id]
+    );
+    let kinds = world
+        .state
+        .events
+        .values()
+        .map(|event| view::event(event).kind)
+        .filter(|kind| kind.starts_with("alert"));
+    assert_eq!(
+        kinds.collect::<Vec<_>>(),
+        ["alert_firing", "alert_resolved"]
+    );
 }
 
 #[test]
@@ -131,11 +208,21 @@ fn pending_alert_that_clears_leaves_no_record() {
 fn missing_data_is_a_state_of_its_own() {
     let (mut world, mut monitor) = busy();
     let over = std::mem::take(&mut monitor.workload);
-    assert_eq!(monitor.watch(&mut world, 600), ["no_data busy shop/dev/web"], "default rules must not report missing data");
+    assert_eq!(
+        monitor.watch(&mut world, 600),
+        ["no_data busy shop/dev/web"],
+        "default rules must not report missing data"
+    );
     monitor.workload = over;
-    assert_eq!(monitor.watch(&mut world, 90), ["resolved busy shop/dev/web", "firing busy shop/dev/web"]);
+    assert_eq!(
+        monitor.watch(&mut world, 90),
+        ["resolved busy shop/dev/web", "firing busy shop/dev/web"]
+    );
     monitor.workload = Gauges::default();
-    assert_eq!(monitor.watch(&mut world, 600), ["no_data busy shop/dev/web"]);
+    assert_eq!(
+        monitor.watch(&mut world, 600),
+        ["no_data busy shop/dev/web"]
+    );
     monitor.workload = over;
     assert_eq!(monitor.watch(&mut world, 10), ["firing busy shop/dev/web"]);
 }
@@ -158,33 +245,79 @@ fn new_leader_neither_repeats_nor_loses_a_transition() {
     monitor.assert_quiet(&mut world, 300);
     monitor.workload.set(Gauge::CpuPercent, 10.0);
     fail_over(&mut world, &mut monitor);
-    assert_eq!(monitor.watch(&mut world, 70), ["resolved busy shop/dev/web"]);
-    assert!(matches!(world.apply(firing), ApplyResult::Unchanged { .. }), "an outdated evaluation must be ignored");
+    assert_eq!(
+        monitor.watch(&mut world, 70),
+        ["resolved busy shop/dev/web"]
+    );
+    assert!(
+        matches!(world.apply(firing), ApplyResult::Unchanged { .. }),
+        "an outdated evaluation must be ignored"
+    );
 }
 
 #[test]
 fn narrowest_rule_of_a_name_wins() {
     let (mut world, mut monitor) = busy();
-    let mut from_file = WorkloadSpec { replicas: Some(1), ..spec() };
-    from_file.monitoring.alerts.insert(name("busy"), AlertRuleSpec { severity: Severity::Critical, ..cpu_above(90.0) });
+    let mut from_file = WorkloadSpec {
+        replicas: Some(1),
+        ..spec()
+    };
+    from_file.monitoring.alerts.insert(
+        name("busy"),
+        AlertRuleSpec {
+            severity: Severity::Critical,
+            ..cpu_above(90.0)
+        },
+    );
     world.deploy("api", from_file);
     world.run(20);
-    let project = AlertScope { project: Some(name("shop")), ..AlertScope::WORKLOADS };
-    let disabled = AlertRuleSpec { disabled: true, ..AlertRuleSpec::default() };
+    let project = AlertScope {
+        project: Some(name("shop")),
+        ..AlertScope::WORKLOADS
+    };
+    let disabled = AlertRuleSpec {
+        disabled: true,
+        ..AlertRuleSpec::default()
+    };
     set_rule(&mut world, project.clone(), "busy", disabled.clone());
     assert_eq!(monitor.watch(&mut world, 70), ["firing busy shop/dev/api"]);
     assert_eq!(active(&world, "busy").severity, Severity::Critical);
 
-    set_rule(&mut world, AlertScope { environment: Some(name("dev")), ..project }, "busy", cpu_above(50.0));
-    set_rule(&mut world, AlertScope::of_workload(&key("api")), "busy", disabled);
-    assert_eq!(monitor.watch(&mut world, 70), ["resolved busy shop/dev/api", "firing busy shop/dev/web"]);
+    set_rule(
+        &mut world,
+        AlertScope {
+            environment: Some(name("dev")),
+            ..project
+        },
+        "busy",
+        cpu_above(50.0),
+    );
+    set_rule(
+        &mut world,
+        AlertScope::of_workload(&key("api")),
+        "busy",
+        disabled,
+    );
+    assert_eq!(
+        monitor.watch(&mut world, 70),
+        ["resolved busy shop/dev/api", "firing busy shop/dev/web"]
+    );
 
     for workload in ["api", "web"] {
         world.apply(Command::RemoveWorkload { key: key(workload) });
     }
     world.run(20);
-    assert_eq!(monitor.watch(&mut world, 10), ["resolved busy shop/dev/web"]);
-    assert!(!world.state.alerts.rules.contains_key(&AlertScope::of_workload(&key("api"))));
+    assert_eq!(
+        monitor.watch(&mut world, 10),
+        ["resolved busy shop/dev/web"]
+    );
+    assert!(
+        !world
+            .state
+            .alerts
+            .rules
+            .contains_key(&AlertScope::of_workload(&key("api")))
+    );
 }
 
 #[test]
@@ -203,34 +336,60 @@ fn silence_defers_notification_and_acknowledgement_is_kept() {
     world.apply(Command::Alerts(AlertChange::Silence(Box::new(silence))));
     assert_eq!(monitor.watch(&mut world, 100), NONE);
     assert_eq!(active(&world, "busy").state.as_str(), "firing");
-    world.apply(Command::Alerts(AlertChange::Acknowledge { id: active(&world, "busy").id }));
+    world.apply(Command::Alerts(AlertChange::Acknowledge {
+        id: active(&world, "busy").id,
+    }));
     monitor.assert_quiet(&mut world, 190);
     assert_eq!(monitor.watch(&mut world, 100), ["firing busy shop/dev/web"]);
-    assert!(active(&world, "busy").acknowledged.is_some() && world.state.alerts.silences.is_empty());
+    assert!(
+        active(&world, "busy").acknowledged.is_some() && world.state.alerts.silences.is_empty()
+    );
 }
 
 #[test]
 fn rules_and_commands_are_bounded() {
     let mut world = World::new(11);
     let mut monitor = Monitor::new();
-    let immediate = AlertRuleSpec { duration: Span(0), ..cpu_above(80.0) };
+    let immediate = AlertRuleSpec {
+        duration: Span(0),
+        ..cpu_above(80.0)
+    };
     for n in 0..ALERT_RULES_PER_SCOPE_MAX {
-        set_rule(&mut world, AlertScope::NODES, &format!("busy-{n}"), immediate.clone());
+        set_rule(
+            &mut world,
+            AlertScope::NODES,
+            &format!("busy-{n}"),
+            immediate.clone(),
+        );
     }
     let refused = set_rule(&mut world, AlertScope::NODES, "more", immediate);
-    assert!(matches!(refused, ApplyResult::Refused(CommandError::TooMany { .. })));
+    assert!(matches!(
+        refused,
+        ApplyResult::Refused(CommandError::TooMany { .. })
+    ));
     monitor.node.set(Gauge::CpuPercent, 95.0);
     assert_eq!(monitor.watch(&mut world, 10).len(), STEPS_MAX);
-    assert_eq!(monitor.watch(&mut world, 10).len(), 11 * ALERT_RULES_PER_SCOPE_MAX - STEPS_MAX);
+    assert_eq!(
+        monitor.watch(&mut world, 10).len(),
+        11 * ALERT_RULES_PER_SCOPE_MAX - STEPS_MAX
+    );
 }
 
 #[test]
 fn alerts_need_cluster_version_6() {
     let (mut world, mut monitor) = running(1);
     world.state.cluster.as_mut().unwrap().version = 5;
-    world.apply(Command::NodeDown { node: NodeId(id(100)) });
+    world.apply(Command::NodeDown {
+        node: NodeId(id(100)),
+    });
     monitor.assert_quiet(&mut world, 300);
     let refused = set_rule(&mut world, AlertScope::NODES, "busy", cpu_above(80.0));
-    assert_eq!(refused, ApplyResult::Refused(CommandError::ClusterVersionTooLow { cluster: 5, needed: 6 }));
+    assert_eq!(
+        refused,
+        ApplyResult::Refused(CommandError::ClusterVersionTooLow {
+            cluster: 5,
+            needed: 6
+        })
+    );
     assert!(world.state.alerts.is_default());
 }

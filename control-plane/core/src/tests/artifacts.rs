@@ -6,11 +6,17 @@ use optimus_common::{Bytes, Span};
 
 use super::*;
 use crate::state::{
-    ArtifactChange, CommandError, UNREFERENCED_BYTES_MAX, UNREFERENCED_MAX_AGE, UNREFERENCED_MIN_AGE, collectable_artifacts,
+    ArtifactChange, CommandError, UNREFERENCED_BYTES_MAX, UNREFERENCED_MAX_AGE,
+    UNREFERENCED_MIN_AGE, collectable_artifacts,
 };
 
 fn register_holder(n: u8, server: u64, size: Bytes) -> Command {
-    Command::Artifact(ArtifactChange::Stored { digest: Digest([n; 32]), size, server, provenance: None })
+    Command::Artifact(ArtifactChange::Stored {
+        digest: Digest([n; 32]),
+        size,
+        server,
+        provenance: None,
+    })
 }
 
 #[test]
@@ -18,22 +24,55 @@ fn artifact_is_deployable_once_majority_holds_it() {
     let mut world = World::new(1);
     let token = TokenId(id(3));
     let expires_at = world.now + Span::secs(60);
-    world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: 2, role: Role::Server });
+    world.apply(Command::CreateToken {
+        id: token,
+        secret_hash: vec![],
+        expires_at,
+        uses: 2,
+        role: Role::Server,
+    });
     for n in 2..4 {
-        let server = ServerFacts { name: format!("s{n}"), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
-        world.apply(Command::AdmitServer { token: Some(token), server, key_fingerprint: vec![n] });
+        let server = ServerFacts {
+            name: format!("s{n}"),
+            address: "h:1".into(),
+            api: "h:2".into(),
+            version: "1".into(),
+            level: LEVEL,
+        };
+        world.apply(Command::AdmitServer {
+            token: Some(token),
+            server,
+            key_fingerprint: vec![n],
+        });
     }
     let servers: Vec<u64> = world.state.servers.keys().copied().collect();
-    let spec = WorkloadSpec { artifact: Some(Digest([1; 32])), ..spec() };
+    let spec = WorkloadSpec {
+        artifact: Some(Digest([1; 32])),
+        ..spec()
+    };
     let refused = ApplyResult::Refused(CommandError::ArtifactNotStored(Digest([1; 32])));
-    assert_eq!(world.deploy("web", spec.clone()), refused, "an artifact without holders must not be deployable");
+    assert_eq!(
+        world.deploy("web", spec.clone()),
+        refused,
+        "an artifact without holders must not be deployable"
+    );
     world.apply(register_holder(1, servers[0], Bytes(5)));
-    assert_eq!(world.deploy("web", spec.clone()), refused, "an artifact held by one of three servers must not be deployable");
+    assert_eq!(
+        world.deploy("web", spec.clone()),
+        refused,
+        "an artifact held by one of three servers must not be deployable"
+    );
     world.apply(register_holder(1, servers[1], Bytes(5)));
-    assert!(matches!(world.deploy("web", spec.clone()), ApplyResult::Deployed { .. }));
+    assert!(matches!(
+        world.deploy("web", spec.clone()),
+        ApplyResult::Deployed { .. }
+    ));
 
     // A server that lost its disk or left the cluster is no longer a holder.
-    world.apply(Command::Artifact(ArtifactChange::Lost { digest: Digest([1; 32]), server: servers[0] }));
+    world.apply(Command::Artifact(ArtifactChange::Lost {
+        digest: Digest([1; 32]),
+        server: servers[0],
+    }));
     world.apply(Command::RemoveServer { id: servers[1] });
     world.apply(Command::ForgetServer { id: servers[1] });
     assert!(world.state.artifacts[&Digest([1; 32])].holders.is_empty());
@@ -48,17 +87,36 @@ fn unreferenced_artifacts_expire_least_recently_used_first() {
         world.apply(register_holder(n, server, half));
         world.now = world.now + Span::secs(1);
     }
-    let spec = WorkloadSpec { artifact: Some(Digest([1; 32])), ..spec() };
-    assert!(matches!(world.deploy("web", spec), ApplyResult::Deployed { .. }));
+    let spec = WorkloadSpec {
+        artifact: Some(Digest([1; 32])),
+        ..spec()
+    };
+    assert!(matches!(
+        world.deploy("web", spec),
+        ApplyResult::Deployed { .. }
+    ));
     let at = |after: Span| collectable_artifacts(&world.state, world.now + after);
-    assert_eq!(at(Span::secs(0)), [], "recent artifacts must be kept, because they may be about to be deployed");
-    assert_eq!(at(UNREFERENCED_MIN_AGE), [Digest([2; 32])], "only artifact 2 is collectable: 3 fits the budget and 1 is in use");
+    assert_eq!(
+        at(Span::secs(0)),
+        [],
+        "recent artifacts must be kept, because they may be about to be deployed"
+    );
+    assert_eq!(
+        at(UNREFERENCED_MIN_AGE),
+        [Digest([2; 32])],
+        "only artifact 2 is collectable: 3 fits the budget and 1 is in use"
+    );
     assert_eq!(at(UNREFERENCED_MAX_AGE), [Digest([2; 32]), Digest([3; 32])]);
 
-    let all = Command::Artifact(ArtifactChange::Drop { digests: (1..=3).map(|n| Digest([n; 32])).collect() });
+    let all = Command::Artifact(ArtifactChange::Drop {
+        digests: (1..=3).map(|n| Digest([n; 32])).collect(),
+    });
     world.now = world.now + UNREFERENCED_MIN_AGE;
     world.apply(all);
-    assert_eq!(world.state.artifacts.keys().copied().collect::<Vec<_>>(), [Digest([1; 32]), Digest([3; 32])]);
+    assert_eq!(
+        world.state.artifacts.keys().copied().collect::<Vec<_>>(),
+        [Digest([1; 32]), Digest([3; 32])]
+    );
 }
 
 #[test]
@@ -69,8 +127,15 @@ fn future_dated_artifact_is_evicted_first_when_over_budget() {
     let half = Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1);
     world.now = correct_time + Span::secs(10 * 365 * 86_400);
     world.apply(register_holder(1, server, half));
-    assert_eq!(collectable_artifacts(&world.state, correct_time), [], "nothing must be evicted within the budget");
+    assert_eq!(
+        collectable_artifacts(&world.state, correct_time),
+        [],
+        "nothing must be evicted within the budget"
+    );
     world.now = correct_time;
     world.apply(register_holder(2, server, half));
-    assert_eq!(collectable_artifacts(&world.state, correct_time), [Digest([1; 32])]);
+    assert_eq!(
+        collectable_artifacts(&world.state, correct_time),
+        [Digest([1; 32])]
+    );
 }

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use optimus_common::RunId;
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges, WalBacklog};
-use optimus_common::spec::{BackupPolicy, ContinuousDatabase, DrillPolicy, RetentionPolicy, Schedule};
+use optimus_common::spec::{
+    BackupPolicy, ContinuousDatabase, DrillPolicy, RetentionPolicy, Schedule,
+};
 
 use super::*;
 use crate::backups::{
-    self, authorize_repository_access, has_wal_gap, node_for_repository, replication_status, request_base_backup, wal_archive_config,
+    self, authorize_repository_access, has_wal_gap, node_for_repository, replication_status,
+    request_base_backup, wal_archive_config,
 };
 
 const DAY: Span = Span::secs(86_400);
@@ -27,14 +30,38 @@ fn world(to: Option<&str>, copies_to: &[&str]) -> World {
     world_with(to, copies_to, |_| ())
 }
 
-fn world_with(to: Option<&str>, copies_to: &[&str], customize: impl Fn(&mut BackupPolicy)) -> World {
+fn world_with(
+    to: Option<&str>,
+    copies_to: &[&str],
+    customize: impl Fn(&mut BackupPolicy),
+) -> World {
     let mut world = World::new(3);
-    let volume = VolumeKey { project: name("shop"), environment: name("dev"), name: name("data") };
-    world.apply(Command::SetVolume { volume: Volume { key: volume, node: host(0) } });
-    let mut spec = WorkloadSpec { replicas: Some(1), ..spec() };
+    let volume = VolumeKey {
+        project: name("shop"),
+        environment: name("dev"),
+        name: name("data"),
+    };
+    world.apply(Command::SetVolume {
+        volume: Volume {
+            key: volume,
+            node: host(0),
+        },
+    });
+    let mut spec = WorkloadSpec {
+        replicas: Some(1),
+        ..spec()
+    };
     spec.placement.volumes = vec![name("data")];
     let mut policy = BackupPolicy {
-        keep: RetentionPolicy { last: 2, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None },
+        keep: RetentionPolicy {
+            last: 2,
+            hourly: 0,
+            daily: 0,
+            weekly: 0,
+            monthly: 0,
+            yearly: 0,
+            within: None,
+        },
         to: to.map(str::to_owned),
         secondary_destinations: copies_to.iter().map(|to| (*to).to_owned()).collect(),
         ..crate::tests::backups::policy()
@@ -48,13 +75,24 @@ fn world_with(to: Option<&str>, copies_to: &[&str], customize: impl Fn(&mut Back
 
 impl World {
     fn row(&self) -> Arc<BackupRow> {
-        self.state.backups.get(&key("db")).cloned().unwrap_or_default()
+        self.state
+            .backups
+            .get(&key("db"))
+            .cloned()
+            .unwrap_or_default()
     }
 
     fn request_backup(&mut self) {
         let run = RunId(self.next_id());
-        let step = BackupStep::Request { id: run, task: BackupTask::Backup, trigger: Trigger::Request };
-        self.apply(Command::Backup { key: key("db"), step });
+        let step = BackupStep::Request {
+            id: run,
+            task: BackupTask::Backup,
+            trigger: Trigger::Request,
+        };
+        self.apply(Command::Backup {
+            key: key("db"),
+            step,
+        });
     }
 
     /// Runs backup scheduling until idle, with agents that complete every task except those matching `fails`. Returns
@@ -76,8 +114,19 @@ impl World {
             for (key, run) in decision.work {
                 let node = run.node.unwrap();
                 done.push((run.task.clone(), node));
-                let outcome = if fails(&run.task) { Err("it is full".to_owned()) } else { Ok(self.outcome(&run.task, node)) };
-                self.apply(Command::Backup { key, step: BackupStep::End { number: run.number, outcome, start: None } });
+                let outcome = if fails(&run.task) {
+                    Err("it is full".to_owned())
+                } else {
+                    Ok(self.outcome(&run.task, node))
+                };
+                self.apply(Command::Backup {
+                    key,
+                    step: BackupStep::End {
+                        number: run.number,
+                        outcome,
+                        start: None,
+                    },
+                });
             }
             if idle {
                 return done;
@@ -94,7 +143,10 @@ impl World {
                 let (_, policy) = backups::policy(&self.state, &key("db")).unwrap();
                 let to = policy.to.clone();
                 let policy = policy.clone();
-                let usage = RepositoryUsage { stored_bytes: 7, ..RepositoryUsage::default() };
+                let usage = RepositoryUsage {
+                    stored_bytes: 7,
+                    ..RepositoryUsage::default()
+                };
                 let point = RecoveryPoint {
                     snapshot,
                     at: self.now,
@@ -111,17 +163,42 @@ impl World {
                     continuous: policy.continuous.is_some(),
                     copy_of: None,
                 };
-                let repository = Some(RepositoryUsageRecord { node, to, usage, at: Timestamp(0) });
-                BackupOutcome { point: Some(point), repository, ..BackupOutcome::default() }
+                let repository = Some(RepositoryUsageRecord {
+                    node,
+                    to,
+                    usage,
+                    at: Timestamp(0),
+                });
+                BackupOutcome {
+                    point: Some(point),
+                    repository,
+                    ..BackupOutcome::default()
+                }
             }
             BackupTask::Copy { to } => {
                 let row = self.state.backups.get(&key("db")).cloned().unwrap();
                 let copy = |of: String| {
-                    let original = row.points.iter().find(|point| point.snapshot == of).unwrap();
+                    let original = row
+                        .points
+                        .iter()
+                        .find(|point| point.snapshot == of)
+                        .unwrap();
                     let snapshot = format!("copy-{of}-in-{to}");
-                    RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) }
+                    RecoveryPoint {
+                        snapshot,
+                        node,
+                        to: Some(to.clone()),
+                        copy_of: Some(of),
+                        ..RecoveryPoint::clone(original)
+                    }
                 };
-                BackupOutcome { copies: backups::snapshots_to_copy(&row, to).into_iter().map(copy).collect(), ..BackupOutcome::default() }
+                BackupOutcome {
+                    copies: backups::snapshots_to_copy(&row, to)
+                        .into_iter()
+                        .map(copy)
+                        .collect(),
+                    ..BackupOutcome::default()
+                }
             }
             _ => BackupOutcome::default(),
         }
@@ -138,16 +215,45 @@ fn each_destination_gets_copies_and_applies_retention() {
     }
     let done = world.settle_backups(|_| false);
     for to in ["node:host-1", BUCKET] {
-        let count_in_destination = world.row().points.iter().filter(|point| point.to.as_deref() == Some(to)).count();
-        assert!((2..=3).contains(&count_in_destination), "{count_in_destination} in {to}: {:?}", world.row().runs);
-        assert_eq!((replication_status(&world.row(), to).missing, replication_status(&world.row(), to).failed), (0, None));
+        let count_in_destination = world
+            .row()
+            .points
+            .iter()
+            .filter(|point| point.to.as_deref() == Some(to))
+            .count();
+        assert!(
+            (2..=3).contains(&count_in_destination),
+            "{count_in_destination} in {to}: {:?}",
+            world.row().runs
+        );
+        assert_eq!(
+            (
+                replication_status(&world.row(), to).missing,
+                replication_status(&world.row(), to).failed
+            ),
+            (0, None)
+        );
     }
     assert!(world.row().originals().count() <= 3);
-    assert!(world.row().points.last().unwrap().copy_of.is_none(), "the newest is an original");
+    assert!(
+        world.row().points.last().unwrap().copy_of.is_none(),
+        "the newest is an original"
+    );
     // Retention in a repository runs on the node that hosts it.
     for (task, node) in done {
-        if let BackupTask::Forget { secondary_destination, .. } = task {
-            assert_eq!(node, if secondary_destination.as_deref() == Some("node:host-1") { host(1) } else { host(0) });
+        if let BackupTask::Forget {
+            secondary_destination,
+            ..
+        } = task
+        {
+            assert_eq!(
+                node,
+                if secondary_destination.as_deref() == Some("node:host-1") {
+                    host(1)
+                } else {
+                    host(0)
+                }
+            );
         }
     }
     assert_eq!(view::repositories(&world.state).len(), 1);
@@ -160,28 +266,60 @@ fn oldest_backups_are_removed_above_high_water_mark() {
     world.settle_backups(|_| false);
     let mut row = BackupRow::clone(&world.row());
     let point = RecoveryPoint::clone(&row.points[0]);
-    row.points = (0..4600).map(|n| Arc::new(RecoveryPoint { snapshot: format!("{n:064x}"), ..point.clone() })).collect();
-    let oldest: Vec<String> = row.points[..100].iter().map(|point| point.snapshot.clone()).collect();
+    row.points = (0..4600)
+        .map(|n| {
+            Arc::new(RecoveryPoint {
+                snapshot: format!("{n:064x}"),
+                ..point.clone()
+            })
+        })
+        .collect();
+    let oldest: Vec<String> = row.points[..100]
+        .iter()
+        .map(|point| point.snapshot.clone())
+        .collect();
     world.state.backups.insert(key("db"), Arc::new(row));
     let done = world.settle_backups(|_| false);
-    assert_eq!(done, [(BackupTask::Forget { snapshots: oldest, secondary_destination: None }, host(0))]);
+    assert_eq!(
+        done,
+        [(
+            BackupTask::Forget {
+                snapshots: oldest,
+                secondary_destination: None
+            },
+            host(0)
+        )]
+    );
     assert_eq!(world.row().points.len(), 4500);
 }
 
 #[test]
 fn full_destination_is_reported_backs_off_and_catches_up() {
     let mut world = world(None, &[BUCKET]);
-    let copy_attempts = |done: &[(BackupTask, NodeId)]| done.iter().filter(|(task, _)| matches!(task, BackupTask::Copy { .. })).count();
+    let copy_attempts = |done: &[(BackupTask, NodeId)]| {
+        done.iter()
+            .filter(|(task, _)| matches!(task, BackupTask::Copy { .. }))
+            .count()
+    };
     for _ in 0..2 {
         world.request_backup();
         let done = world.settle_backups(|task| matches!(task, BackupTask::Copy { .. }));
         assert!(copy_attempts(&done) <= 1, "{done:?}");
     }
     let lag = replication_status(&world.row(), BUCKET);
-    assert_eq!((lag.newest, lag.missing, lag.failed.as_deref()), (None, 2, Some("it is full")));
+    assert_eq!(
+        (lag.newest, lag.missing, lag.failed.as_deref()),
+        (None, 2, Some("it is full"))
+    );
     world.now = world.now + Span::secs(3600);
     assert_eq!(copy_attempts(&world.settle_backups(|_| false)), 1);
-    assert_eq!((replication_status(&world.row(), BUCKET).missing, replication_status(&world.row(), BUCKET).failed), (0, None));
+    assert_eq!(
+        (
+            replication_status(&world.row(), BUCKET).missing,
+            replication_status(&world.row(), BUCKET).failed
+        ),
+        (0, None)
+    );
 }
 
 #[test]
@@ -197,8 +335,19 @@ fn future_dated_backup_does_not_block_replication() {
         world.request_backup();
         world.settle_backups(|_| false);
         let row = world.row();
-        let newest = world.row().originals().next_back().unwrap().snapshot.clone();
-        assert!(row.points.iter().any(|point| point.copy_of.as_ref() == Some(&newest)), "{newest} has no copy");
+        let newest = world
+            .row()
+            .originals()
+            .next_back()
+            .unwrap()
+            .snapshot
+            .clone();
+        assert!(
+            row.points
+                .iter()
+                .any(|point| point.copy_of.as_ref() == Some(&newest)),
+            "{newest} has no copy"
+        );
         assert_eq!(replication_status(&row, BUCKET).missing, 0);
     }
 }
@@ -216,115 +365,278 @@ fn repository_access_is_limited_to_active_run() {
     }
     let run = world.row().live().next().unwrap().clone();
     assert_eq!((run.phase, run.node), (BackupPhase::Working, Some(host(0))));
-    let authorize = |world: &World, run, asker, to| authorize_repository_access(&world.state, &key("db"), run, asker, to);
-    assert_eq!(authorize(&world, run.id, host(0), "node:host-1"), Ok(host(1)));
-    assert!(authorize(&world, run.id, host(0), "node:host-2").is_err(), "access to another destination must be denied");
-    assert!(authorize(&world, run.id, host(2), "node:host-1").is_err(), "access from another node must be denied");
-    assert!(authorize(&world, RunId(id(9)), host(0), "node:host-1").is_err(), "access for another run must be denied");
+    let authorize = |world: &World, run, asker, to| {
+        authorize_repository_access(&world.state, &key("db"), run, asker, to)
+    };
+    assert_eq!(
+        authorize(&world, run.id, host(0), "node:host-1"),
+        Ok(host(1))
+    );
+    assert!(
+        authorize(&world, run.id, host(0), "node:host-2").is_err(),
+        "access to another destination must be denied"
+    );
+    assert!(
+        authorize(&world, run.id, host(2), "node:host-1").is_err(),
+        "access from another node must be denied"
+    );
+    assert!(
+        authorize(&world, RunId(id(9)), host(0), "node:host-1").is_err(),
+        "access for another run must be denied"
+    );
     let outcome = Ok(world.outcome(&BackupTask::Backup, host(0)));
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::End { number: run.number, outcome, start: None } });
-    assert!(authorize(&world, run.id, host(0), "node:host-1").is_err(), "access must be denied after the run ends");
+    world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::End {
+            number: run.number,
+            outcome,
+            start: None,
+        },
+    });
+    assert!(
+        authorize(&world, run.id, host(0), "node:host-1").is_err(),
+        "access must be denied after the run ends"
+    );
     let point = world.row().points[0].clone();
     assert_eq!(node_for_repository(&world.state, &point), Ok(host(1)));
 }
 
 #[test]
 fn wal_follows_base_backups_and_lag_is_reported_once() {
-    let mut world = world_with(Some("node:host-1"), &[BUCKET], |policy| policy.continuous = Some(ContinuousDatabase::Postgres));
+    let mut world = world_with(Some("node:host-1"), &[BUCKET], |policy| {
+        policy.continuous = Some(ContinuousDatabase::Postgres)
+    });
     world.request_backup();
-    let wal_config = |world: &World| wal_archive_config(&world.state, &key("db"), &world.row()).unwrap();
+    let wal_config =
+        |world: &World| wal_archive_config(&world.state, &key("db"), &world.row()).unwrap();
     assert_eq!(
-        (wal_config(&world).node, wal_config(&world).destinations.len()),
+        (
+            wal_config(&world).node,
+            wal_config(&world).destinations.len()
+        ),
         (host(0), 0),
         "there must be no WAL destination without a base backup"
     );
     let began = world.now;
     world.settle_backups(|_| false);
-    assert_eq!(wal_config(&world).destinations, [("node:host-1".to_owned(), began), (BUCKET.to_owned(), began)]);
-    let authorize =
-        |world: &World, requester| authorize_repository_access(&world.state, &key("db"), RunId(id(9)), requester, "node:host-1");
-    assert_eq!(authorize(&world, host(0)), Ok(host(1)), "WAL archiving must not need a run");
-    assert!(authorize(&world, host(2)).is_err(), "access from another node must be denied");
+    assert_eq!(
+        wal_config(&world).destinations,
+        [
+            ("node:host-1".to_owned(), began),
+            (BUCKET.to_owned(), began)
+        ]
+    );
+    let authorize = |world: &World, requester| {
+        authorize_repository_access(
+            &world.state,
+            &key("db"),
+            RunId(id(9)),
+            requester,
+            "node:host-1",
+        )
+    };
+    assert_eq!(
+        authorize(&world, host(0)),
+        Ok(host(1)),
+        "WAL archiving must not need a run"
+    );
+    assert!(
+        authorize(&world, host(2)).is_err(),
+        "access from another node must be denied"
+    );
 
     let wal_events = |world: &World| {
-        let messages = world.state.events.values().map(|event| event.render_message());
-        messages.filter(|message| message.contains("database changes since") || message.contains("WAL archiving has caught up")).count()
+        let messages = world
+            .state
+            .events
+            .values()
+            .map(|event| event.render_message());
+        messages
+            .filter(|message| {
+                message.contains("database changes since")
+                    || message.contains("WAL archiving has caught up")
+            })
+            .count()
     };
-    let mut report_lag = |unarchived| world.apply(Command::Backup { key: key("db"), step: BackupStep::SetUnarchived { unarchived } });
-    let unarchived = UnarchivedChanges { since: began, why: "the disk is full".into() };
+    let mut report_lag = |unarchived| {
+        world.apply(Command::Backup {
+            key: key("db"),
+            step: BackupStep::SetUnarchived { unarchived },
+        })
+    };
+    let unarchived = UnarchivedChanges {
+        since: began,
+        why: "the disk is full".into(),
+    };
     report_lag(Some(unarchived.clone()));
-    report_lag(Some(UnarchivedChanges { why: "still".into(), ..unarchived }));
+    report_lag(Some(UnarchivedChanges {
+        why: "still".into(),
+        ..unarchived
+    }));
     assert_eq!(wal_events(&world), 1);
-    let concern = backups::backup_problem(&world.state, &key("db")).unwrap().to_string();
-    assert!(concern.contains("may be lost: the disk is full"), "{concern}");
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::SetUnarchived { unarchived: None } });
-    assert_eq!((wal_events(&world), backups::backup_problem(&world.state, &key("db"))), (2, None));
+    let concern = backups::backup_problem(&world.state, &key("db"))
+        .unwrap()
+        .to_string();
+    assert!(
+        concern.contains("may be lost: the disk is full"),
+        "{concern}"
+    );
+    world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::SetUnarchived { unarchived: None },
+    });
+    assert_eq!(
+        (
+            wal_events(&world),
+            backups::backup_problem(&world.state, &key("db"))
+        ),
+        (2, None)
+    );
 }
 
 #[test]
 fn each_wal_destination_shows_its_own_recovery_point() {
-    let mut world = world_with(None, &[BUCKET], |policy| policy.continuous = Some(ContinuousDatabase::Postgres));
+    let mut world = world_with(None, &[BUCKET], |policy| {
+        policy.continuous = Some(ContinuousDatabase::Postgres)
+    });
     world.request_backup();
     let shown = |world: &World| {
         let view = crate::view::backups(&world.state, &key("db"), &world.row());
-        (view.wal_destinations.iter().map(|status| (status.up_to_date, status.recovery_point)).collect::<Vec<_>>(), view.concern.is_some())
+        (
+            view.wal_destinations
+                .iter()
+                .map(|status| (status.up_to_date, status.recovery_point))
+                .collect::<Vec<_>>(),
+            view.concern.is_some(),
+        )
     };
     assert_eq!(shown(&world), (vec![(false, None); 2], false));
     let base = world.now;
     world.settle_backups(|_| false);
-    assert_eq!(shown(&world), (vec![(false, Some(base)); 2], true), "a destination is behind until its agent reports otherwise");
+    assert_eq!(
+        shown(&world),
+        (vec![(false, Some(base)); 2], true),
+        "a destination is behind until its agent reports otherwise"
+    );
 
     let at = |seconds| base + Span::secs(seconds);
-    let behind = |seconds| UnarchivedChanges { since: at(seconds), why: "no route".into() };
-    let bucket_behind = |seconds| WalBacklog { unarchived: None, unshipped: [(BUCKET.to_owned(), behind(seconds))].into() };
+    let behind = |seconds| UnarchivedChanges {
+        since: at(seconds),
+        why: "no route".into(),
+    };
+    let bucket_behind = |seconds| WalBacklog {
+        unarchived: None,
+        unshipped: [(BUCKET.to_owned(), behind(seconds))].into(),
+    };
     let report = |world: &mut World, backlog: WalBacklog, previous_report: u64| {
         let targets = backups::wal_targets(&world.state, &key("db"), &world.row());
-        let step = backups::update_wal_status(&world.row(), &targets, &backlog, Some(at(previous_report)));
-        step.map(|step| world.apply(Command::Backup { key: key("db"), step })).is_some()
+        let step =
+            backups::update_wal_status(&world.row(), &targets, &backlog, Some(at(previous_report)));
+        step.map(|step| {
+            world.apply(Command::Backup {
+                key: key("db"),
+                step,
+            })
+        })
+        .is_some()
     };
     assert!(report(&mut world, bucket_behind(100), 90));
-    assert_eq!(shown(&world), (vec![(true, None), (false, Some(base))], true), "a new destination has only its backup");
+    assert_eq!(
+        shown(&world),
+        (vec![(true, None), (false, Some(base))], true),
+        "a new destination has only its backup"
+    );
     assert!(report(&mut world, WalBacklog::default(), 100));
     assert_eq!(shown(&world), (vec![(true, None); 2], false));
-    assert!(!report(&mut world, WalBacklog::default(), 130), "a healthy database must cause no writes");
+    assert!(
+        !report(&mut world, WalBacklog::default(), 130),
+        "a healthy database must cause no writes"
+    );
     assert!(report(&mut world, bucket_behind(170), 160));
-    assert!(!report(&mut world, bucket_behind(500), 490), "a restarted agent must not advance the recovery point");
-    assert_eq!(shown(&world), (vec![(true, None), (false, Some(at(150)))], true));
-    assert!(report(&mut world, WalBacklog { unarchived: Some(behind(510)), ..WalBacklog::default() }, 520));
-    assert_eq!(shown(&world).0, [(false, Some(at(500))), (false, Some(at(150)))]);
+    assert!(
+        !report(&mut world, bucket_behind(500), 490),
+        "a restarted agent must not advance the recovery point"
+    );
+    assert_eq!(
+        shown(&world),
+        (vec![(true, None), (false, Some(at(150)))], true)
+    );
+    assert!(report(
+        &mut world,
+        WalBacklog {
+            unarchived: Some(behind(510)),
+            ..WalBacklog::default()
+        },
+        520
+    ));
+    assert_eq!(
+        shown(&world).0,
+        [(false, Some(at(500))), (false, Some(at(150)))]
+    );
 }
 
 #[test]
 fn wal_gap_triggers_base_backup() {
-    let mut world = world_with(None, &[], |policy| policy.continuous = Some(ContinuousDatabase::Sqlite));
-    let step = |world: &World, begins| request_base_backup(&key("db"), &world.row(), begins, world.now);
-    assert_eq!(step(&world, world.now), None, "no base backup must be requested before the first backup");
+    let mut world = world_with(None, &[], |policy| {
+        policy.continuous = Some(ContinuousDatabase::Sqlite)
+    });
+    let step =
+        |world: &World, begins| request_base_backup(&key("db"), &world.row(), begins, world.now);
+    assert_eq!(
+        step(&world, world.now),
+        None,
+        "no base backup must be requested before the first backup"
+    );
     world.request_backup();
     world.settle_backups(|_| false);
     let backup_at = world.row().points[0].at;
     let gap = world.now + Span::secs(60);
     assert_eq!(step(&world, backup_at), None);
-    assert_eq!(step(&world, gap), None, "no base backup must be requested right after a backup");
+    assert_eq!(
+        step(&world, gap),
+        None,
+        "no base backup must be requested right after a backup"
+    );
     world.now = world.now + Span::secs(600);
     let request = step(&world, gap).unwrap();
     for _ in 0..2 {
-        world.apply(Command::Backup { key: key("db"), step: request.clone() }); // For example, by two leaders.
+        world.apply(Command::Backup {
+            key: key("db"),
+            step: request.clone(),
+        }); // For example, by two leaders.
     }
-    assert_eq!(step(&world, gap), None, "no base backup must be requested while one is in progress");
+    assert_eq!(
+        step(&world, gap),
+        None,
+        "no base backup must be requested while one is in progress"
+    );
     world.settle_backups(|_| false);
-    assert_eq!((world.row().points.len(), has_wal_gap(&world.row(), gap)), (2, false));
+    assert_eq!(
+        (world.row().points.len(), has_wal_gap(&world.row(), gap)),
+        (2, false)
+    );
 }
 
 #[test]
 fn wal_gap_ignores_future_dated_backup() {
-    let mut world = world_with(None, &[], |policy| policy.continuous = Some(ContinuousDatabase::Sqlite));
+    let mut world = world_with(None, &[], |policy| {
+        policy.continuous = Some(ContinuousDatabase::Sqlite)
+    });
     let correct_time = world.now;
     world.now = correct_time + Span(3650 * DAY.0);
     world.request_backup();
     world.now = correct_time;
     world.settle_backups(|_| false);
     world.now = correct_time + Span::secs(600);
-    assert!(request_base_backup(&key("db"), &world.row(), correct_time + Span::secs(60), world.now).is_some());
+    assert!(
+        request_base_backup(
+            &key("db"),
+            &world.row(),
+            correct_time + Span::secs(60),
+            world.now
+        )
+        .is_some()
+    );
 }
 
 #[test]
@@ -340,11 +652,16 @@ fn future_dated_run_on_lost_node_times_out() {
 }
 
 fn delete_backups(world: &mut World, snapshots: Vec<String>) -> ApplyResult {
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::Delete { snapshots } })
+    world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::Delete { snapshots },
+    })
 }
 
 fn removals(done: &[(BackupTask, NodeId)]) -> usize {
-    done.iter().filter(|(task, _)| matches!(task, BackupTask::Forget { .. })).count()
+    done.iter()
+        .filter(|(task, _)| matches!(task, BackupTask::Forget { .. }))
+        .count()
 }
 
 #[test]
@@ -356,19 +673,58 @@ fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
         world.now = world.now + Span::secs(60);
     }
     let first = world.row().originals().next().unwrap().snapshot.clone();
-    assert!(matches!(delete_backups(&mut world, vec![first.clone()]), ApplyResult::Done { .. }));
-    assert!(matches!(delete_backups(&mut world, vec![first]), ApplyResult::Unchanged { .. }));
-    assert_eq!((world.row().points.len(), replication_status(&world.row(), BUCKET).missing), (2, 0));
-    assert_eq!(world.state.events.values().filter(|event| event.render_message().starts_with("the backup from ")).count(), 1);
-    let done = world.settle_backups(|task| matches!(task, BackupTask::Forget { secondary_destination: Some(_), .. }));
-    assert_eq!(removals(&done), 2, "expected one removal per destination, without an immediate retry: {done:?}");
+    assert!(matches!(
+        delete_backups(&mut world, vec![first.clone()]),
+        ApplyResult::Done { .. }
+    ));
+    assert!(matches!(
+        delete_backups(&mut world, vec![first]),
+        ApplyResult::Unchanged { .. }
+    ));
+    assert_eq!(
+        (
+            world.row().points.len(),
+            replication_status(&world.row(), BUCKET).missing
+        ),
+        (2, 0)
+    );
+    assert_eq!(
+        world
+            .state
+            .events
+            .values()
+            .filter(|event| event.render_message().starts_with("the backup from "))
+            .count(),
+        1
+    );
+    let done = world.settle_backups(|task| {
+        matches!(
+            task,
+            BackupTask::Forget {
+                secondary_destination: Some(_),
+                ..
+            }
+        )
+    });
+    assert_eq!(
+        removals(&done),
+        2,
+        "expected one removal per destination, without an immediate retry: {done:?}"
+    );
     world.now = world.now + DAY;
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
     world.now = world.now + Span(6 * DAY.0);
-    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "the data of deleted backups must be kept for a week");
+    assert_eq!(
+        removals(&world.settle_backups(|_| false)),
+        0,
+        "the data of deleted backups must be kept for a week"
+    );
     world.now = world.now + Span(2 * DAY.0);
     assert_eq!(removals(&world.settle_backups(|_| false)), 2);
-    assert_eq!((world.row().deleted.len(), world.row().points.len()), (0, 2));
+    assert_eq!(
+        (world.row().deleted.len(), world.row().points.len()),
+        (0, 2)
+    );
 }
 
 #[test]
@@ -385,7 +741,11 @@ fn deletion_is_immediate_but_pruning_waits_for_window() {
     delete_backups(&mut world, vec![backup_id]);
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
     world.now = noon(9);
-    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "pruning must wait for the backup window");
+    assert_eq!(
+        removals(&world.settle_backups(|_| false)),
+        0,
+        "pruning must wait for the backup window"
+    );
     world.now = world.now + Span::secs(11 * 3600);
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
 }
@@ -400,7 +760,11 @@ fn manual_deletion_does_not_postpone_retention() {
     assert_eq!((back_up(&mut world), back_up(&mut world)), (0, 0));
     let first = world.row().points[0].snapshot.clone();
     delete_backups(&mut world, vec![first]);
-    assert_eq!((back_up(&mut world), back_up(&mut world)), (1, 1), "expected the deleted backup to be removed, then the oldest of three");
+    assert_eq!(
+        (back_up(&mut world), back_up(&mut world)),
+        (1, 1),
+        "expected the deleted backup to be removed, then the oldest of three"
+    );
 }
 
 #[test]
@@ -411,8 +775,14 @@ fn retention_on_down_node_does_not_block_new_backups() {
         world.request_backup();
         assert_eq!(removals(&world.settle_backups(|_| false)), 0);
     }
-    assert_eq!((world.row().points.len(), world.row().live().count()), (3, 0));
-    world.apply(Command::NodeUp { node: host(1), facts: facts("host-1") });
+    assert_eq!(
+        (world.row().points.len(), world.row().live().count()),
+        (3, 0)
+    );
+    world.apply(Command::NodeUp {
+        node: host(1),
+        facts: facts("host-1"),
+    });
     assert_eq!(removals(&world.settle_backups(|_| false)), 1);
 }
 
@@ -432,7 +802,12 @@ fn removed_workload_leaves_no_state_and_run_ids_are_not_reused() {
         if is_node_lost {
             world.apply(Command::RemoveNode { node: host(0) });
         }
-        let all = world.row().points.iter().map(|point| point.snapshot.clone()).collect();
+        let all = world
+            .row()
+            .points
+            .iter()
+            .map(|point| point.snapshot.clone())
+            .collect();
         delete_backups(&mut world, all);
         let removed = usize::from(!is_node_lost); // No node is left to run the removal.
         assert_eq!(removals(&world.settle_backups(|_| false)), removed);
@@ -468,24 +843,64 @@ fn deletion_warns_about_lost_recovery_options() {
         (String::new(), String::new()),
         "there must be no warning while the WAL continues from an earlier backup"
     );
-    assert!(warnings(&world, &[0]).contains(&format!("between {first} and {second}")), "{}", warnings(&world, &[0]));
-    assert!(warnings(&world, &[0, 1, 2]).contains("cannot be restored until its next backup"), "{}", warnings(&world, &[0, 1, 2]));
+    assert!(
+        warnings(&world, &[0]).contains(&format!("between {first} and {second}")),
+        "{}",
+        warnings(&world, &[0])
+    );
+    assert!(
+        warnings(&world, &[0, 1, 2]).contains("cannot be restored until its next backup"),
+        "{}",
+        warnings(&world, &[0, 1, 2])
+    );
     let mut row = BackupRow::clone(&world.row());
     Arc::make_mut(&mut row.points[2]).continuous = false;
     world.state.backups.insert(key("db"), Arc::new(row));
-    assert!(warnings(&world, &[0, 1]).contains("no remaining backup is a base for the WAL"), "{}", warnings(&world, &[0, 1]));
+    assert!(
+        warnings(&world, &[0, 1]).contains("no remaining backup is a base for the WAL"),
+        "{}",
+        warnings(&world, &[0, 1])
+    );
     // A queued restore protects its backup from deletion.
-    let task = BackupTask::Restore { snapshot: snapshots[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
+    let task = BackupTask::Restore {
+        snapshot: snapshots[1].clone(),
+        paths: vec![],
+        in_place: false,
+        until: None,
+        into: None,
+        on: None,
+    };
     let run = RunId(world.next_id());
-    world.apply(Command::Backup { key: key("db"), step: BackupStep::Request { id: run, task, trigger: Trigger::Request } });
+    world.apply(Command::Backup {
+        key: key("db"),
+        step: BackupStep::Request {
+            id: run,
+            task,
+            trigger: Trigger::Request,
+        },
+    });
     let refused = delete_backups(&mut world, vec![snapshots[1].clone()]);
-    assert!(matches!(refused, ApplyResult::Refused(CommandError::BackupInProgress { run: 4, .. })), "{refused:?}");
-    assert!(matches!(delete_backups(&mut world, vec![snapshots[0].clone()]), ApplyResult::Done { .. }));
+    assert!(
+        matches!(
+            refused,
+            ApplyResult::Refused(CommandError::BackupInProgress { run: 4, .. })
+        ),
+        "{refused:?}"
+    );
+    assert!(matches!(
+        delete_backups(&mut world, vec![snapshots[0].clone()]),
+        ApplyResult::Done { .. }
+    ));
 }
 
 #[test]
 fn drills_rotate_through_destinations() {
-    let mut world = world_with(None, &[BUCKET], |policy| policy.restore_test = Some(DrillPolicy { every: DAY, ..DrillPolicy::default() }));
+    let mut world = world_with(None, &[BUCKET], |policy| {
+        policy.restore_test = Some(DrillPolicy {
+            every: DAY,
+            ..DrillPolicy::default()
+        })
+    });
     world.request_backup();
     let mut used_copy = Vec::new();
     for _ in 0..4 {
@@ -503,9 +918,21 @@ fn drills_rotate_through_destinations() {
 fn drain_moves_a_volume_away_from_its_backups() {
     for (backup_host, target) in [(1, 2), (2, 1)] {
         let mut world = world(Some(&format!("node:host-{backup_host}")), &[]);
-        world.apply(Command::ChangeNode { node: host(0), change: NodeChange::DrainWithVolumes { deadline: None, keep_daemons: false } });
+        world.apply(Command::ChangeNode {
+            node: host(0),
+            change: NodeChange::DrainWithVolumes {
+                deadline: None,
+                keep_daemons: false,
+            },
+        });
         let decision = crate::volume_moves::decide(&world.state, world.now, &mut || id(9000));
-        let [Command::MoveVolume { step: VolumeMoveStep::Begin(row), .. }] = &decision.commands[..] else {
+        let [
+            Command::MoveVolume {
+                step: VolumeMoveStep::Begin(row),
+                ..
+            },
+        ] = &decision.commands[..]
+        else {
             panic!("{:?}", decision.commands)
         };
         assert_eq!(row.to, host(target));

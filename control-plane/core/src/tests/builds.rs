@@ -14,9 +14,21 @@ const SOURCE: Digest = Digest([1; 32]);
 const BUILD_OUTPUT: Digest = Digest([2; 32]);
 
 fn unbuilt_spec(source: Digest) -> WorkloadSpec {
-    let tool = Tool { name: "node".into(), version: Some(">= 20".into()), why: String::new(), at_run: AtRun::SameMajor };
-    let plan = BuildPlan { tools: vec![tool], ..BuildPlan::default() };
-    WorkloadSpec { artifact: Some(source), build: Some(plan), ..spec() }
+    let tool = Tool {
+        name: "node".into(),
+        version: Some(">= 20".into()),
+        why: String::new(),
+        at_run: AtRun::SameMajor,
+    };
+    let plan = BuildPlan {
+        tools: vec![tool],
+        ..BuildPlan::default()
+    };
+    WorkloadSpec {
+        artifact: Some(source),
+        build: Some(plan),
+        ..spec()
+    }
 }
 
 /// Builds a cluster whose nodes have Node.js and whose server holds the artifacts.
@@ -24,12 +36,24 @@ fn world(nodes: usize) -> World {
     let mut world = World::new(nodes);
     let server = *world.state.servers.keys().next().unwrap();
     for digest in [SOURCE, BUILD_OUTPUT, Digest([3; 32])] {
-        world.apply(Command::Artifact(ArtifactChange::Stored { digest, size: Bytes(5), server, provenance: None }));
+        world.apply(Command::Artifact(ArtifactChange::Stored {
+            digest,
+            size: Bytes(5),
+            server,
+            provenance: None,
+        }));
     }
     for n in 0..nodes {
         let attributes = BTreeMap::from([("toolchain.node".to_owned(), "20.11.1".to_owned())]);
-        let facts = NodeFingerprint { attributes, arch: "x86_64".into(), ..facts(&format!("host-{n}")) };
-        world.apply(Command::NodeUp { node: NodeId(id(100 + n as u128)), facts });
+        let facts = NodeFingerprint {
+            attributes,
+            arch: "x86_64".into(),
+            ..facts(&format!("host-{n}"))
+        };
+        world.apply(Command::NodeUp {
+            node: NodeId(id(100 + n as u128)),
+            facts,
+        });
     }
     world
 }
@@ -53,7 +77,11 @@ impl World {
     }
 
     fn newest(&self, name: &str) -> Deployment {
-        Deployment::clone(self.state.newest_deployment(self.state.workload(&key(name)).unwrap()).unwrap())
+        Deployment::clone(
+            self.state
+                .newest_deployment(self.state.workload(&key(name)).unwrap())
+                .unwrap(),
+        )
     }
 }
 
@@ -71,37 +99,94 @@ fn deployment_waits_for_build_and_reuses_its_output() {
         (DeploymentPhase::Building, 3),
         "the previous release must keep running during the build"
     );
-    assert!(world.replicas("web").iter().all(|replica| replica.release == 1));
+    assert!(
+        world
+            .replicas("web")
+            .iter()
+            .all(|replica| replica.release == 1)
+    );
     // Another workload of the project with the same inputs shares the build.
     world.deploy("worker", unbuilt_spec(SOURCE));
     let work = world.schedule_builds();
-    let [(node, build)] = work.as_slice() else { panic!("{work:?}") };
+    let [(node, build)] = work.as_slice() else {
+        panic!("{work:?}")
+    };
     let shown = view::deployment(&world.state, &world.newest("web"));
-    assert!(shown.reason.unwrap().message.starts_with("building on host-"), "the deployment's reason must show the build");
+    assert!(
+        shown
+            .reason
+            .unwrap()
+            .message
+            .starts_with("building on host-"),
+        "the deployment's reason must show the build"
+    );
 
     let id = build.id;
     let node = *node;
-    world.apply(Command::Build { id, step: BuildStep::Succeed { node, artifact: BUILD_OUTPUT, image: None, tools: BTreeMap::new() } });
+    world.apply(Command::Build {
+        id,
+        step: BuildStep::Succeed {
+            node,
+            artifact: BUILD_OUTPUT,
+            image: None,
+            tools: BTreeMap::new(),
+        },
+    });
     world.run(5);
     for name in ["web", "worker"] {
-        assert_eq!((world.newest(name).phase, world.ready(name)), (DeploymentPhase::Succeeded, 3), "{name}");
+        assert_eq!(
+            (world.newest(name).phase, world.ready(name)),
+            (DeploymentPhase::Succeeded, 3),
+            "{name}"
+        );
     }
     let running = world.state.release(&key("web"), 2).unwrap().clone();
     assert_eq!(running.spec.artifact, Some(BUILD_OUTPUT));
-    let needs: Vec<String> =
-        running.spec.build.as_ref().unwrap().provenance.as_ref().unwrap().constraints.iter().map(ToString::to_string).collect();
-    assert_eq!(needs, ["toolchain.node version >= 20, < 21", "arch = amd64"]);
+    let needs: Vec<String> = running
+        .spec
+        .build
+        .as_ref()
+        .unwrap()
+        .provenance
+        .as_ref()
+        .unwrap()
+        .constraints
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    assert_eq!(
+        needs,
+        ["toolchain.node version >= 20, < 21", "arch = amd64"]
+    );
 
     let unchanged = world.deploy("web", unbuilt_spec(SOURCE));
-    assert!(matches!(unchanged, ApplyResult::Deployed { unchanged, .. } if unchanged == [key("web")]));
-    assert_eq!((world.state.builds.len(), world.schedule_builds().len()), (1, 0), "the same source must be built only once");
+    assert!(
+        matches!(unchanged, ApplyResult::Deployed { unchanged, .. } if unchanged == [key("web")])
+    );
+    assert_eq!(
+        (world.state.builds.len(), world.schedule_builds().len()),
+        (1, 0),
+        "the same source must be built only once"
+    );
     // So does another environment.
-    let prod_key = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
+    let prod_key = WorkloadKey {
+        environment: Name::new("prod").unwrap(),
+        ..key("web")
+    };
     let deployment = DeploymentId(world.next_id());
-    let items = vec![DeployItem { key: prod_key.clone(), spec: Arc::new(unbuilt_spec(SOURCE)), source: None, file: None, deployment }];
+    let items = vec![DeployItem {
+        key: prod_key.clone(),
+        spec: Arc::new(unbuilt_spec(SOURCE)),
+        source: None,
+        file: None,
+        deployment,
+    }];
     world.apply(Command::Deploy { items });
     assert_eq!(world.state.builds.len(), 1);
-    assert_eq!(world.state.release(&prod_key, 1).unwrap().spec.artifact, Some(BUILD_OUTPUT));
+    assert_eq!(
+        world.state.release(&prod_key, 1).unwrap().spec.artifact,
+        Some(BUILD_OUTPUT)
+    );
 }
 
 #[test]
@@ -116,17 +201,31 @@ fn lost_build_is_retried_a_limited_number_of_times() {
     let id = world.newest_build().id;
     world.apply(Command::Build {
         id,
-        step: BuildStep::Succeed { node: first, artifact: BUILD_OUTPUT, image: None, tools: BTreeMap::new() },
+        step: BuildStep::Succeed {
+            node: first,
+            artifact: BUILD_OUTPUT,
+            image: None,
+            tools: BTreeMap::new(),
+        },
     });
     assert_eq!(world.newest_build().phase, BuildPhase::Working);
     for _ in 1..TRIES_MAX {
-        world.apply(Command::Build { id, step: BuildStep::Requeue { node: second, why: "the disk is full".into() } });
+        world.apply(Command::Build {
+            id,
+            step: BuildStep::Requeue {
+                node: second,
+                why: "the disk is full".into(),
+            },
+        });
         world.schedule_builds();
     }
     world.run(2);
     let reason = world.newest("web").reason.unwrap().to_string();
     assert_eq!(world.newest("web").phase, DeploymentPhase::Failed);
-    assert!(reason.contains("after 3 attempts") && reason.contains("the disk is full"), "{reason}");
+    assert!(
+        reason.contains("after 3 attempts") && reason.contains("the disk is full"),
+        "{reason}"
+    );
 }
 
 #[test]
@@ -138,19 +237,51 @@ fn a_failed_build_fails_its_deployment_and_touches_nothing() {
     world.schedule_builds();
     let id = world.newest_build().id;
     let last_lines = vec!["no such module".to_owned()];
-    world.apply(Command::Build { id, step: BuildStep::Fail { reason: Reason::BuildFailed { why: "step 1 failed".into(), last_lines } } });
+    world.apply(Command::Build {
+        id,
+        step: BuildStep::Fail {
+            reason: Reason::BuildFailed {
+                why: "step 1 failed".into(),
+                last_lines,
+            },
+        },
+    });
     world.run(3);
-    assert_eq!(world.newest("web").phase, DeploymentPhase::Succeeded, "the newest deployment must still be that of the running release");
-    assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Failed);
-    assert!(world.replicas("web").iter().all(|replica| replica.release == 1 && replica.is_ready()));
+    assert_eq!(
+        world.newest("web").phase,
+        DeploymentPhase::Succeeded,
+        "the newest deployment must still be that of the running release"
+    );
+    assert_eq!(
+        world.state.deployments.values().next_back().unwrap().phase,
+        DeploymentPhase::Failed
+    );
+    assert!(
+        world
+            .replicas("web")
+            .iter()
+            .all(|replica| replica.release == 1 && replica.is_ready())
+    );
     // Deploying the same source again retries the build.
     world.deploy("web", unbuilt_spec(SOURCE));
     assert_eq!(world.schedule_builds().len(), 1);
     // A build that no deployment waits for is cancelled.
     world.deploy("web", unbuilt_spec(Digest([3; 32])));
     assert_eq!(world.schedule_builds().len(), 1);
-    let phases: Vec<BuildPhase> = world.state.builds.values().map(|build| build.phase).collect();
-    assert_eq!(phases, [BuildPhase::Failed, BuildPhase::Cancelled, BuildPhase::Working]);
+    let phases: Vec<BuildPhase> = world
+        .state
+        .builds
+        .values()
+        .map(|build| build.phase)
+        .collect();
+    assert_eq!(
+        phases,
+        [
+            BuildPhase::Failed,
+            BuildPhase::Cancelled,
+            BuildPhase::Working
+        ]
+    );
 }
 
 #[test]
@@ -161,22 +292,41 @@ fn aborting_deployment_cancels_its_build() {
     let before = world.replicas("web");
     world.deploy("web", unbuilt_spec(SOURCE));
     world.run(1);
-    assert_eq!((world.newest("web").phase, world.schedule_builds().len()), (DeploymentPhase::Building, 1));
-    assert!(matches!(world.deployment_action("web", DeploymentAction::Abort), ApplyResult::Done { .. }));
-    assert!(world.schedule_builds().is_empty(), "a build that no deployment waits for must not be scheduled");
+    assert_eq!(
+        (world.newest("web").phase, world.schedule_builds().len()),
+        (DeploymentPhase::Building, 1)
+    );
+    assert!(matches!(
+        world.deployment_action("web", DeploymentAction::Abort),
+        ApplyResult::Done { .. }
+    ));
+    assert!(
+        world.schedule_builds().is_empty(),
+        "a build that no deployment waits for must not be scheduled"
+    );
     world.run(3);
     assert_eq!(world.newest_build().phase, BuildPhase::Cancelled);
-    assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Cancelled);
+    assert_eq!(
+        world.state.deployments.values().next_back().unwrap().phase,
+        DeploymentPhase::Cancelled
+    );
     assert_eq!(world.replicas("web"), before);
 }
 
 #[test]
 fn unschedulable_build_names_missing_tools() {
     let mut world = world(1);
-    world.apply(Command::NodeUp { node: NodeId(id(100)), facts: facts("host-0") });
+    world.apply(Command::NodeUp {
+        node: NodeId(id(100)),
+        facts: facts("host-0"),
+    });
     world.deploy("web", unbuilt_spec(SOURCE));
     assert!(world.schedule_builds().is_empty());
-    assert_eq!(world.newest_build().phase, BuildPhase::Waiting, "the build must wait, because the agent may still be detecting its tools");
+    assert_eq!(
+        world.newest_build().phase,
+        BuildPhase::Waiting,
+        "the build must wait, because the agent may still be detecting its tools"
+    );
     world.now = world.now + NO_ELIGIBLE_NODE_TIMEOUT;
     world.schedule_builds();
     let why = world.newest_build().reason.unwrap().to_string();
@@ -191,17 +341,45 @@ fn unschedulable_build_names_missing_tools() {
 #[test]
 fn image_build_requires_dockerd() {
     let mut world = world(2);
-    let containers = |host: &str, attributes| NodeFingerprint { attributes, drivers: vec!["container".into()], ..facts(host) };
-    world.apply(Command::NodeUp { node: NodeId(id(100)), facts: containers("host-0", BTreeMap::new()) });
-    let plan = BuildPlan { dockerfile: Some("Dockerfile".into()), ..BuildPlan::default() };
-    world.deploy("web", WorkloadSpec { artifact: Some(SOURCE), build: Some(plan), ..spec() });
+    let containers = |host: &str, attributes| NodeFingerprint {
+        attributes,
+        drivers: vec!["container".into()],
+        ..facts(host)
+    };
+    world.apply(Command::NodeUp {
+        node: NodeId(id(100)),
+        facts: containers("host-0", BTreeMap::new()),
+    });
+    let plan = BuildPlan {
+        dockerfile: Some("Dockerfile".into()),
+        ..BuildPlan::default()
+    };
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            artifact: Some(SOURCE),
+            build: Some(plan),
+            ..spec()
+        },
+    );
     assert!(world.schedule_builds().is_empty());
     let why = world.newest_build().reason.unwrap().to_string();
-    assert!(why.contains("host-0: constraint toolchain.dockerd exists not met: the node has no such attribute"), "{why}");
-    assert!(why.contains("host-1: node has no container driver"), "{why}");
+    assert!(
+        why.contains(
+            "host-0: constraint toolchain.dockerd exists not met: the node has no such attribute"
+        ),
+        "{why}"
+    );
+    assert!(
+        why.contains("host-1: node has no container driver"),
+        "{why}"
+    );
 
     let attributes = BTreeMap::from([("toolchain.dockerd".to_owned(), "20.10.24".to_owned())]);
-    world.apply(Command::NodeUp { node: NodeId(id(101)), facts: containers("host-1", attributes) });
+    world.apply(Command::NodeUp {
+        node: NodeId(id(101)),
+        facts: containers("host-1", attributes),
+    });
     assert_eq!(world.schedule_builds()[0].0, NodeId(id(101)));
 }
 
@@ -210,23 +388,58 @@ fn failed_first_build_is_reported_in_the_status() {
     let mut world = world(1);
     world.deploy("web", unbuilt_spec(SOURCE));
     world.schedule_builds();
-    let reason = Reason::BuildFailed { why: "step 1 failed".into(), last_lines: vec![] };
-    world.apply(Command::Build { id: world.newest_build().id, step: BuildStep::Fail { reason } });
+    let reason = Reason::BuildFailed {
+        why: "step 1 failed".into(),
+        last_lines: vec![],
+    };
+    world.apply(Command::Build {
+        id: world.newest_build().id,
+        step: BuildStep::Fail { reason },
+    });
     world.run(3);
-    let shown = view::workload(&world.state, world.state.workload(&key("web")).unwrap(), world.now);
+    let shown = view::workload(
+        &world.state,
+        world.state.workload(&key("web")).unwrap(),
+        world.now,
+    );
     assert!(shown.reason.unwrap().message.contains("step 1 failed"));
-    let status = view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true).unwrap();
-    assert!(status.summary.ends_with("web has not started because its build failed"), "{}", status.summary);
+    let status = view::status(
+        &world.state,
+        Some(1),
+        1,
+        1,
+        &view::SummaryCache::default(),
+        |_| true,
+    )
+    .unwrap();
+    assert!(
+        status
+            .summary
+            .ends_with("web has not started because its build failed"),
+        "{}",
+        status.summary
+    );
 }
 
 fn facts_with(n: u128, attributes: &[(&str, &str)]) -> NodeFingerprint {
-    let attributes = attributes.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let attributes = attributes
+        .iter()
+        .map(|(name, value)| (name.to_string(), value.to_string()))
+        .collect();
     let drivers = vec!["process".into(), "container".into()];
-    NodeFingerprint { attributes, drivers, arch: "x86_64".into(), ..facts(&format!("host-{n}")) }
+    NodeFingerprint {
+        attributes,
+        drivers,
+        arch: "x86_64".into(),
+        ..facts(&format!("host-{n}"))
+    }
 }
 
 fn set_attributes(world: &mut World, n: u128, attributes: &[(&str, &str)]) {
-    world.apply(Command::NodeUp { node: NodeId(id(100 + n)), facts: facts_with(n, attributes) });
+    world.apply(Command::NodeUp {
+        node: NodeId(id(100 + n)),
+        facts: facts_with(n, attributes),
+    });
 }
 
 #[test]
@@ -234,17 +447,34 @@ fn node_with_a_side_by_side_version_is_preferred_and_the_version_is_recorded() {
     let mut world = world(3);
     set_attributes(&mut world, 0, &[("toolchain.node", "18.0.0")]);
     set_attributes(&mut world, 1, &[(FETCHES_ATTRIBUTE, "go,node")]);
-    set_attributes(&mut world, 2, &[("toolchain.node", "18.0.0"), ("toolchain.node.versions", "22.3.0,18.0.0")]);
+    set_attributes(
+        &mut world,
+        2,
+        &[
+            ("toolchain.node", "18.0.0"),
+            ("toolchain.node.versions", "22.3.0,18.0.0"),
+        ],
+    );
     world.deploy("web", unbuilt_spec(SOURCE));
     let (node, build) = world.schedule_builds().remove(0);
     assert_eq!(node, NodeId(id(102)));
 
     let tools = BTreeMap::from([("node".to_owned(), "22.3.0".to_owned())]);
-    let step = success_step(&world.state, node, BuildProduct { artifact: BUILD_OUTPUT, image: None, tools: tools.clone() });
+    let step = success_step(
+        &world.state,
+        node,
+        BuildProduct {
+            artifact: BUILD_OUTPUT,
+            image: None,
+            tools: tools.clone(),
+        },
+    );
     world.apply(Command::Build { id: build.id, step });
     assert_eq!(world.newest_build().output.unwrap().tools, tools);
     let spec = &world.state.release(&key("web"), 1).unwrap().spec;
-    let fits = [100, 101, 102].map(|n| crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(n))], spec).is_ok());
+    let fits = [100, 101, 102].map(|n| {
+        crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(n))], spec).is_ok()
+    });
     assert_eq!(fits, [false, true, true]);
 }
 
@@ -254,15 +484,35 @@ fn only_uploaded_sources_are_placed_on_nodes_that_must_download_their_runtime() 
     set_attributes(&mut world, 0, &[(FETCHES_ATTRIBUTE, "node")]);
     let mut spec = spec();
     spec.placement.constraints = vec!["toolchain.node version >= 22".parse().unwrap()];
-    let fits = |spec: &WorkloadSpec| crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(100))], spec).is_ok();
+    let fits = |spec: &WorkloadSpec| {
+        crate::scheduler::check_constraints(&world.state.nodes[&NodeId(id(100))], spec).is_ok()
+    };
     assert!(!fits(&spec));
-    assert!(fits(&WorkloadSpec { artifact: Some(SOURCE), ..spec }));
+    assert!(fits(&WorkloadSpec {
+        artifact: Some(SOURCE),
+        ..spec
+    }));
 }
 
 #[test]
 fn extended_toolchain_attributes_need_cluster_version_6() {
-    let facts = facts_with(0, &[("toolchain.node", "18.0.0"), ("toolchain.node.versions", "22.3.0"), (FETCHES_ATTRIBUTE, "node")]);
-    assert_eq!(facts.clone().at_version(5).attributes.into_keys().collect::<Vec<_>>(), ["toolchain.node"]);
+    let facts = facts_with(
+        0,
+        &[
+            ("toolchain.node", "18.0.0"),
+            ("toolchain.node.versions", "22.3.0"),
+            (FETCHES_ATTRIBUTE, "node"),
+        ],
+    );
+    assert_eq!(
+        facts
+            .clone()
+            .at_version(5)
+            .attributes
+            .into_keys()
+            .collect::<Vec<_>>(),
+        ["toolchain.node"]
+    );
     assert_eq!(facts.at_version(6).attributes.len(), 3);
 }
 
@@ -271,12 +521,30 @@ fn image_build_with_arguments_skips_older_agents() {
     let mut world = world(2);
     set_attributes(&mut world, 0, &[("toolchain.dockerd", "26.1.0")]);
     let env = BTreeMap::from([("VERSION".to_owned(), "1".to_owned())]);
-    let plan = BuildPlan { dockerfile: Some("Dockerfile".into()), env, ..BuildPlan::default() };
-    world.deploy("web", WorkloadSpec { artifact: Some(SOURCE), build: Some(plan), ..spec() });
+    let plan = BuildPlan {
+        dockerfile: Some("Dockerfile".into()),
+        env,
+        ..BuildPlan::default()
+    };
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            artifact: Some(SOURCE),
+            build: Some(plan),
+            ..spec()
+        },
+    );
     assert!(world.schedule_builds().is_empty());
     let why = world.newest_build().reason.unwrap().to_string();
-    assert!(why.contains("required by `build.target` and `build.args`"), "{why}");
+    assert!(
+        why.contains("required by `build.target` and `build.args`"),
+        "{why}"
+    );
 
-    set_attributes(&mut world, 1, &[("toolchain.dockerd", "26.1.0"), (PROTOCOL_ATTRIBUTE, "8")]);
+    set_attributes(
+        &mut world,
+        1,
+        &[("toolchain.dockerd", "26.1.0"), (PROTOCOL_ATTRIBUTE, "8")],
+    );
     assert_eq!(world.schedule_builds()[0].0, NodeId(id(101)));
 }

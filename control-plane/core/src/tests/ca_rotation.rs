@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::{facts, id};
-use crate::ca_rotation::{RotationDecision, evaluate_rotation, explain_rotation, rotation_waits_for};
+use crate::ca_rotation::{
+    RotationDecision, evaluate_rotation, explain_rotation, rotation_waits_for,
+};
 use crate::state::*;
 use optimus_common::join_token::Role;
 use optimus_common::{ClusterId, NodeId, Span, Timestamp, TokenId};
@@ -21,7 +23,13 @@ const OVERLAP: Span = Span::secs(24 * 3600);
 
 /// Builds a rotation to CA `number` while CA `from` signs. The cross certificate contains `from`.
 fn rotate(number: u32, from: u32) -> Command {
-    Command::RotateCa { number, certificate: ca(number), key_sealed: vec![9], cross: vec![from as u8], overlap: OVERLAP }
+    Command::RotateCa {
+        number,
+        certificate: ca(number),
+        key_sealed: vec![9],
+        cross: vec![from as u8],
+        overlap: OVERLAP,
+    }
 }
 
 struct Node {
@@ -44,26 +52,68 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let mut world = World { state: State::default(), index: 0, left_out: BTreeMap::new(), servers: vec![], nodes: vec![] };
-        world.apply(Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: ca(0), ca_key_sealed: vec![] });
+        let mut world = World {
+            state: State::default(),
+            index: 0,
+            left_out: BTreeMap::new(),
+            servers: vec![],
+            nodes: vec![],
+        };
+        world.apply(Command::CreateCluster {
+            id: ClusterId(id(1)),
+            ca_certificate: ca(0),
+            ca_key_sealed: vec![],
+        });
         let expires_at = Timestamp(1_000) + Span::secs(1_000);
         for (n, role) in [(2, Role::Server), (3, Role::Agent)] {
-            world.apply(Command::CreateToken { id: TokenId(id(n)), secret_hash: vec![], expires_at, uses: 100, role });
+            world.apply(Command::CreateToken {
+                id: TokenId(id(n)),
+                secret_hash: vec![],
+                expires_at,
+                uses: 100,
+                role,
+            });
         }
         for n in 0..SERVERS {
-            let server = ServerFacts { name: format!("s{n}"), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
+            let server = ServerFacts {
+                name: format!("s{n}"),
+                address: "h:1".into(),
+                api: "h:2".into(),
+                version: "1".into(),
+                level: LEVEL,
+            };
             let token = (n > 0).then_some(TokenId(id(2)));
-            world.apply(Command::AdmitServer { token, server, key_fingerprint: vec![n as u8] });
+            world.apply(Command::AdmitServer {
+                token,
+                server,
+                key_fingerprint: vec![n as u8],
+            });
         }
         world.apply(Command::RaiseVersion { to: LEVEL });
         let cluster = world.state.cluster.clone().unwrap();
-        world.servers = world.state.servers.keys().map(|id| (*id, cluster.clone())).collect();
+        world.servers = world
+            .state
+            .servers
+            .keys()
+            .map(|id| (*id, cluster.clone()))
+            .collect();
         for n in 0..NODES {
             let node = NodeId(id(100 + n as u128));
             let token = TokenId(id(3));
             let name = format!("host-{n}");
-            world.apply(Command::AdmitNode { token, node, name, key_fingerprint: vec![n as u8], certificate_expires_at: expires_at });
-            world.nodes.push(Node { id: node, roots: [0].into(), signer: 0, progress: 0 });
+            world.apply(Command::AdmitNode {
+                token,
+                node,
+                name,
+                key_fingerprint: vec![n as u8],
+                certificate_expires_at: expires_at,
+            });
+            world.nodes.push(Node {
+                id: node,
+                roots: [0].into(),
+                signer: 0,
+                progress: 0,
+            });
             world.up(n, true);
         }
         world
@@ -71,12 +121,26 @@ impl World {
 
     fn apply(&mut self, command: Command) -> ApplyResult {
         self.index += 1;
-        self.state.apply(self.index, Proposal { at: Timestamp(1_000), request: None, command })
+        self.state.apply(
+            self.index,
+            Proposal {
+                at: Timestamp(1_000),
+                request: None,
+                command,
+            },
+        )
     }
 
     fn up(&mut self, n: usize, up: bool) {
         let node = self.nodes[n].id;
-        let command = if up { Command::NodeUp { node, facts: facts(&format!("host-{n}")) } } else { Command::NodeDown { node } };
+        let command = if up {
+            Command::NodeUp {
+                node,
+                facts: facts(&format!("host-{n}")),
+            }
+        } else {
+            Command::NodeDown { node }
+        };
         self.apply(command);
     }
 
@@ -95,7 +159,11 @@ impl World {
         let trusted = applied.trusted().1;
         let signer = applied.authorities.signing;
         if reports {
-            self.apply(Command::MemberCa { member: ClusterMember::Server(id), trusted, signer });
+            self.apply(Command::MemberCa {
+                member: ClusterMember::Server(id),
+                trusted,
+                signer,
+            });
         }
     }
 
@@ -118,55 +186,115 @@ impl World {
         let trusted = *node.roots.last().unwrap();
         let signer = node.signer;
         if reports {
-            self.apply(Command::MemberCa { member, trusted, signer });
+            self.apply(Command::MemberCa {
+                member,
+                trusted,
+                signer,
+            });
         }
     }
 
     /// Lets the leader record that time has passed.
     fn wait(&mut self, more: Span) {
-        let Some(Rotation { number, phase, waited, .. }) = self.state.cluster.as_ref().unwrap().authorities.rotation.clone() else {
+        let Some(Rotation {
+            number,
+            phase,
+            waited,
+            ..
+        }) = self
+            .state
+            .cluster
+            .as_ref()
+            .unwrap()
+            .authorities
+            .rotation
+            .clone()
+        else {
             return;
         };
-        self.apply(Command::RotationWaited { number, phase, waited: Span(waited.0 + more.0) });
-        self.apply(Command::RotationWaited { number, phase, waited }); // A stale report.
+        self.apply(Command::RotationWaited {
+            number,
+            phase,
+            waited: Span(waited.0 + more.0),
+        });
+        self.apply(Command::RotationWaited {
+            number,
+            phase,
+            waited,
+        }); // A stale report.
     }
 
     fn leader_steps(&mut self) {
-        let Some(Rotation { number, phase, .. }) = self.state.cluster.as_ref().unwrap().authorities.rotation.clone() else { return };
+        let Some(Rotation { number, phase, .. }) = self
+            .state
+            .cluster
+            .as_ref()
+            .unwrap()
+            .authorities
+            .rotation
+            .clone()
+        else {
+            return;
+        };
         if let RotationDecision::Advance(skipped) = evaluate_rotation(&self.state)
             && phase == RotationPhase::Sign
         {
             let down = |id: &NodeId| !self.state.nodes[id].up;
-            assert!(skipped.nodes.iter().all(down), "a node that is up must not be left behind by a timeout");
-            self.left_out.extend(skipped.nodes.iter().map(|id| (*id, number)));
+            assert!(
+                skipped.nodes.iter().all(down),
+                "a node that is up must not be left behind by a timeout"
+            );
+            self.left_out
+                .extend(skipped.nodes.iter().map(|id| (*id, number)));
         }
-        self.apply(Command::StepRotation { number, from: phase });
+        self.apply(Command::StepRotation {
+            number,
+            from: phase,
+        });
     }
 
     /// Checks that all members accept each other. A node left behind by one rotation can return until the next
     /// rotation's CA signs.
     fn check(&self) -> Result<(), TestCaseError> {
         let accepts = |c: &Cluster, signer: u32| c.trusted().0 <= signer && signer <= c.trusted().1;
-        let is_cross_signed =
-            |c: &Cluster, roots: &BTreeSet<u32>| c.authorities.cross.first().is_some_and(|by| roots.contains(&u32::from(*by)));
+        let is_cross_signed = |c: &Cluster, roots: &BTreeSet<u32>| {
+            c.authorities
+                .cross
+                .first()
+                .is_some_and(|by| roots.contains(&u32::from(*by)))
+        };
         for (id, presenter) in &self.servers {
             let signing_ca = presenter.authorities.signing;
             for (other, verifier) in &self.servers {
                 let (oldest, newest) = verifier.trusted();
-                let known = accepts(verifier, signing_ca) || is_cross_signed(presenter, &[oldest, newest].into());
+                let known = accepts(verifier, signing_ca)
+                    || is_cross_signed(presenter, &[oldest, newest].into());
                 prop_assert!(known, "server {other} refuses server {id}");
             }
             // This includes nodes that are down, which must be able to return.
             for node in &self.nodes {
-                let left_out = self.left_out.get(&node.id).copied().filter(|_| node.signer < presenter.trusted().0);
+                let left_out = self
+                    .left_out
+                    .get(&node.id)
+                    .copied()
+                    .filter(|_| node.signer < presenter.trusted().0);
                 if left_out.is_some_and(|missed| missed < signing_ca) {
                     continue; // The node has missed two rotations.
                 }
                 // A node that was left behind is recognized by its key and may renew.
                 let accepted = accepts(presenter, node.signer) || left_out.is_some();
-                prop_assert!(accepted, "server {id} refuses a node certified by CA {}", node.signer);
-                let trusts = node.roots.contains(&signing_ca) || is_cross_signed(presenter, &node.roots);
-                prop_assert!(trusts, "a node that trusts {:?} refuses server {id}, certified by CA {signing_ca}", node.roots);
+                prop_assert!(
+                    accepted,
+                    "server {id} refuses a node certified by CA {}",
+                    node.signer
+                );
+                let trusts =
+                    node.roots.contains(&signing_ca) || is_cross_signed(presenter, &node.roots);
+                prop_assert!(
+                    trusts,
+                    "a node that trusts {:?} refuses server {id}, certified by CA {signing_ca}",
+                    node.roots
+                );
             }
         }
         Ok(())
@@ -251,18 +379,30 @@ proptest! {
 fn each_phase_waits_for_members_and_names_them() {
     let mut world = World::new();
     assert_eq!(explain_rotation(&world.state), None);
-    assert_eq!(world.apply(Command::ForceRotation), ApplyResult::Refused(CommandError::NoRotation));
+    assert_eq!(
+        world.apply(Command::ForceRotation),
+        ApplyResult::Refused(CommandError::NoRotation)
+    );
     assert_eq!(
         world.apply(rotate(5, 0)),
         ApplyResult::Refused(CommandError::RotationInProgress),
         "a rotation built from a stale state must be rejected"
     );
-    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
-    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Unchanged { .. }), "proposed twice");
+    assert!(matches!(
+        world.apply(rotate(1, 0)),
+        ApplyResult::Done { .. }
+    ));
+    assert!(
+        matches!(world.apply(rotate(1, 0)), ApplyResult::Unchanged { .. }),
+        "proposed twice"
+    );
     world.up(3, false);
     let step = |world: &mut World, from| world.apply(Command::StepRotation { number: 1, from });
     assert!(
-        matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }),
+        matches!(
+            step(&mut world, RotationPhase::Announce),
+            ApplyResult::Unchanged { .. }
+        ),
         "the phase must not advance before members trust the new CA"
     );
 
@@ -274,14 +414,45 @@ fn each_phase_waits_for_members_and_names_them() {
         "{why}"
     );
     world.apply(Command::ForceRotation);
-    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "forcing must not skip a server");
+    assert!(
+        matches!(
+            step(&mut world, RotationPhase::Announce),
+            ApplyResult::Unchanged { .. }
+        ),
+        "forcing must not skip a server"
+    );
     world.sync_server(0, true);
-    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "a step from the wrong phase must be ignored");
-    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Done { .. }), "host-2 was forced, host-3 is down");
+    assert!(
+        matches!(
+            step(&mut world, RotationPhase::Sign),
+            ApplyResult::Unchanged { .. }
+        ),
+        "a step from the wrong phase must be ignored"
+    );
+    assert!(
+        matches!(
+            step(&mut world, RotationPhase::Announce),
+            ApplyResult::Done { .. }
+        ),
+        "host-2 was forced, host-3 is down"
+    );
     let cluster = world.state.cluster.clone().unwrap();
-    assert_eq!((cluster.ca_certificate.clone(), cluster.ca_key_sealed.clone(), cluster.authorities.signing), (ca(1), vec![9], 1));
+    assert_eq!(
+        (
+            cluster.ca_certificate.clone(),
+            cluster.ca_key_sealed.clone(),
+            cluster.authorities.signing
+        ),
+        (ca(1), vec![9], 1)
+    );
     assert_eq!(cluster.roots(), [ca(1), ca(0)]);
-    assert_eq!((cluster.number_of(|c| c == ca(0)), cluster.number_of(|c| c == ca(1))), (Some(0), Some(1)));
+    assert_eq!(
+        (
+            cluster.number_of(|c| c == ca(0)),
+            cluster.number_of(|c| c == ca(1))
+        ),
+        (Some(0), Some(1))
+    );
 
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..2).for_each(|n| world.sync_node(n, 1, true, true));
@@ -291,11 +462,17 @@ fn each_phase_waits_for_members_and_names_them() {
         "{why}"
     );
     assert!(
-        matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }),
+        matches!(
+            step(&mut world, RotationPhase::Sign),
+            ApplyResult::Unchanged { .. }
+        ),
         "forcing must apply only to the previous phase"
     );
     world.apply(Command::ForceRotation);
-    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Done { .. }));
+    assert!(matches!(
+        step(&mut world, RotationPhase::Sign),
+        ApplyResult::Done { .. }
+    ));
     assert_eq!(world.state.cluster.as_ref().unwrap().roots(), [ca(1)]);
     let last = world.state.events.get_max().unwrap().1.render_message();
     assert!(last.ends_with("2 nodes were skipped and must renew their certificates when they reconnect: host-2, host-3"), "{last}");
@@ -305,12 +482,26 @@ fn each_phase_waits_for_members_and_names_them() {
 fn member_cannot_report_unknown_ca() {
     let mut world = World::new();
     let node = world.nodes[0].id;
-    world.apply(Command::MemberCa { member: ClusterMember::Node(node), trusted: 40, signer: 40 });
+    world.apply(Command::MemberCa {
+        member: ClusterMember::Node(node),
+        trusted: 40,
+        signer: 40,
+    });
     let row = &world.state.nodes[&node];
     assert_eq!((row.ca_trusted, row.ca_signer), (0, 0));
-    let unknown_server = Command::MemberCa { member: ClusterMember::Server(77), trusted: 0, signer: 0 };
-    assert_eq!(world.apply(unknown_server), ApplyResult::Refused(CommandError::NoSuchServer(77)));
-    world.apply(Command::MemberClock { member: ClusterMember::Node(node), skew_ms: Some(14_000) });
+    let unknown_server = Command::MemberCa {
+        member: ClusterMember::Server(77),
+        trusted: 0,
+        signer: 0,
+    };
+    assert_eq!(
+        world.apply(unknown_server),
+        ApplyResult::Refused(CommandError::NoSuchServer(77))
+    );
+    world.apply(Command::MemberClock {
+        member: ClusterMember::Node(node),
+        skew_ms: Some(14_000),
+    });
     assert_eq!(world.state.nodes[&node].clock_skew_ms, Some(14_000));
 }
 
@@ -318,25 +509,52 @@ fn member_cannot_report_unknown_ca() {
 fn rotation_can_be_aborted_until_new_ca_signs() {
     let mut world = World::new();
     let abort = |world: &mut World, number| world.apply(Command::AbortRotation { number });
-    assert_eq!(abort(&mut world, 1), ApplyResult::Refused(CommandError::NoRotation));
+    assert_eq!(
+        abort(&mut world, 1),
+        ApplyResult::Refused(CommandError::NoRotation)
+    );
     world.apply(rotate(1, 0));
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..NODES).for_each(|n| world.sync_node(n, 0, true, true));
     assert!(matches!(abort(&mut world, 1), ApplyResult::Done { .. }));
-    assert!(matches!(abort(&mut world, 1), ApplyResult::Unchanged { .. }), "proposed twice");
+    assert!(
+        matches!(abort(&mut world, 1), ApplyResult::Unchanged { .. }),
+        "proposed twice"
+    );
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
-    assert!(world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]), "servers must drop an aborted CA");
+    assert!(
+        world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]),
+        "servers must drop an aborted CA"
+    );
     // The aborted number is not reused, because a report about it may still be in flight.
-    assert_eq!(world.apply(rotate(1, 0)), ApplyResult::Refused(CommandError::RotationInProgress));
-    assert!(matches!(world.apply(rotate(2, 0)), ApplyResult::Done { .. }));
+    assert_eq!(
+        world.apply(rotate(1, 0)),
+        ApplyResult::Refused(CommandError::RotationInProgress)
+    );
+    assert!(matches!(
+        world.apply(rotate(2, 0)),
+        ApplyResult::Done { .. }
+    ));
     let member = ClusterMember::Server(world.servers[0].0);
-    world.apply(Command::MemberCa { member, trusted: 1, signer: 0 });
-    assert!(rotation_waits_for(&world.state)[0].starts_with("3 servers do not trust the new CA yet"));
+    world.apply(Command::MemberCa {
+        member,
+        trusted: 1,
+        signer: 0,
+    });
+    assert!(
+        rotation_waits_for(&world.state)[0].starts_with("3 servers do not trust the new CA yet")
+    );
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..NODES).for_each(|n| world.sync_node(n, 0, true, true));
     world.leader_steps();
-    assert_eq!(abort(&mut world, 2), ApplyResult::Refused(CommandError::RotationPastAbort));
-    assert_eq!(abort(&mut world, 1), ApplyResult::Refused(CommandError::NoRotation));
+    assert_eq!(
+        abort(&mut world, 2),
+        ApplyResult::Refused(CommandError::RotationPastAbort)
+    );
+    assert_eq!(
+        abort(&mut world, 1),
+        ApplyResult::Refused(CommandError::NoRotation)
+    );
 }
 
 #[test]
@@ -346,7 +564,10 @@ fn announcement_times_out_and_overlap_ends() {
     (1..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..NODES).for_each(|n| world.sync_node(n, 1, false, true));
     world.wait(Span::secs(3599));
-    assert!(matches!(evaluate_rotation(&world.state), RotationDecision::Wait(_)));
+    assert!(matches!(
+        evaluate_rotation(&world.state),
+        RotationDecision::Wait(_)
+    ));
     world.wait(Span::secs(1));
     world.leader_steps();
     let last = |world: &World| world.state.events.get_max().unwrap().1.render_message();
@@ -365,10 +586,16 @@ fn announcement_times_out_and_overlap_ends() {
     world.wait(OVERLAP);
     world.leader_steps();
     let why = explain_rotation(&world.state).unwrap();
-    assert!(why.contains("; 1 node still holds a certificate of the old CA: host-2; overdue after 1d"), "{why}");
+    assert!(
+        why.contains("; 1 node still holds a certificate of the old CA: host-2; overdue after 1d"),
+        "{why}"
+    );
     world.sync_node(2, 1, true, true);
     world.leader_steps();
-    assert_eq!(last(&world), "CA 0 is no longer trusted; 1 node was skipped and must renew its certificate when it reconnects: host-3");
+    assert_eq!(
+        last(&world),
+        "CA 0 is no longer trusted; 1 node was skipped and must renew its certificate when it reconnects: host-3"
+    );
 }
 
 #[test]
@@ -386,13 +613,19 @@ fn root_key_is_replaced_once_every_server_holds_it() {
             data_keys: vec![],
         })
     };
-    assert_eq!(world.apply(rewrap(revision, &servers[1..])), ApplyResult::Refused(CommandError::RootKeyNotHeld(servers[0])));
+    assert_eq!(
+        world.apply(rewrap(revision, &servers[1..])),
+        ApplyResult::Refused(CommandError::RootKeyNotHeld(servers[0]))
+    );
     assert_eq!(
         world.apply(rewrap(revision + 1, &servers)),
         ApplyResult::Refused(CommandError::RotationInProgress),
         "a rewrap built from a stale state must be rejected"
     );
-    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
+    assert!(matches!(
+        world.apply(rotate(1, 0)),
+        ApplyResult::Done { .. }
+    ));
     let announced = authorities(&world).revision;
     assert_eq!(
         world.apply(rewrap(announced, &servers)),
@@ -401,24 +634,48 @@ fn root_key_is_replaced_once_every_server_holds_it() {
     );
     world.apply(Command::AbortRotation { number: 1 });
     let revision = authorities(&world).revision;
-    assert!(matches!(world.apply(rewrap(revision, &servers)), ApplyResult::Done { .. }));
-    assert_eq!((authorities(&world).revision, authorities(&world).root_key), (revision + 1, vec![7; 16]));
+    assert!(matches!(
+        world.apply(rewrap(revision, &servers)),
+        ApplyResult::Done { .. }
+    ));
+    assert_eq!(
+        (authorities(&world).revision, authorities(&world).root_key),
+        (revision + 1, vec![7; 16])
+    );
     assert_eq!(world.state.cluster.as_ref().unwrap().ca_key_sealed, [8; 40]);
-    assert!(matches!(world.apply(rewrap(revision, &servers)), ApplyResult::Unchanged { .. }), "proposed twice");
+    assert!(
+        matches!(
+            world.apply(rewrap(revision, &servers)),
+            ApplyResult::Unchanged { .. }
+        ),
+        "proposed twice"
+    );
     assert_eq!(
         world.apply(rotate(2, 0)),
         ApplyResult::Refused(CommandError::RotationInProgress),
         "a CA key encrypted with the old root key must be rejected"
     );
-    assert!(matches!(world.apply(rotate(3, 0)), ApplyResult::Done { .. }));
+    assert!(matches!(
+        world.apply(rotate(3, 0)),
+        ApplyResult::Done { .. }
+    ));
 }
 
 /// Replaces the first root key with key 7.
 fn replace_root_key(world: &mut World) {
     let revision = world.state.cluster.as_ref().unwrap().authorities.revision;
     let holders = world.state.servers.keys().copied().collect();
-    let rewrap = Rewrap { revision, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders, data_keys: vec![] };
-    assert!(matches!(world.apply(Command::Rewrap(rewrap)), ApplyResult::Done { .. }));
+    let rewrap = Rewrap {
+        revision,
+        root_key: vec![7; 16],
+        ca_key_sealed: vec![8; 40],
+        holders,
+        data_keys: vec![],
+    };
+    assert!(matches!(
+        world.apply(Command::Rewrap(rewrap)),
+        ApplyResult::Done { .. }
+    ));
 }
 
 #[test]
@@ -426,7 +683,10 @@ fn root_key_replacement_skips_no_ca_number_before_version_4() {
     let mut world = World::new();
     world.state.cluster.as_mut().unwrap().version = 3;
     replace_root_key(&mut world);
-    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }), "before version 4, the next CA number must be accepted");
+    assert!(
+        matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }),
+        "before version 4, the next CA number must be accepted"
+    );
 }
 
 /// The environment had no data key, and the new one is encrypted with the previous root key.
@@ -435,12 +695,35 @@ fn data_key_under_replaced_root_key_is_rejected() {
     let mut world = World::new();
     let scope = SecretScope::cluster();
     let set = |root_key: &[u8]| {
-        let data_key = WrappedDataKey { id: vec![1; 16], key_sealed: vec![2; 73], root_key: root_key.to_vec() };
-        Command::SetSecret { key: SecretKey { scope: scope.clone(), name: "URL".into() }, sealed: vec![3; 60], data_key }
+        let data_key = WrappedDataKey {
+            id: vec![1; 16],
+            key_sealed: vec![2; 73],
+            root_key: root_key.to_vec(),
+        };
+        Command::SetSecret {
+            key: SecretKey {
+                scope: scope.clone(),
+                name: "URL".into(),
+            },
+            sealed: vec![3; 60],
+            data_key,
+        }
     };
     replace_root_key(&mut world);
-    assert_eq!(world.apply(set(&[])), ApplyResult::Refused(CommandError::DataKeyChanged(scope.clone())));
-    assert!(matches!(world.apply(set(&[7; 16])), ApplyResult::Done { .. }));
-    assert!(world.state.data_keys[&scope].root_key.is_empty(), "the stored data key must not record its root key");
-    assert!(matches!(world.apply(set(&[])), ApplyResult::Done { .. }), "the secret must be accepted once the environment has a data key");
+    assert_eq!(
+        world.apply(set(&[])),
+        ApplyResult::Refused(CommandError::DataKeyChanged(scope.clone()))
+    );
+    assert!(matches!(
+        world.apply(set(&[7; 16])),
+        ApplyResult::Done { .. }
+    ));
+    assert!(
+        world.state.data_keys[&scope].root_key.is_empty(),
+        "the stored data key must not record its root key"
+    );
+    assert!(
+        matches!(world.apply(set(&[])), ApplyResult::Done { .. }),
+        "the secret must be accepted once the environment has a data key"
+    );
 }

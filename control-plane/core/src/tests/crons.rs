@@ -14,11 +14,22 @@ fn at(text: &str) -> Timestamp {
 fn scheduled(line: &str, set: impl FnOnce(&mut Schedule)) -> WorkloadSpec {
     let mut schedule = Schedule::from_cron(line);
     set(&mut schedule);
-    WorkloadSpec { runs: Some(RunPolicy { keep: 200, ..RunPolicy::default_for(Some(&schedule)) }), schedule: Some(schedule), ..job() }
+    WorkloadSpec {
+        runs: Some(RunPolicy {
+            keep: 200,
+            ..RunPolicy::default_for(Some(&schedule))
+        }),
+        schedule: Some(schedule),
+        ..job()
+    }
 }
 
 fn due(fleet: &Fleet, name: &str) -> Vec<Timestamp> {
-    fleet.runs(name).iter().filter_map(|r| r.scheduled_for).collect()
+    fleet
+        .runs(name)
+        .iter()
+        .filter_map(|r| r.scheduled_for)
+        .collect()
 }
 
 #[test]
@@ -27,9 +38,18 @@ fn run_starts_each_minute_with_deterministic_id() {
     let began = fleet.now;
     fleet.deploy("tick", scheduled("* * * * *", |_| {}));
     fleet.advance(185);
-    assert_eq!(due(&fleet, "tick"), [60, 120, 180].map(|s| began + Span::secs(s)));
+    assert_eq!(
+        due(&fleet, "tick"),
+        [60, 120, 180].map(|s| began + Span::secs(s))
+    );
     let run = &fleet.runs("tick")[0];
-    assert_eq!((run.id, run.phase), (scheduled_run_id(&key("tick"), began + Span::secs(60)), RunPhase::Succeeded));
+    assert_eq!(
+        (run.id, run.phase),
+        (
+            scheduled_run_id(&key("tick"), began + Span::secs(60)),
+            RunPhase::Succeeded
+        )
+    );
     assert_eq!(run.local.as_deref(), Some("2026-01-01T00:01:00+00:00[UTC]"));
     fleet.assert_replays();
 }
@@ -38,24 +58,55 @@ fn run_starts_each_minute_with_deterministic_id() {
 fn overlapping_run_follows_overlap_policy() {
     for (overlap, expected) in [
         (OverlapPolicy::Forbid, vec![RunPhase::Active]),
-        (OverlapPolicy::Replace, vec![RunPhase::Cancelled, RunPhase::Cancelled, RunPhase::Active]),
+        (
+            OverlapPolicy::Replace,
+            vec![RunPhase::Cancelled, RunPhase::Cancelled, RunPhase::Active],
+        ),
         (OverlapPolicy::Allow, vec![RunPhase::Active; 3]),
     ] {
         let mut fleet = Fleet::new(3);
-        fleet.set_script("slow", Script { takes: Span::secs(1000), ..Script::default() });
+        fleet.set_script(
+            "slow",
+            Script {
+                takes: Span::secs(1000),
+                ..Script::default()
+            },
+        );
         fleet.deploy("slow", scheduled("* * * * *", |s| s.overlap = overlap));
         fleet.advance(185);
         assert_eq!(fleet.phases("slow"), expected, "{overlap:?}");
-        let live = fleet.state.allocs_of(&key("slow")).filter(|a| a.run && !a.phase().is_terminal()).count();
-        assert_eq!(live, if overlap == OverlapPolicy::Allow { 3 } else { 1 });
+        let live = fleet
+            .state
+            .allocs_of(&key("slow"))
+            .filter(|a| a.run && !a.phase().is_terminal())
+            .count();
+        assert_eq!(
+            live,
+            if overlap == OverlapPolicy::Allow {
+                3
+            } else {
+                1
+            }
+        );
         let skipped = fleet.state.job(&key("slow")).unwrap().skipped;
-        assert_eq!(skipped, if overlap == OverlapPolicy::Forbid { 2 } else { 0 });
+        assert_eq!(
+            skipped,
+            if overlap == OverlapPolicy::Forbid {
+                2
+            } else {
+                0
+            }
+        );
     }
 }
 
 #[test]
 fn missed_runs_follow_missed_policy() {
-    let hours = |list: &[u64], began: Timestamp| list.iter().map(|h| began + Span::secs(h * 3600)).collect::<Vec<_>>();
+    let hours = |list: &[u64], began: Timestamp| {
+        list.iter()
+            .map(|h| began + Span::secs(h * 3600))
+            .collect::<Vec<_>>()
+    };
     for (missed, expected) in [
         (MissedRunPolicy::Skip, vec![1, 7]),
         (MissedRunPolicy::RunOnce, vec![1, 6, 7]),
@@ -70,7 +121,12 @@ fn missed_runs_follow_missed_policy() {
         fleet.leader = true;
         fleet.advance_by(3600, 5);
         assert_eq!(due(&fleet, "hourly"), hours(&expected, began), "{missed:?}");
-        assert!(fleet.phases("hourly").iter().all(|p| *p == RunPhase::Succeeded));
+        assert!(
+            fleet
+                .phases("hourly")
+                .iter()
+                .all(|p| *p == RunPhase::Succeeded)
+        );
         fleet.assert_replays();
     }
 }
@@ -78,7 +134,13 @@ fn missed_runs_follow_missed_policy() {
 #[test]
 fn missed_run_does_not_start_while_another_is_active() {
     let mut fleet = Fleet::new(1);
-    fleet.set_script("hourly", Script { takes: Span::secs(20_000), ..Script::default() });
+    fleet.set_script(
+        "hourly",
+        Script {
+            takes: Span::secs(20_000),
+            ..Script::default()
+        },
+    );
     fleet.deploy("hourly", scheduled("0 * * * *", |_| {}));
     fleet.advance_by(3660, 60);
     fleet.now = fleet.now + Span::secs(3 * 3600);
@@ -89,12 +151,18 @@ fn missed_run_does_not_start_while_another_is_active() {
 #[test]
 fn stopped_job_does_not_catch_up_on_runs() {
     let mut fleet = Fleet::new(1);
-    fleet.deploy("hourly", scheduled("0 * * * *", |s| s.missed = MissedRunPolicy::RunAll));
+    fleet.deploy(
+        "hourly",
+        scheduled("0 * * * *", |s| s.missed = MissedRunPolicy::RunAll),
+    );
     fleet.advance(5);
     fleet.apply(Command::StopWorkload { key: key("hourly") });
     fleet.advance_by(5 * 3600, 600);
     let deployment = DeploymentId(id(99));
-    fleet.apply(Command::Restart { key: key("hourly"), deployment });
+    fleet.apply(Command::Restart {
+        key: key("hourly"),
+        deployment,
+    });
     fleet.advance(5);
     assert!(fleet.runs("hourly").is_empty());
 }
@@ -117,13 +185,19 @@ fn release_at_the_scheduled_time_loses_no_run() {
 #[test]
 fn repeated_proposal_creates_one_run() {
     let mut fleet = Fleet::new(1);
-    fleet.deploy("tick", scheduled("* * * * *", |s| s.overlap = OverlapPolicy::Allow));
+    fleet.deploy(
+        "tick",
+        scheduled("* * * * *", |s| s.overlap = OverlapPolicy::Allow),
+    );
     fleet.advance(5);
     fleet.now = fleet.now + Span::secs(58);
     let outcome = reconciler::reconcile(&fleet.state, fleet.now, &mut || AllocId(id(5)));
     for _ in 0..3 {
         // A later leader repeats an earlier leader's proposal.
-        outcome.commands.iter().for_each(|command| drop(fleet.apply(command.clone())));
+        outcome
+            .commands
+            .iter()
+            .for_each(|command| drop(fleet.apply(command.clone())));
     }
     fleet.advance(5);
     assert_eq!(fleet.runs("tick").len(), 1);
@@ -133,20 +207,42 @@ fn repeated_proposal_creates_one_run() {
 fn jitter_is_deterministic_and_bounded() {
     let mut schedule = Schedule::from_cron("0 * * * *");
     schedule.jitter = Span::secs(300);
-    let dues: Vec<ScheduledTime> = std::iter::successors(crate::jobs::next_due(&key("j"), &schedule, at("2026-01-01T00:00:00Z")), |d| {
-        crate::jobs::next_due(&key("j"), &schedule, d.at)
-    })
+    let dues: Vec<ScheduledTime> = std::iter::successors(
+        crate::jobs::next_due(&key("j"), &schedule, at("2026-01-01T00:00:00Z")),
+        |d| crate::jobs::next_due(&key("j"), &schedule, d.at),
+    )
     .take(50)
     .collect();
-    assert!(dues.iter().all(|d| d.start_at >= d.at && d.start_at <= d.at + schedule.jitter));
-    let different: std::collections::BTreeSet<u64> = dues.iter().map(|d| d.start_at.since(d.at).0).collect();
+    assert!(
+        dues.iter()
+            .all(|d| d.start_at >= d.at && d.start_at <= d.at + schedule.jitter)
+    );
+    let different: std::collections::BTreeSet<u64> =
+        dues.iter().map(|d| d.start_at.since(d.at).0).collect();
     assert!(different.len() > 40);
 }
 
-const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Africa/Casablanca"];
-const LINES: [&str; 5] = ["30 2 * * *", "0 */2 * * *", "15,45 1-3 * * *", "0 3 * * 0", "*/20 * * * *"];
+const ZONES: [&str; 5] = [
+    "UTC",
+    "Europe/Berlin",
+    "America/New_York",
+    "Australia/Lord_Howe",
+    "Africa/Casablanca",
+];
+const LINES: [&str; 5] = [
+    "30 2 * * *",
+    "0 */2 * * *",
+    "15,45 1-3 * * *",
+    "0 3 * * 0",
+    "*/20 * * * *",
+];
 /// Days around these zones' daylight saving changes.
-const BEGINS: [&str; 4] = ["2026-03-07T12:00:00Z", "2026-03-28T12:00:00Z", "2026-10-24T12:00:00Z", "2026-10-31T12:00:00Z"];
+const BEGINS: [&str; 4] = [
+    "2026-03-07T12:00:00Z",
+    "2026-03-28T12:00:00Z",
+    "2026-10-24T12:00:00Z",
+    "2026-10-31T12:00:00Z",
+];
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 8, ..ProptestConfig::default() })]

@@ -17,8 +17,24 @@ fn web() -> WorkloadSpec {
     let interval = Span::secs(2);
     let timeout = Span::secs(1);
     let grace = Span::secs(10);
-    let probe = Probe { check: Check::Tcp, port: None, host: None, interval, timeout, grace, healthy_after: 1, unhealthy_after: 3 };
-    WorkloadSpec { replicas: Some(1), health: Health { readiness: Some(probe.clone()), liveness: Some(probe) }, ..spec() }
+    let probe = Probe {
+        check: Check::Tcp,
+        port: None,
+        host: None,
+        interval,
+        timeout,
+        grace,
+        healthy_after: 1,
+        unhealthy_after: 3,
+    };
+    WorkloadSpec {
+        replicas: Some(1),
+        health: Health {
+            readiness: Some(probe.clone()),
+            liveness: Some(probe),
+        },
+        ..spec()
+    }
 }
 
 /// Returns a cluster in which `web` has been ready for two minutes.
@@ -32,13 +48,26 @@ fn healthy() -> World {
 
 fn report(world: &mut World, alloc: &Alloc, change: impl FnOnce(&mut AllocStatus)) {
     world.seq += 1;
-    let mut status = AllocStatus { seq: world.seq, ..AllocStatus::clone(alloc.status.as_ref().unwrap()) };
+    let mut status = AllocStatus {
+        seq: world.seq,
+        ..AllocStatus::clone(alloc.status.as_ref().unwrap())
+    };
     change(&mut status);
-    world.apply(Command::Report { node: alloc.node, statuses: vec![status], gone: vec![] });
+    world.apply(Command::Report {
+        node: alloc.node,
+        statuses: vec![status],
+        gone: vec![],
+    });
 }
 
 fn exit(world: &World, code: i32, seconds: u64) -> Exit {
-    Exit { code: Some(code), signal: None, oom: None, at: world.now, ran_for: Span::secs(seconds) }
+    Exit {
+        code: Some(code),
+        signal: None,
+        oom: None,
+        at: world.now,
+        ran_for: Span::secs(seconds),
+    }
 }
 
 fn end(world: &mut World, alloc: &Alloc, exit: Exit, reason: Reason) {
@@ -74,31 +103,75 @@ fn with_reason(ready: bool, reason: Reason) -> World {
 }
 
 fn not_ready(last: &str, listening: &[u16]) -> World {
-    with_reason(false, Reason::NotReady { probe: "GET /".into(), last: last.into(), listening: listening.to_vec(), port: Some(80) })
+    with_reason(
+        false,
+        Reason::NotReady {
+            probe: "GET /".into(),
+            last: last.into(),
+            listening: listening.to_vec(),
+            port: Some(80),
+        },
+    )
 }
 
 fn oom_killed(peak_mib: u64) -> World {
     let mut world = healthy();
-    let oom = Oom { limit: Bytes::mib(64), peak: Bytes::mib(peak_mib), kills: 1 };
+    let oom = Oom {
+        limit: Bytes::mib(64),
+        peak: Bytes::mib(peak_mib),
+        kills: 1,
+    };
     let alloc = world.replicas("web").remove(0);
-    let exit = Exit { oom: Some(oom), ..exit(&world, 137, 70) };
-    end(&mut world, &alloc, exit.clone(), Reason::OutOfMemory { exit, oom });
+    let exit = Exit {
+        oom: Some(oom),
+        ..exit(&world, 137, 70)
+    };
+    end(
+        &mut world,
+        &alloc,
+        exit.clone(),
+        Reason::OutOfMemory { exit, oom },
+    );
     world
 }
 
 fn raise_condition(world: &mut World, kind: &str) {
-    let conditions = vec![NodeCondition { kind: kind.into(), message: kind.into() }];
-    world.apply(Command::NodeUp { node: NodeId(id(100)), facts: NodeFingerprint { conditions, ..facts("host-0") } });
+    let conditions = vec![NodeCondition {
+        kind: kind.into(),
+        message: kind.into(),
+    }];
+    world.apply(Command::NodeUp {
+        node: NodeId(id(100)),
+        facts: NodeFingerprint {
+            conditions,
+            ..facts("host-0")
+        },
+    });
 }
 
-fn examine(world: &World, observation: Option<&Observation>, add: impl Fn(&mut Replica<'_>)) -> Diagnosis {
-    let mut case = Case::new(&world.state, observation, &key("web"), &|_| false, world.now).unwrap();
+fn examine(
+    world: &World,
+    observation: Option<&Observation>,
+    add: impl Fn(&mut Replica<'_>),
+) -> Diagnosis {
+    let mut case = Case::new(
+        &world.state,
+        observation,
+        &key("web"),
+        &|_| false,
+        world.now,
+    )
+    .unwrap();
     case.replicas.iter_mut().for_each(add);
     diagnosis::diagnose(&case)
 }
 
 fn first(world: &World, add: impl Fn(&mut Replica<'_>)) -> Option<(Cause, Option<Remedy>)> {
-    examine(world, None, add).findings.into_iter().next().map(|finding| (finding.cause, finding.remedy))
+    examine(world, None, add)
+        .findings
+        .into_iter()
+        .next()
+        .map(|finding| (finding.cause, finding.remedy))
 }
 
 fn cause(world: &World, add: impl Fn(&mut Replica<'_>)) -> Option<Cause> {
@@ -108,15 +181,34 @@ fn cause(world: &World, add: impl Fn(&mut Replica<'_>)) -> Option<Cause> {
 fn nothing(_: &mut Replica<'_>) {}
 
 fn logs(lines: &[&str]) -> impl Fn(&mut Replica<'_>) {
-    move |replica| replica.logs = lines.iter().map(|text| LogLine { at: replica.run.end, stderr: true, text: (*text).into() }).collect()
+    move |replica| {
+        replica.logs = lines
+            .iter()
+            .map(|text| LogLine {
+                at: replica.run.end,
+                stderr: true,
+                text: (*text).into(),
+            })
+            .collect()
+    }
 }
 
 fn usage(values: &[(Metric, u64)]) -> impl Fn(&mut Replica<'_>) {
-    move |replica| replica.usage.0 = values.iter().map(|(metric, value)| (*metric, vec![*value; 30])).collect()
+    move |replica| {
+        replica.usage.0 = values
+            .iter()
+            .map(|(metric, value)| (*metric, vec![*value; 30]))
+            .collect()
+    }
 }
 
 fn memory(mib_at: fn(u64) -> u64) -> impl Fn(&mut Replica<'_>) {
-    move |replica| replica.memory = ((0..70).map(|second| mib_at(second) * MIB).collect(), Span::secs(1))
+    move |replica| {
+        replica.memory = (
+            (0..70).map(|second| mib_at(second) * MIB).collect(),
+            Span::secs(1),
+        )
+    }
 }
 
 #[test]
@@ -124,7 +216,17 @@ fn healthy_workload_has_no_finding_whatever_it_logs() {
     let world = healthy();
     assert!(!is_suspect(&world.state, None, &key("web"), world.now));
     assert_eq!(cause(&world, logs(&["ERROR: connection refused"; 5])), None);
-    assert_eq!(cause(&world, logs(&["No module named 'x'", "no space left on device", "KeyError: 'A'"])), None);
+    assert_eq!(
+        cause(
+            &world,
+            logs(&[
+                "No module named 'x'",
+                "no space left on device",
+                "KeyError: 'A'"
+            ])
+        ),
+        None
+    );
 }
 
 #[test]
@@ -134,14 +236,22 @@ fn unexplained_failure_has_an_unknown_cause_and_keeps_text_out_of_the_finding() 
     let diagnosis = examine(&world, None, logs(&["password hunter2"]));
     assert_eq!(diagnosis.findings[0].cause, Cause::Unknown);
     let findings = format!("{:?}", diagnosis.findings);
-    assert!(findings.contains("HTTP 500") && !findings.contains("hunter2"), "{findings}");
+    assert!(
+        findings.contains("HTTP 500") && !findings.contains("hunter2"),
+        "{findings}"
+    );
     assert_eq!(diagnosis.log_lines, ["password hunter2"]);
 }
 
 #[test]
 fn out_of_memory_needs_a_kill_at_the_replicas_own_limit() {
-    let raise = Remedy::RaiseMemory { limit: Bytes::mib(128) };
-    assert_eq!(first(&oom_killed(64), nothing), Some((Cause::OutOfMemory, Some(raise))));
+    let raise = Remedy::RaiseMemory {
+        limit: Bytes::mib(128),
+    };
+    assert_eq!(
+        first(&oom_killed(64), nothing),
+        Some((Cause::OutOfMemory, Some(raise)))
+    );
     assert_eq!(cause(&crashed(137), nothing), Some(Cause::Unknown));
     let mut starved_host = oom_killed(20);
     raise_condition(&mut starved_host, "memory_pressure");
@@ -152,70 +262,176 @@ fn out_of_memory_needs_a_kill_at_the_replicas_own_limit() {
 fn killed_children_count_only_at_the_current_limit() {
     let mut world = healthy();
     let alloc = world.replicas("web").remove(0);
-    report(&mut world, &alloc, |status| status.child_oom_kills = Some(2));
-    assert_eq!(cause(&world, usage(&[(Metric::MemoryPeak, 64 * MIB)])), Some(Cause::OutOfMemory));
-    assert_eq!(cause(&world, usage(&[(Metric::MemoryPeak, 32 * MIB)])), None);
+    report(&mut world, &alloc, |status| {
+        status.child_oom_kills = Some(2)
+    });
+    assert_eq!(
+        cause(&world, usage(&[(Metric::MemoryPeak, 64 * MIB)])),
+        Some(Cause::OutOfMemory)
+    );
+    assert_eq!(
+        cause(&world, usage(&[(Metric::MemoryPeak, 32 * MIB)])),
+        None
+    );
 }
 
 #[test]
 fn leak_is_steady_growth_and_not_a_sawtooth_plateau_or_step() {
     let world = healthy();
-    assert_eq!(first(&world, memory(|t| 25 + t / 2)), Some((Cause::MemoryLeak, Some(Remedy::Restart))));
-    assert_eq!(cause(&oom_killed(64), memory(|t| 28 + t / 2)), Some(Cause::MemoryLeak));
-    assert_eq!(cause(&oom_killed(64), memory(|t| 2 + t / 4)), Some(Cause::OutOfMemory));
+    assert_eq!(
+        first(&world, memory(|t| 25 + t / 2)),
+        Some((Cause::MemoryLeak, Some(Remedy::Restart)))
+    );
+    assert_eq!(
+        cause(&oom_killed(64), memory(|t| 28 + t / 2)),
+        Some(Cause::MemoryLeak)
+    );
+    assert_eq!(
+        cause(&oom_killed(64), memory(|t| 2 + t / 4)),
+        Some(Cause::OutOfMemory)
+    );
     assert_eq!(cause(&world, memory(|t| 40 + t % 24)), None);
     assert_eq!(cause(&world, memory(|t| (10 + t).min(55))), None);
-    assert_eq!(cause(&world, memory(|t| if t < 40 { 20 } else { 60 })), None);
-    assert_eq!(cause(&world, memory(|t| 5 + t / 3)), None, "a warm-up far below the limit");
+    assert_eq!(
+        cause(&world, memory(|t| if t < 40 { 20 } else { 60 })),
+        None
+    );
+    assert_eq!(
+        cause(&world, memory(|t| 5 + t / 3)),
+        None,
+        "a warm-up far below the limit"
+    );
 }
 
 #[test]
 fn throttling_explains_slowness_but_not_a_crash() {
     let throttled = [(Metric::Cpu, 500), (Metric::CpuThrottled, 450)];
-    assert_eq!(first(&healthy(), usage(&throttled)), Some((Cause::CpuThrottling, Some(Remedy::RaiseCpu { cpu: Millicores(1000) }))));
-    assert_eq!(cause(&healthy(), usage(&[(Metric::Cpu, 450), (Metric::CpuThrottled, 20)])), None);
+    assert_eq!(
+        first(&healthy(), usage(&throttled)),
+        Some((
+            Cause::CpuThrottling,
+            Some(Remedy::RaiseCpu {
+                cpu: Millicores(1000)
+            })
+        ))
+    );
+    assert_eq!(
+        cause(
+            &healthy(),
+            usage(&[(Metric::Cpu, 450), (Metric::CpuThrottled, 20)])
+        ),
+        None
+    );
     assert_eq!(cause(&crashed(1), usage(&throttled)), Some(Cause::Unknown));
 }
 
 #[test]
 fn only_the_last_logged_error_explains_a_crash() {
     let world = crashed(1);
-    assert_eq!(cause(&world, logs(&["connection refused", "No module named 'flask'"])), Some(Cause::MissingDependency));
-    assert_eq!(cause(&world, logs(&["No module named 'flask'", "KeyError: 'API_KEY'"])), Some(Cause::BadConfiguration));
-    assert_eq!(cause(&world, logs(&["KeyError: 'user'"])), Some(Cause::Unknown));
-    assert_eq!(cause(&crashed(127), nothing), Some(Cause::MissingDependency));
+    assert_eq!(
+        cause(
+            &world,
+            logs(&["connection refused", "No module named 'flask'"])
+        ),
+        Some(Cause::MissingDependency)
+    );
+    assert_eq!(
+        cause(
+            &world,
+            logs(&["No module named 'flask'", "KeyError: 'API_KEY'"])
+        ),
+        Some(Cause::BadConfiguration)
+    );
+    assert_eq!(
+        cause(&world, logs(&["KeyError: 'user'"])),
+        Some(Cause::Unknown)
+    );
+    assert_eq!(
+        cause(&crashed(127), nothing),
+        Some(Cause::MissingDependency)
+    );
 }
 
 #[test]
 fn exhausted_limits_need_an_error_and_not_only_a_high_count() {
     let raise = Remedy::RaisePids { pids: 200 };
-    assert_eq!(first(&crashed(1), logs(&["can't start new thread"])), Some((Cause::PidsExhausted, Some(raise))));
-    assert_eq!(cause(&crashed(1), logs(&["recv: Resource temporarily unavailable"])), Some(Cause::Unknown));
-    assert_eq!(cause(&healthy(), logs(&["accept: too many open files"; 3])), Some(Cause::FileDescriptorsExhausted));
-    assert_eq!(cause(&healthy(), usage(&[(Metric::Pids, 100), (Metric::Fds, 50_000)])), None);
+    assert_eq!(
+        first(&crashed(1), logs(&["can't start new thread"])),
+        Some((Cause::PidsExhausted, Some(raise)))
+    );
+    assert_eq!(
+        cause(
+            &crashed(1),
+            logs(&["recv: Resource temporarily unavailable"])
+        ),
+        Some(Cause::Unknown)
+    );
+    assert_eq!(
+        cause(&healthy(), logs(&["accept: too many open files"; 3])),
+        Some(Cause::FileDescriptorsExhausted)
+    );
+    assert_eq!(
+        cause(
+            &healthy(),
+            usage(&[(Metric::Pids, 100), (Metric::Fds, 50_000)])
+        ),
+        None
+    );
 }
 
 #[test]
 fn full_disk_is_blamed_only_for_a_failed_write() {
-    let volume = Reason::VolumeFull { volume: "data".into(), used: Bytes::mib(10), size: Bytes::mib(10) };
-    assert_eq!(first(&with_reason(true, volume), nothing), Some((Cause::DiskFull, None)));
+    let volume = Reason::VolumeFull {
+        volume: "data".into(),
+        used: Bytes::mib(10),
+        size: Bytes::mib(10),
+    };
+    assert_eq!(
+        first(&with_reason(true, volume), nothing),
+        Some((Cause::DiskFull, None))
+    );
     let mut world = crashed(1);
     raise_condition(&mut world, "disk_full");
-    let cordon = Remedy::CordonNode { node: NodeId(id(100)) };
-    assert_eq!(first(&world, logs(&["No space left on device"])), Some((Cause::DiskFull, Some(cordon))));
+    let cordon = Remedy::CordonNode {
+        node: NodeId(id(100)),
+    };
+    assert_eq!(
+        first(&world, logs(&["No space left on device"])),
+        Some((Cause::DiskFull, Some(cordon)))
+    );
     assert_eq!(cause(&world, nothing), Some(Cause::Unknown));
 }
 
 #[test]
 fn failing_check_is_a_wrong_port_a_wrong_check_or_a_slow_start() {
-    assert_eq!(cause(&not_ready("connection refused", &[3000]), logs(&["up"])), Some(Cause::WrongPort));
-    assert_eq!(cause(&not_ready("HTTP 404", &[80]), nothing), Some(Cause::WrongHealthCheck));
-    assert_eq!(cause(&not_ready("HTTP 503", &[80]), nothing), Some(Cause::Unknown));
-    assert_eq!(cause(&not_ready("connection refused", &[]), logs(&["loading"])), Some(Cause::SlowStart));
-    assert_eq!(cause(&not_ready("connection refused", &[]), nothing), Some(Cause::Unknown), "a silent, idle program may be stuck");
+    assert_eq!(
+        cause(&not_ready("connection refused", &[3000]), logs(&["up"])),
+        Some(Cause::WrongPort)
+    );
+    assert_eq!(
+        cause(&not_ready("HTTP 404", &[80]), nothing),
+        Some(Cause::WrongHealthCheck)
+    );
+    assert_eq!(
+        cause(&not_ready("HTTP 503", &[80]), nothing),
+        Some(Cause::Unknown)
+    );
+    assert_eq!(
+        cause(&not_ready("connection refused", &[]), logs(&["loading"])),
+        Some(Cause::SlowStart)
+    );
+    assert_eq!(
+        cause(&not_ready("connection refused", &[]), nothing),
+        Some(Cause::Unknown),
+        "a silent, idle program may be stuck"
+    );
     let mut starting = not_ready("connection refused", &[]);
     starting.now = starting.now - Span::secs(115);
-    assert_eq!(cause(&starting, logs(&["loading"])), None, "the grace period has not ended");
+    assert_eq!(
+        cause(&starting, logs(&["loading"])),
+        None,
+        "the grace period has not ended"
+    );
 }
 
 #[test]
@@ -224,7 +440,15 @@ fn liveness_kill_is_a_slow_start_only_at_the_first_verdict_and_is_remembered_aft
         let mut world = healthy();
         let alloc = world.replicas("web").remove(0);
         let exit = exit(&world, 143, seconds);
-        end(&mut world, &alloc, exit, Reason::LivenessFailed { probe: "GET /".into(), last: "connection refused".into() });
+        end(
+            &mut world,
+            &alloc,
+            exit,
+            Reason::LivenessFailed {
+                probe: "GET /".into(),
+                last: "connection refused".into(),
+            },
+        );
         let alloc = world.replicas("web").remove(0);
         report(&mut world, &alloc, |status| {
             status.phase = Phase::Running;
@@ -239,25 +463,50 @@ fn liveness_kill_is_a_slow_start_only_at_the_first_verdict_and_is_remembered_aft
 fn dependency_is_blamed_only_while_it_is_down() {
     let mut world = World::new(1);
     world.deploy("db", web());
-    world.deploy("web", WorkloadSpec { env: [("URL".to_owned(), "postgres://db:5432/shop".to_owned())].into(), ..web() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            env: [("URL".to_owned(), "postgres://db:5432/shop".to_owned())].into(),
+            ..web()
+        },
+    );
     world.run(5);
     crash(&mut world, "web", 1);
     assert_eq!(cause(&world, nothing), Some(Cause::Unknown));
     crash(&mut world, "db", 1);
-    let finding = examine(&world, None, logs(&["connection refused"])).findings.remove(0);
-    assert_eq!((finding.cause, finding.remedy), (Cause::DependencyDown, None));
+    let finding = examine(&world, None, logs(&["connection refused"]))
+        .findings
+        .remove(0);
+    assert_eq!(
+        (finding.cause, finding.remedy),
+        (Cause::DependencyDown, None)
+    );
     assert!(finding.fix.contains("shop/dev/db"), "{}", finding.fix);
 }
 
 #[test]
 fn release_is_blamed_only_if_it_changed_something() {
-    let variable = WorkloadSpec { env: [("MODE".to_owned(), "hunter2".to_owned())].into(), ..web() };
-    let command = WorkloadSpec { run: CommandLine::Argv(vec!["other".into()]), ..web() };
-    let limit = WorkloadSpec { resources: Resources { cpu: Millicores(600), ..web().resources }, ..web() };
+    let variable = WorkloadSpec {
+        env: [("MODE".to_owned(), "hunter2".to_owned())].into(),
+        ..web()
+    };
+    let command = WorkloadSpec {
+        run: CommandLine::Argv(vec!["other".into()]),
+        ..web()
+    };
+    let limit = WorkloadSpec {
+        resources: Resources {
+            cpu: Millicores(600),
+            ..web().resources
+        },
+        ..web()
+    };
     let back = || Some(Remedy::RollBack { release: 1 });
-    for (spec, expected) in
-        [(command, (Cause::BadRelease, back())), (variable, (Cause::BadConfiguration, back())), (limit, (Cause::Unknown, None))]
-    {
+    for (spec, expected) in [
+        (command, (Cause::BadRelease, back())),
+        (variable, (Cause::BadConfiguration, back())),
+        (limit, (Cause::Unknown, None)),
+    ] {
         let mut world = healthy();
         world.deploy("web", spec);
         world.run(20);
@@ -266,7 +515,11 @@ fn release_is_blamed_only_if_it_changed_something() {
         assert_eq!(first(&world, nothing), Some(expected));
         assert!(!format!("{:?}", examine(&world, None, nothing)).contains("hunter2"));
         world.now = world.now + Span::secs(3600);
-        assert_eq!(cause(&world, nothing), Some(Cause::Unknown), "the deployment is too old");
+        assert_eq!(
+            cause(&world, nothing),
+            Some(Cause::Unknown),
+            "the deployment is too old"
+        );
     }
 }
 
@@ -274,7 +527,13 @@ fn release_is_blamed_only_if_it_changed_something() {
 fn rolled_back_release_is_reported_without_a_remedy() {
     let mut world = healthy();
     world.behaviour.insert(2, Behaviour::NeverReady);
-    world.deploy("web", WorkloadSpec { run: CommandLine::Argv(vec!["other".into()]), ..web() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            run: CommandLine::Argv(vec!["other".into()]),
+            ..web()
+        },
+    );
     world.run(70);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::RolledBack);
     assert_eq!(first(&world, nothing), Some((Cause::BadRelease, None)));
@@ -284,15 +543,34 @@ fn rolled_back_release_is_reported_without_a_remedy() {
 fn node_is_blamed_if_several_workloads_fail_only_there() {
     let mut world = World::new(2);
     for name in ["web", "api"] {
-        world.deploy(name, WorkloadSpec { kind: Kind::Daemon, replicas: None, ..web() });
+        world.deploy(
+            name,
+            WorkloadSpec {
+                kind: Kind::Daemon,
+                replicas: None,
+                ..web()
+            },
+        );
     }
     world.run(5);
     let node = NodeId(id(100));
-    for (name, on_node, expected) in [("web", true, Cause::Unknown), ("api", true, Cause::UnhealthyNode), ("web", false, Cause::Unknown)] {
-        let alloc = world.replicas(name).into_iter().find(|alloc| (alloc.node == node) == on_node).unwrap();
+    for (name, on_node, expected) in [
+        ("web", true, Cause::Unknown),
+        ("api", true, Cause::UnhealthyNode),
+        ("web", false, Cause::Unknown),
+    ] {
+        let alloc = world
+            .replicas(name)
+            .into_iter()
+            .find(|alloc| (alloc.node == node) == on_node)
+            .unwrap();
         let exit = exit(&world, 1, 1);
         end(&mut world, &alloc, exit.clone(), Reason::Exited { exit });
-        assert_eq!(cause(&world, nothing), Some(expected), "after {name} failed");
+        assert_eq!(
+            cause(&world, nothing),
+            Some(expected),
+            "after {name} failed"
+        );
     }
 }
 
@@ -311,37 +589,91 @@ fn lost_node_is_blamed_until_the_replica_is_replaced() {
 #[test]
 fn neighbor_is_blamed_for_a_starved_replica_and_named_only_if_visible() {
     let mut world = not_ready("timed out after 1s", &[80]);
-    let hog = WorkloadKey { project: Name::new("other").unwrap(), ..key("hog") };
+    let hog = WorkloadKey {
+        project: Name::new("other").unwrap(),
+        ..key("hog")
+    };
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Deploy {
-        items: vec![DeployItem { key: hog.clone(), spec: Arc::new(web()), source: None, file: None, deployment }],
+        items: vec![DeployItem {
+            key: hog.clone(),
+            spec: Arc::new(web()),
+            source: None,
+            file: None,
+            deployment,
+        }],
     });
     (0..5).for_each(|_| _ = world.reconcile());
-    let replicas = [(world.state.allocs_of(&hog).next().unwrap().id, Gauges::default().with(Gauge::Cpu, 3000.0))].into();
-    let observation = Observation { replicas, ..Observation::default() };
+    let replicas = [(
+        world.state.allocs_of(&hog).next().unwrap().id,
+        Gauges::default().with(Gauge::Cpu, 3000.0),
+    )]
+    .into();
+    let observation = Observation {
+        replicas,
+        ..Observation::default()
+    };
     let finding = |may_name: bool, own_cpu: u64| {
-        let mut case = Case::new(&world.state, Some(&observation), &key("web"), &|_| may_name, world.now).unwrap();
+        let mut case = Case::new(
+            &world.state,
+            Some(&observation),
+            &key("web"),
+            &|_| may_name,
+            world.now,
+        )
+        .unwrap();
         usage(&[(Metric::Cpu, own_cpu)])(&mut case.replicas[0]);
-        case.replicas[0].host.0 = [(Metric::Cpu, vec![4000; 30]), (Metric::PressureCpu, vec![700; 30])].into();
+        case.replicas[0].host.0 = [
+            (Metric::Cpu, vec![4000; 30]),
+            (Metric::PressureCpu, vec![700; 30]),
+        ]
+        .into();
         diagnosis::diagnose(&case).findings.remove(0)
     };
     assert_eq!(finding(false, 200).cause, Cause::NoisyNeighbor);
     assert!(finding(true, 200).summary.contains("other/dev/hog"));
     assert!(!format!("{:?}", finding(false, 200)).contains("hog"));
-    assert_eq!(finding(true, 0).cause, Cause::Unknown, "a replica that uses no CPU is stuck");
+    assert_eq!(
+        finding(true, 0).cause,
+        Cause::Unknown,
+        "a replica that uses no CPU is stuck"
+    );
 }
 
 #[test]
 fn oversized_workload_is_unschedulable() {
     let mut world = World::new(1);
-    world.deploy("web", WorkloadSpec { resources: Resources { cpu: Millicores(64_000), ..web().resources }, ..web() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            resources: Resources {
+                cpu: Millicores(64_000),
+                ..web().resources
+            },
+            ..web()
+        },
+    );
     world.run(5);
     assert_eq!(cause(&world, nothing), Some(Cause::Unschedulable));
 }
 
 #[test]
 fn failed_pull_is_told_apart_from_other_start_failures() {
-    let failed = |step: &str| with_reason(false, Reason::StartFailed { step: step.into(), error: "denied".into() });
-    assert_eq!(cause(&failed("pull image shop:9"), nothing), Some(Cause::ImagePullFailed));
-    assert_eq!(cause(&failed("open the log"), nothing), Some(Cause::Unknown));
+    let failed = |step: &str| {
+        with_reason(
+            false,
+            Reason::StartFailed {
+                step: step.into(),
+                error: "denied".into(),
+            },
+        )
+    };
+    assert_eq!(
+        cause(&failed("pull image shop:9"), nothing),
+        Some(Cause::ImagePullFailed)
+    );
+    assert_eq!(
+        cause(&failed("open the log"), nothing),
+        Some(Cause::Unknown)
+    );
 }

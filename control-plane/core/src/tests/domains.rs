@@ -5,20 +5,34 @@ use optimus_common::protocol::ProxyFacts;
 use optimus_common::spec::network::NetworkSpec;
 
 use super::*;
-use crate::ingress::{certificates_in_use, published_ports_of, routes_of, updated_settings, urls_of};
+use crate::ingress::{
+    certificates_in_use, published_ports_of, routes_of, updated_settings, urls_of,
+};
 
 fn key_in(project: &str, name: &str) -> WorkloadKey {
-    WorkloadKey { project: Name::new(project).unwrap(), ..key(name) }
+    WorkloadKey {
+        project: Name::new(project).unwrap(),
+        ..key(name)
+    }
 }
 
 fn web(domains: &[&str]) -> WorkloadSpec {
     let domains = domains.iter().map(|route| route.parse().unwrap()).collect();
-    WorkloadSpec { replicas: Some(1), network: NetworkSpec { domains, ..NetworkSpec::default() }, ..spec() }
+    WorkloadSpec {
+        replicas: Some(1),
+        network: NetworkSpec {
+            domains,
+            ..NetworkSpec::default()
+        },
+        ..spec()
+    }
 }
 
 fn publishing(port: u16) -> WorkloadSpec {
     let mut spec = web(&[]);
-    spec.network.publish.insert(Name::new("http").unwrap(), port);
+    spec.network
+        .publish
+        .insert(Name::new("http").unwrap(), port);
     spec
 }
 
@@ -30,10 +44,22 @@ fn refusal(result: ApplyResult) -> Result<(), String> {
 }
 
 fn deploy_all(world: &mut World, specs: Vec<(WorkloadKey, WorkloadSpec)>) -> Result<(), String> {
-    let item = |(key, spec)| DeployItem { key, spec: Arc::new(spec), source: None, file: None, deployment: DeploymentId(world.next_id()) };
+    let item = |(key, spec)| DeployItem {
+        key,
+        spec: Arc::new(spec),
+        source: None,
+        file: None,
+        deployment: DeploymentId(world.next_id()),
+    };
     let items = specs.into_iter().map(item).collect();
     let result = refusal(world.apply(Command::Deploy { items }));
-    assert_eq!(State::from_bytes(&world.state.to_bytes()).unwrap().indexes.claims, world.state.indexes.claims);
+    assert_eq!(
+        State::from_bytes(&world.state.to_bytes())
+            .unwrap()
+            .indexes
+            .claims,
+        world.state.indexes.claims
+    );
     result
 }
 
@@ -52,7 +78,10 @@ fn configure(world: &mut World, request: serde_json::Value) -> Result<(), String
 }
 
 fn routes(world: &World, name: &str) -> Vec<String> {
-    routes_of(&world.state, &key(name)).into_iter().map(|route| route.host + route.path.as_str()).collect()
+    routes_of(&world.state, &key(name))
+        .into_iter()
+        .map(|route| route.host + route.path.as_str())
+        .collect()
 }
 
 fn certificate(world: &World, host: &str, lifetime: u64) -> StoredCertificate {
@@ -60,41 +89,119 @@ fn certificate(world: &World, host: &str, lifetime: u64) -> StoredCertificate {
     let not_after = world.now + Span::secs(lifetime);
     let hosts = vec![host.to_owned()];
     let issuer = "Test CA".to_owned();
-    StoredCertificate { chain: vec![vec![1]], key_sealed: vec![2], hosts, issuer, not_before, not_after, directory: None }
+    StoredCertificate {
+        chain: vec![vec![1]],
+        key_sealed: vec![2],
+        hosts,
+        issuer,
+        not_before,
+        not_after,
+        directory: None,
+    }
 }
 
 fn vault() -> WrappedDataKey {
-    WrappedDataKey { id: vec![1], key_sealed: vec![2], root_key: vec![] }
+    WrappedDataKey {
+        id: vec![1],
+        key_sealed: vec![2],
+        root_key: vec![],
+    }
 }
 
 #[test]
 fn network_features_need_cluster_version_5() {
     let mut world = World::new(1);
     world.state.cluster.as_mut().unwrap().version = 4;
-    let not_yet = ApplyResult::Refused(CommandError::ClusterVersionTooLow { cluster: 4, needed: 5 });
+    let not_yet = ApplyResult::Refused(CommandError::ClusterVersionTooLow {
+        cluster: 4,
+        needed: 5,
+    });
     assert_eq!(world.deploy("web", web(&["shop.test"])), not_yet);
-    assert_eq!(world.apply(Command::Ingress(IngressChange::ClearAccount)), not_yet);
-    let item = DeployItem { key: key("web"), spec: Arc::new(publishing(8000)), source: None, file: None, deployment: DeploymentId(id(9)) };
-    assert_eq!(world.apply(Command::Promote { items: vec![item], origins: BTreeMap::new(), revision: 0 }), not_yet);
+    assert_eq!(
+        world.apply(Command::Ingress(IngressChange::ClearAccount)),
+        not_yet
+    );
+    let item = DeployItem {
+        key: key("web"),
+        spec: Arc::new(publishing(8000)),
+        source: None,
+        file: None,
+        deployment: DeploymentId(id(9)),
+    };
+    assert_eq!(
+        world.apply(Command::Promote {
+            items: vec![item],
+            origins: BTreeMap::new(),
+            revision: 0
+        }),
+        not_yet
+    );
     deploy(&mut world, "shop", "web", web(&[])).unwrap();
-    assert!(!world.state.to_bytes().windows(7).any(|bytes| bytes == b"ingress"), "version 4 state must keep its encoding");
+    assert!(
+        !world
+            .state
+            .to_bytes()
+            .windows(7)
+            .any(|bytes| bytes == b"ingress"),
+        "version 4 state must keep its encoding"
+    );
 }
 
 #[test]
 fn host_belongs_to_one_project() {
     let mut world = World::new(1);
-    deploy(&mut world, "shop", "web", web(&["www.shop.test", "*.apps.test"])).unwrap();
-    for taken in ["www.shop.test", "www.shop.test/blog", "*.shop.test", "one.apps.test", "*.apps.test/x"] {
+    deploy(
+        &mut world,
+        "shop",
+        "web",
+        web(&["www.shop.test", "*.apps.test"]),
+    )
+    .unwrap();
+    for taken in [
+        "www.shop.test",
+        "www.shop.test/blog",
+        "*.shop.test",
+        "one.apps.test",
+        "*.apps.test/x",
+    ] {
         let error = deploy(&mut world, "blog", "site", web(&[taken])).unwrap_err();
-        assert!(error.contains("another project") && !error.contains("shop/dev"), "{taken}: {error}");
+        assert!(
+            error.contains("another project") && !error.contains("shop/dev"),
+            "{taken}: {error}"
+        );
     }
-    deploy(&mut world, "blog", "site", web(&["blog.shop.test", "deep.one.apps.test"])).unwrap();
-    deploy(&mut world, "shop", "api", web(&["www.shop.test/api", "one.apps.test"])).unwrap();
-    assert!(deploy(&mut world, "shop", "other", web(&["www.shop.test/api"])).unwrap_err().contains("routed to shop/dev/api"));
-    let twins = vec![(key("one"), web(&["twin.test"])), (key("two"), web(&["twin.test"]))];
-    assert!(deploy_all(&mut world, twins).unwrap_err().contains("routed to shop/dev/two"));
+    deploy(
+        &mut world,
+        "blog",
+        "site",
+        web(&["blog.shop.test", "deep.one.apps.test"]),
+    )
+    .unwrap();
+    deploy(
+        &mut world,
+        "shop",
+        "api",
+        web(&["www.shop.test/api", "one.apps.test"]),
+    )
+    .unwrap();
+    assert!(
+        deploy(&mut world, "shop", "other", web(&["www.shop.test/api"]))
+            .unwrap_err()
+            .contains("routed to shop/dev/api")
+    );
+    let twins = vec![
+        (key("one"), web(&["twin.test"])),
+        (key("two"), web(&["twin.test"])),
+    ];
+    assert!(
+        deploy_all(&mut world, twins)
+            .unwrap_err()
+            .contains("routed to shop/dev/two")
+    );
 
-    world.apply(Command::RemoveWorkload { key: key_in("blog", "site") });
+    world.apply(Command::RemoveWorkload {
+        key: key_in("blog", "site"),
+    });
     deploy(&mut world, "shop", "other", web(&["blog.shop.test"])).unwrap();
 }
 
@@ -102,9 +209,23 @@ fn host_belongs_to_one_project() {
 fn published_port_belongs_to_one_workload() {
     let mut world = World::new(1);
     deploy(&mut world, "shop", "db", publishing(15432)).unwrap();
-    assert!(deploy(&mut world, "shop", "cache", publishing(15432)).unwrap_err().contains("published by shop/dev/db"));
-    assert!(deploy(&mut world, "blog", "db", publishing(15432)).unwrap_err().contains("published by another project"));
-    assert_eq!(published_ports_of(&world.state, &key("db")).iter().map(|port| port.number).collect::<Vec<_>>(), [15432]);
+    assert!(
+        deploy(&mut world, "shop", "cache", publishing(15432))
+            .unwrap_err()
+            .contains("published by shop/dev/db")
+    );
+    assert!(
+        deploy(&mut world, "blog", "db", publishing(15432))
+            .unwrap_err()
+            .contains("published by another project")
+    );
+    assert_eq!(
+        published_ports_of(&world.state, &key("db"))
+            .iter()
+            .map(|port| port.number)
+            .collect::<Vec<_>>(),
+        [15432]
+    );
 }
 
 #[test]
@@ -120,8 +241,17 @@ fn old_domain_is_kept_until_the_deployment_succeeds_and_rollback_is_checked() {
 
     deploy(&mut world, "blog", "site", web(&["old.test"])).unwrap();
     let action = DeploymentAction::RollBack { to: Some(1) };
-    let rollback = Command::ControlDeployment { key: key("web"), action, reason: None, deployment: DeploymentId(world.next_id()) };
-    assert!(refusal(world.apply(rollback)).unwrap_err().contains("another project"));
+    let rollback = Command::ControlDeployment {
+        key: key("web"),
+        action,
+        reason: None,
+        deployment: DeploymentId(world.next_id()),
+    };
+    assert!(
+        refusal(world.apply(rollback))
+            .unwrap_err()
+            .contains("another project")
+    );
 }
 
 #[test]
@@ -129,7 +259,11 @@ fn one_deploy_moves_a_domain_between_workloads() {
     let mut world = World::new(1);
     deploy(&mut world, "shop", "blue", web(&["shop.test"])).unwrap();
     world.run(60);
-    deploy_all(&mut world, vec![(key("blue"), web(&[])), (key("green"), web(&["shop.test"]))]).unwrap();
+    deploy_all(
+        &mut world,
+        vec![(key("blue"), web(&[])), (key("green"), web(&["shop.test"]))],
+    )
+    .unwrap();
     assert!(routes(&world, "blue").is_empty());
     assert_eq!(routes(&world, "green"), ["shop.test"]);
 }
@@ -137,15 +271,60 @@ fn one_deploy_moves_a_domain_between_workloads() {
 #[test]
 fn api_domain_and_default_hosts_are_reserved() {
     let mut world = World::new(1);
-    configure(&mut world, serde_json::json!({"base_domain": "Apps.Test", "api_domain": "api.test"})).unwrap();
-    assert!(deploy(&mut world, "shop", "web", web(&["api.test/x"])).unwrap_err().contains("API domain"));
-    for reserved in ["site.prod.blog.apps.test", "api.dev.shop.apps.test", "*.prod.blog.apps.test"] {
-        assert!(deploy(&mut world, "shop", "web", web(&[reserved])).unwrap_err().contains("default URLs"), "{reserved}");
+    configure(
+        &mut world,
+        serde_json::json!({"base_domain": "Apps.Test", "api_domain": "api.test"}),
+    )
+    .unwrap();
+    assert!(
+        deploy(&mut world, "shop", "web", web(&["api.test/x"]))
+            .unwrap_err()
+            .contains("API domain")
+    );
+    for reserved in [
+        "site.prod.blog.apps.test",
+        "api.dev.shop.apps.test",
+        "*.prod.blog.apps.test",
+    ] {
+        assert!(
+            deploy(&mut world, "shop", "web", web(&[reserved]))
+                .unwrap_err()
+                .contains("default URLs"),
+            "{reserved}"
+        );
     }
-    deploy(&mut world, "shop", "web", web(&["web.dev.shop.apps.test", "a.b.c.other.test", "a.b.c.d.apps.test"])).unwrap();
-    assert_eq!(routes(&world, "web"), ["web.dev.shop.apps.test", "a.b.c.other.test", "a.b.c.d.apps.test"]);
-    assert!(configure(&mut world, serde_json::json!({"base_domain": "other.test"})).unwrap_err().contains("default URLs"));
-    assert!(configure(&mut world, serde_json::json!({"api_domain": "a.b.c.other.test"})).unwrap_err().contains("API domain"));
+    deploy(
+        &mut world,
+        "shop",
+        "web",
+        web(&[
+            "web.dev.shop.apps.test",
+            "a.b.c.other.test",
+            "a.b.c.d.apps.test",
+        ]),
+    )
+    .unwrap();
+    assert_eq!(
+        routes(&world, "web"),
+        [
+            "web.dev.shop.apps.test",
+            "a.b.c.other.test",
+            "a.b.c.d.apps.test"
+        ]
+    );
+    assert!(
+        configure(&mut world, serde_json::json!({"base_domain": "other.test"}))
+            .unwrap_err()
+            .contains("default URLs")
+    );
+    assert!(
+        configure(
+            &mut world,
+            serde_json::json!({"api_domain": "a.b.c.other.test"})
+        )
+        .unwrap_err()
+        .contains("API domain")
+    );
 }
 
 #[test]
@@ -164,7 +343,11 @@ fn invalid_settings_are_refused() {
     }
     configure(&mut world, serde_json::json!({"acme_directory": "https://ca.test/directory", "ingress_label": "role=edge"})).unwrap();
     assert!(view::ingress(&world.state).nodes.is_empty());
-    configure(&mut world, serde_json::json!({"acme_directory": "", "ingress_label": ""})).unwrap();
+    configure(
+        &mut world,
+        serde_json::json!({"acme_directory": "", "ingress_label": ""}),
+    )
+    .unwrap();
     assert!(world.state.ingress.is_default());
 }
 
@@ -173,19 +356,64 @@ fn urls_follow_certificates_and_ingress_ports() {
     let mut world = World::new(1);
     let urls = |world: &World| urls_of(&world.state, &key("web"));
     configure(&mut world, serde_json::json!({"base_domain": "localhost"})).unwrap();
-    deploy(&mut world, "shop", "web", web(&["shop.test/api", "*.shop.test"])).unwrap();
-    assert_eq!(urls(&world)[0], "http://shop.test/api", "Let's Encrypt issues nothing for a reserved name");
-    configure(&mut world, serde_json::json!({"acme_directory": "https://ca.test/directory"})).unwrap();
-    assert_eq!(urls(&world), ["https://shop.test/api", "http://web.dev.shop.localhost"]);
+    deploy(
+        &mut world,
+        "shop",
+        "web",
+        web(&["shop.test/api", "*.shop.test"]),
+    )
+    .unwrap();
+    assert_eq!(
+        urls(&world)[0],
+        "http://shop.test/api",
+        "Let's Encrypt issues nothing for a reserved name"
+    );
+    configure(
+        &mut world,
+        serde_json::json!({"acme_directory": "https://ca.test/directory"}),
+    )
+    .unwrap();
+    assert_eq!(
+        urls(&world),
+        ["https://shop.test/api", "http://web.dev.shop.localhost"]
+    );
 
-    let proxy = Some(ProxyFacts { http_port: Some(7680), https_port: Some(7643), ..ProxyFacts::default() });
-    world.apply(Command::NodeUp { node: NodeId(id(100)), facts: NodeFingerprint { proxy, ..facts("host-0") } });
-    assert_eq!(urls(&world), ["https://shop.test:7643/api", "http://web.dev.shop.localhost:7680"]);
+    let proxy = Some(ProxyFacts {
+        http_port: Some(7680),
+        https_port: Some(7643),
+        ..ProxyFacts::default()
+    });
+    world.apply(Command::NodeUp {
+        node: NodeId(id(100)),
+        facts: NodeFingerprint {
+            proxy,
+            ..facts("host-0")
+        },
+    });
+    assert_eq!(
+        urls(&world),
+        [
+            "https://shop.test:7643/api",
+            "http://web.dev.shop.localhost:7680"
+        ]
+    );
 
-    configure(&mut world, serde_json::json!({"acme": false, "base_domain": ""})).unwrap();
+    configure(
+        &mut world,
+        serde_json::json!({"acme": false, "base_domain": ""}),
+    )
+    .unwrap();
     assert_eq!(urls(&world), ["http://shop.test:7680/api"]);
     let certificate = certificate(&world, "shop.test", 60);
-    change(&mut world, IngressChange::SetCertificate { name: Name::new("own").unwrap(), certificate, data_key: vault() }).unwrap();
+    change(
+        &mut world,
+        IngressChange::SetCertificate {
+            name: Name::new("own").unwrap(),
+            certificate,
+            data_key: vault(),
+        },
+    )
+    .unwrap();
     assert_eq!(urls(&world), ["https://shop.test:7643/api"]);
 }
 
@@ -193,40 +421,114 @@ fn urls_follow_certificates_and_ingress_ports() {
 fn certificate_state_follows_orders_and_supplied_certificates() {
     let mut world = World::new(1);
     let host = || "www.shop.test".to_owned();
-    let status = |world: &World, host: &str| view::domain(&world.state, host, world.now).unwrap().certificate;
+    let status = |world: &World, host: &str| {
+        view::domain(&world.state, host, world.now)
+            .unwrap()
+            .certificate
+    };
     let serving = |world: &World| {
-        let mut in_use = certificates_in_use(&world.state, world.now).into_iter().filter(|used| used.hosts.contains(&host()));
+        let mut in_use = certificates_in_use(&world.state, world.now)
+            .into_iter()
+            .filter(|used| used.hosts.contains(&host()));
         let name = in_use.next().unwrap().name;
         assert_eq!(in_use.next(), None);
         name
     };
-    deploy(&mut world, "shop", "web", web(&["www.shop.test", "*.shop.test"])).unwrap();
-    assert!(status(&world, &host()).reason.unwrap().contains("reserved name"));
-    configure(&mut world, serde_json::json!({"acme_directory": "https://ca.test/directory"})).unwrap();
+    deploy(
+        &mut world,
+        "shop",
+        "web",
+        web(&["www.shop.test", "*.shop.test"]),
+    )
+    .unwrap();
+    assert!(
+        status(&world, &host())
+            .reason
+            .unwrap()
+            .contains("reserved name")
+    );
+    configure(
+        &mut world,
+        serde_json::json!({"acme_directory": "https://ca.test/directory"}),
+    )
+    .unwrap();
     assert_eq!(status(&world, &host()).state, CertificateState::Pending);
-    assert_eq!(status(&world, "*.shop.test").state, CertificateState::Missing);
-    assert!(change(&mut world, IngressChange::Renew { host: "*.shop.test".into() }).unwrap_err().contains("wildcard"));
-    assert!(change(&mut world, IngressChange::Renew { host: "other.test".into() }).unwrap_err().contains("no domain"));
+    assert_eq!(
+        status(&world, "*.shop.test").state,
+        CertificateState::Missing
+    );
+    assert!(
+        change(
+            &mut world,
+            IngressChange::Renew {
+                host: "*.shop.test".into()
+            }
+        )
+        .unwrap_err()
+        .contains("wildcard")
+    );
+    assert!(
+        change(
+            &mut world,
+            IngressChange::Renew {
+                host: "other.test".into()
+            }
+        )
+        .unwrap_err()
+        .contains("no domain")
+    );
 
     let next_attempt = world.now + Span::secs(600);
-    change(&mut world, IngressChange::OrderFailed { host: host(), error: "connection refused".into(), next_attempt }).unwrap();
+    change(
+        &mut world,
+        IngressChange::OrderFailed {
+            host: host(),
+            error: "connection refused".into(),
+            next_attempt,
+        },
+    )
+    .unwrap();
     let failed = status(&world, &host());
-    assert_eq!((failed.state, failed.next_attempt), (CertificateState::Failed, Some(next_attempt)));
+    assert_eq!(
+        (failed.state, failed.next_attempt),
+        (CertificateState::Failed, Some(next_attempt))
+    );
     assert_eq!(failed.reason.as_deref(), Some("connection refused"));
     change(&mut world, IngressChange::Renew { host: host() }).unwrap();
     assert_eq!(status(&world, &host()).state, CertificateState::Pending);
 
     let issued = certificate(&world, &host(), 100);
-    change(&mut world, IngressChange::Issued { host: host(), certificate: issued, data_key: vault() }).unwrap();
+    change(
+        &mut world,
+        IngressChange::Issued {
+            host: host(),
+            certificate: issued,
+            data_key: vault(),
+        },
+    )
+    .unwrap();
     assert_eq!(status(&world, &host()).state, CertificateState::Issued);
     assert!(world.state.ingress.orders.is_empty());
 
     let wildcard = certificate(&world, "*.shop.test", 50);
-    change(&mut world, IngressChange::SetCertificate { name: Name::new("own").unwrap(), certificate: wildcard, data_key: vault() })
-        .unwrap();
-    assert_eq!((status(&world, &host()).state, serving(&world).as_str()), (CertificateState::Custom, "own"));
+    change(
+        &mut world,
+        IngressChange::SetCertificate {
+            name: Name::new("own").unwrap(),
+            certificate: wildcard,
+            data_key: vault(),
+        },
+    )
+    .unwrap();
+    assert_eq!(
+        (status(&world, &host()).state, serving(&world).as_str()),
+        (CertificateState::Custom, "own")
+    );
     world.now = world.now + Span::secs(50);
-    assert_eq!((status(&world, &host()).state, serving(&world).as_str()), (CertificateState::Issued, "acme:www.shop.test"));
+    assert_eq!(
+        (status(&world, &host()).state, serving(&world).as_str()),
+        (CertificateState::Issued, "acme:www.shop.test")
+    );
     world.now = world.now + Span::secs(50);
     assert_eq!(status(&world, &host()).state, CertificateState::Expired);
 }

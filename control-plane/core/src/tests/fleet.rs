@@ -17,7 +17,11 @@ pub struct Script {
 
 impl Default for Script {
     fn default() -> Self {
-        Script { ready_after: Some(Span(0)), takes: Span::secs(10), exits: vec![0] }
+        Script {
+            ready_after: Some(Span(0)),
+            takes: Span::secs(10),
+            exits: vec![0],
+        }
     }
 }
 
@@ -54,12 +58,32 @@ impl Fleet {
             ids: 0,
             seq: 0,
         };
-        fleet.apply(Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: vec![], ca_key_sealed: vec![] });
-        let server = ServerFacts { name: "s".into(), address: String::new(), api: String::new(), version: String::new(), level: LEVEL };
-        fleet.apply(Command::AdmitServer { token: None, server, key_fingerprint: vec![] });
+        fleet.apply(Command::CreateCluster {
+            id: ClusterId(id(1)),
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        });
+        let server = ServerFacts {
+            name: "s".into(),
+            address: String::new(),
+            api: String::new(),
+            version: String::new(),
+            level: LEVEL,
+        };
+        fleet.apply(Command::AdmitServer {
+            token: None,
+            server,
+            key_fingerprint: vec![],
+        });
         fleet.apply(Command::RaiseVersion { to: LEVEL });
         let expires_at = fleet.now + Span::secs(1_000_000);
-        fleet.apply(Command::CreateToken { id: TokenId(id(2)), secret_hash: vec![], expires_at, uses: 1000, role: Role::Agent });
+        fleet.apply(Command::CreateToken {
+            id: TokenId(id(2)),
+            secret_hash: vec![],
+            expires_at,
+            uses: 1000,
+            role: Role::Agent,
+        });
         for n in 0..nodes {
             fleet.join(n);
         }
@@ -77,11 +101,18 @@ impl Fleet {
             key_fingerprint: vec![n as u8],
             certificate_expires_at,
         });
-        self.apply(Command::NodeUp { node, facts: facts(&name) });
+        self.apply(Command::NodeUp {
+            node,
+            facts: facts(&name),
+        });
     }
 
     pub fn apply(&mut self, command: Command) -> ApplyResult {
-        let proposal = Proposal { at: self.now, request: None, command };
+        let proposal = Proposal {
+            at: self.now,
+            request: None,
+            command,
+        };
         let index = self.state.index + 1;
         self.log.push((index, proposal.clone()));
         self.state.apply(index, proposal)
@@ -95,31 +126,52 @@ impl Fleet {
     pub fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> ApplyResult {
         let deployment = DeploymentId(self.id());
         self.apply(Command::Deploy {
-            items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }],
+            items: vec![DeployItem {
+                key: key(name),
+                spec: Arc::new(spec),
+                source: None,
+                file: None,
+                deployment,
+            }],
         })
     }
 
     pub fn run_job(&mut self, name: &str) -> ApplyResult {
         let id = optimus_common::RunId(self.id());
-        self.apply(Command::StartRun(JobRunRequest { key: key(name), id, params: BTreeMap::new(), payload: None }))
+        self.apply(Command::StartRun(JobRunRequest {
+            key: key(name),
+            id,
+            params: BTreeMap::new(),
+            payload: None,
+        }))
     }
 
     pub fn change(&mut self, n: usize, change: NodeChange) -> ApplyResult {
-        self.apply(Command::ChangeNode { node: node(n), change })
+        self.apply(Command::ChangeNode {
+            node: node(n),
+            change,
+        })
     }
 
     pub fn drain(&mut self, n: usize, deadline: Option<Span>) {
         let deadline = deadline.map(|after| self.now + after);
-        self.change(n, NodeChange::Drain { deadline, keep_daemons: false });
+        self.change(
+            n,
+            NodeChange::Drain {
+                deadline,
+                keep_daemons: false,
+            },
+        );
     }
 
     /// Runs one reconcile pass. Returns whether it changed the state.
     pub fn reconcile(&mut self) -> bool {
         let mut ids = self.ids;
-        let ReconcileOutcome { plan, commands, .. } = reconciler::reconcile(&self.state, self.now, &mut || {
-            ids += 1;
-            AllocId(id(1_000_000 + ids))
-        });
+        let ReconcileOutcome { plan, commands, .. } =
+            reconciler::reconcile(&self.state, self.now, &mut || {
+                ids += 1;
+                AllocId(id(1_000_000 + ids))
+            });
         self.ids = ids;
         let mut acted = false;
         for command in commands {
@@ -140,7 +192,11 @@ impl Fleet {
                 return;
             }
         }
-        panic!("the cluster did not settle at {:?}: {:#?}", self.now, self.state.events.values().rev().take(5).collect::<Vec<_>>());
+        panic!(
+            "the cluster did not settle at {:?}: {:#?}",
+            self.now,
+            self.state.events.values().rev().take(5).collect::<Vec<_>>()
+        );
     }
 
     pub fn advance(&mut self, seconds: u64) {
@@ -157,13 +213,32 @@ impl Fleet {
     }
 
     fn step_agents(&mut self) -> bool {
-        let up: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
+        let up: Vec<NodeId> = self
+            .state
+            .nodes
+            .values()
+            .filter(|n| n.up)
+            .map(|n| n.id)
+            .collect();
         let mut any = false;
         for node in up {
-            let allocs: Vec<Arc<Alloc>> = self.state.allocs_on(node).filter(|a| !a.has_ended()).cloned().collect();
-            let statuses: Vec<AllocStatus> = allocs.iter().filter_map(|a| self.next_status(a)).collect();
+            let allocs: Vec<Arc<Alloc>> = self
+                .state
+                .allocs_on(node)
+                .filter(|a| !a.has_ended())
+                .cloned()
+                .collect();
+            let statuses: Vec<AllocStatus> =
+                allocs.iter().filter_map(|a| self.next_status(a)).collect();
             if !statuses.is_empty() {
-                any |= matches!(self.apply(Command::Report { node, statuses, gone: vec![] }), ApplyResult::Done { .. });
+                any |= matches!(
+                    self.apply(Command::Report {
+                        node,
+                        statuses,
+                        gone: vec![]
+                    }),
+                    ApplyResult::Done { .. }
+                );
             }
         }
         any
@@ -174,12 +249,18 @@ impl Fleet {
         let script = self.scripts.get(&name).cloned().unwrap_or_default();
         let began = *self.started_at.entry(alloc.id).or_insert(self.now);
         let spec = self.state.release(&alloc.key, alloc.release)?.spec.clone();
-        let mut new = alloc.status.as_ref().map_or_else(|| AllocStatus::unknown(alloc.id), |s| AllocStatus::clone(s));
+        let mut new = alloc
+            .status
+            .as_ref()
+            .map_or_else(|| AllocStatus::unknown(alloc.id), |s| AllocStatus::clone(s));
         if new.phase.is_terminal() {
             return None;
         }
         let is_job = spec.kind == Kind::Job;
-        let end = began + spec.timeout.map_or(script.takes, |timeout| timeout.min(script.takes));
+        let end = began
+            + spec
+                .timeout
+                .map_or(script.takes, |timeout| timeout.min(script.takes));
         if alloc.run && self.frozen.contains(&alloc.id) {
             return None;
         }
@@ -189,17 +270,39 @@ impl Fleet {
             new.reason = Some(Reason::StopRequested);
         } else if is_job && self.now >= end {
             let tries = self.attempts.entry(name).or_default();
-            let code = script.exits.get(*tries).or(script.exits.last()).copied().unwrap_or(0);
+            let code = script
+                .exits
+                .get(*tries)
+                .or(script.exits.last())
+                .copied()
+                .unwrap_or(0);
             *tries += 1;
-            let exit = Exit { code: Some(code), signal: None, oom: None, at: self.now, ran_for: self.now.since(began) };
+            let exit = Exit {
+                code: Some(code),
+                signal: None,
+                oom: None,
+                at: self.now,
+                ran_for: self.now.since(began),
+            };
             let timed_out = spec.timeout.filter(|timeout| *timeout < script.takes);
             let succeeded = code == 0 && timed_out.is_none();
-            new.phase = if succeeded { Phase::Stopped } else { Phase::Failed };
-            new.reason = Some(timed_out.map_or(Reason::Exited { exit: exit.clone() }, |after| Reason::TimedOut { after }));
+            new.phase = if succeeded {
+                Phase::Stopped
+            } else {
+                Phase::Failed
+            };
+            new.reason = Some(
+                timed_out.map_or(Reason::Exited { exit: exit.clone() }, |after| {
+                    Reason::TimedOut { after }
+                }),
+            );
             new.ready = false;
             new.last_exit = Some(exit);
         } else {
-            let ready = is_job || script.ready_after.is_some_and(|after| self.now >= began + after);
+            let ready = is_job
+                || script
+                    .ready_after
+                    .is_some_and(|after| self.now >= began + after);
             if new.phase == Phase::Running && new.ready == ready {
                 return None;
             }
@@ -223,15 +326,24 @@ impl Fleet {
 
     /// Counts a workload's replicas that run on a node, ready or not.
     pub fn running(&self, name: &str, n: usize) -> usize {
-        self.state.allocs_on(node(n)).filter(|a| a.key == key(name) && a.run && !a.phase().is_terminal()).count()
+        self.state
+            .allocs_on(node(n))
+            .filter(|a| a.key == key(name) && a.run && !a.phase().is_terminal())
+            .count()
     }
 
     pub fn ready(&self, name: &str) -> usize {
-        self.state.allocs_of(&key(name)).filter(|a| a.run && a.is_ready()).count()
+        self.state
+            .allocs_of(&key(name))
+            .filter(|a| a.run && a.is_ready())
+            .count()
     }
 
     pub fn runs(&self, name: &str) -> Vec<JobRun> {
-        self.state.runs_of(&key(name)).map(|r| JobRun::clone(r)).collect()
+        self.state
+            .runs_of(&key(name))
+            .map(|r| JobRun::clone(r))
+            .collect()
     }
 
     pub fn phases(&self, name: &str) -> Vec<RunPhase> {
@@ -252,7 +364,10 @@ impl Fleet {
     /// Asserts that replaying the log and loading a snapshot both reproduce the state.
     pub fn assert_replays(&self) {
         assert_eq!(self.replay(|_, _| {}).digest(), self.state.digest());
-        assert_eq!(State::from_bytes(&self.state.to_bytes()).unwrap(), self.state);
+        assert_eq!(
+            State::from_bytes(&self.state.to_bytes()).unwrap(),
+            self.state
+        );
     }
 }
 
@@ -261,23 +376,47 @@ pub fn node(n: usize) -> NodeId {
 }
 
 pub fn daemon() -> WorkloadSpec {
-    WorkloadSpec { kind: Kind::Daemon, replicas: None, ..spec() }
+    WorkloadSpec {
+        kind: Kind::Daemon,
+        replicas: None,
+        ..spec()
+    }
 }
 
 pub fn job() -> WorkloadSpec {
-    WorkloadSpec { kind: Kind::Job, replicas: None, ports: vec![], runs: Some(RunPolicy::default_for(None)), ..spec() }
+    WorkloadSpec {
+        kind: Kind::Job,
+        replicas: None,
+        ports: vec![],
+        runs: Some(RunPolicy::default_for(None)),
+        ..spec()
+    }
 }
 
 pub fn cron(line: &str) -> WorkloadSpec {
     let schedule = Schedule::from_cron(line);
-    WorkloadSpec { runs: Some(RunPolicy::default_for(Some(&schedule))), schedule: Some(schedule), ..job() }
+    WorkloadSpec {
+        runs: Some(RunPolicy::default_for(Some(&schedule))),
+        schedule: Some(schedule),
+        ..job()
+    }
 }
 
 pub fn service(replicas: u32) -> WorkloadSpec {
-    WorkloadSpec { replicas: Some(replicas), resources: Resources { cpu: Millicores(100), ..spec().resources }, ..spec() }
+    WorkloadSpec {
+        replicas: Some(replicas),
+        resources: Resources {
+            cpu: Millicores(100),
+            ..spec().resources
+        },
+        ..spec()
+    }
 }
 
 /// Returns the spec with a different command, so that it becomes another release.
 pub fn with_version(spec: WorkloadSpec, n: u32) -> WorkloadSpec {
-    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), ..spec }
+    WorkloadSpec {
+        run: CommandLine::Argv(vec!["app".into(), n.to_string()]),
+        ..spec
+    }
 }

@@ -14,7 +14,10 @@ use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
 use optimus_common::reason::Exit;
 use optimus_common::spec::*;
-use optimus_common::{AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, Span, Timestamp, TokenId, WorkloadKey};
+use optimus_common::{
+    AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, Span, Timestamp,
+    TokenId, WorkloadKey,
+};
 
 mod alert_defaults;
 mod alerts;
@@ -51,7 +54,11 @@ fn id(n: u128) -> uuid::Uuid {
 
 fn key(name: &str) -> WorkloadKey {
     let name_of = |n: &str| Name::new(n).unwrap();
-    WorkloadKey { project: name_of("shop"), environment: name_of("dev"), workload: name_of(name) }
+    WorkloadKey {
+        project: name_of("shop"),
+        environment: name_of("dev"),
+        workload: name_of(name),
+    }
 }
 
 fn spec() -> WorkloadSpec {
@@ -64,7 +71,10 @@ fn spec() -> WorkloadSpec {
         env: BTreeMap::new(),
         user: None,
         replicas: Some(3),
-        ports: vec![Port { name: Name::new("http").unwrap(), fixed: None }],
+        ports: vec![Port {
+            name: Name::new("http").unwrap(),
+            fixed: None,
+        }],
         resources: Resources {
             cpu: Millicores(500),
             memory_request: Bytes::mib(64),
@@ -72,11 +82,27 @@ fn spec() -> WorkloadSpec {
             pids: 100,
             io: Default::default(),
         },
-        health: Health { readiness: None, liveness: None },
-        restart: Restart { delay: Span::secs(1), delay_max: Span::secs(60), reset_after: Span::secs(60) },
-        stop: Stop { signal: "TERM".into(), grace: Span::secs(10) },
-        update: UpdatePolicy { deadline: Span::secs(60), ..UpdatePolicy::default() },
-        logs: Logs { size: Bytes::mib(1), age: None },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
+        restart: Restart {
+            delay: Span::secs(1),
+            delay_max: Span::secs(60),
+            reset_after: Span::secs(60),
+        },
+        stop: Stop {
+            signal: "TERM".into(),
+            grace: Span::secs(10),
+        },
+        update: UpdatePolicy {
+            deadline: Span::secs(60),
+            ..UpdatePolicy::default()
+        },
+        logs: Logs {
+            size: Bytes::mib(1),
+            age: None,
+        },
         secrets: vec![],
         secret_values: Default::default(),
         labels: BTreeMap::new(),
@@ -134,25 +160,58 @@ impl World {
             tracker: WorkloadTracker::default(),
             prefetches: vec![],
         };
-        world.apply(Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: vec![], ca_key_sealed: vec![] });
-        let server = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
-        world.apply(Command::AdmitServer { token: None, server, key_fingerprint: vec![1] });
+        world.apply(Command::CreateCluster {
+            id: ClusterId(id(1)),
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        });
+        let server = ServerFacts {
+            name: "s".into(),
+            address: "h:1".into(),
+            api: "h:2".into(),
+            version: "1".into(),
+            level: LEVEL,
+        };
+        world.apply(Command::AdmitServer {
+            token: None,
+            server,
+            key_fingerprint: vec![1],
+        });
         world.apply(Command::RaiseVersion { to: LEVEL });
         let token = TokenId(id(2));
         let expires_at = world.now + Span::secs(60);
-        world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: nodes as u32, role: Role::Agent });
+        world.apply(Command::CreateToken {
+            id: token,
+            secret_hash: vec![],
+            expires_at,
+            uses: nodes as u32,
+            role: Role::Agent,
+        });
         for n in 0..nodes {
             let node = NodeId(id(100 + n as u128));
             let name = format!("host-{n}");
             let certificate_expires_at = expires_at;
-            world.apply(Command::AdmitNode { token, node, name: name.clone(), key_fingerprint: vec![], certificate_expires_at });
-            world.apply(Command::NodeUp { node, facts: facts(&name) });
+            world.apply(Command::AdmitNode {
+                token,
+                node,
+                name: name.clone(),
+                key_fingerprint: vec![],
+                certificate_expires_at,
+            });
+            world.apply(Command::NodeUp {
+                node,
+                facts: facts(&name),
+            });
         }
         world
     }
 
     fn apply(&mut self, command: Command) -> ApplyResult {
-        self.propose(Proposal { at: self.now, request: None, command })
+        self.propose(Proposal {
+            at: self.now,
+            request: None,
+            command,
+        })
     }
 
     fn propose(&mut self, proposal: Proposal) -> ApplyResult {
@@ -169,7 +228,13 @@ impl World {
     fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> ApplyResult {
         let deployment = DeploymentId(self.next_id());
         self.apply(Command::Deploy {
-            items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, file: None, deployment }],
+            items: vec![DeployItem {
+                key: key(name),
+                spec: Arc::new(spec),
+                source: None,
+                file: None,
+                deployment,
+            }],
         })
     }
 
@@ -177,10 +242,16 @@ impl World {
     fn reconcile(&mut self) -> bool {
         let mut ids = self.ids;
         let state = Arc::new(self.state.clone());
-        let outcome = reconciler::reconcile_incremental(&mut self.tracker, &state, &self.observations, self.now, &mut || {
-            ids += 1;
-            AllocId(id(1_000_000 + ids))
-        });
+        let outcome = reconciler::reconcile_incremental(
+            &mut self.tracker,
+            &state,
+            &self.observations,
+            self.now,
+            &mut || {
+                ids += 1;
+                AllocId(id(1_000_000 + ids))
+            },
+        );
         self.ids = ids;
         self.prefetches = outcome.fetch;
         if outcome.plan.is_empty() {
@@ -193,20 +264,40 @@ impl World {
     /// Lets every agent report once. Returns whether any had something to report.
     fn step_agents(&mut self) -> bool {
         let mut any = false;
-        let nodes: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
+        let nodes: Vec<NodeId> = self
+            .state
+            .nodes
+            .values()
+            .filter(|n| n.up)
+            .map(|n| n.id)
+            .collect();
         for node in nodes {
-            let allocs: Vec<Arc<Alloc>> = self.state.allocs_on(node).filter(|a| !a.has_ended()).cloned().collect();
-            let statuses: Vec<AllocStatus> = allocs.iter().filter_map(|a| self.next_status(a)).collect();
+            let allocs: Vec<Arc<Alloc>> = self
+                .state
+                .allocs_on(node)
+                .filter(|a| !a.has_ended())
+                .cloned()
+                .collect();
+            let statuses: Vec<AllocStatus> =
+                allocs.iter().filter_map(|a| self.next_status(a)).collect();
             if !statuses.is_empty() {
                 any = true;
-                self.apply(Command::Report { node, statuses, gone: vec![] });
+                self.apply(Command::Report {
+                    node,
+                    statuses,
+                    gone: vec![],
+                });
             }
         }
         any
     }
 
     fn next_status(&mut self, alloc: &Alloc) -> Option<AllocStatus> {
-        let behaviour = self.behaviour.get(&alloc.release).copied().unwrap_or(Behaviour::Ready);
+        let behaviour = self
+            .behaviour
+            .get(&alloc.release)
+            .copied()
+            .unwrap_or(Behaviour::Ready);
         let old = alloc.status.as_deref();
         if alloc.is_release_step() {
             return self.next_release_command_status(alloc);
@@ -215,18 +306,42 @@ impl World {
             (false, _) => (Phase::Stopped, false, 0, None),
             (true, Behaviour::Ready) => (Phase::Running, true, 0, None),
             (true, Behaviour::NeverReady) => {
-                let reason = Reason::NotReady { probe: "GET /".into(), last: "refused".into(), listening: vec![], port: None };
+                let reason = Reason::NotReady {
+                    probe: "GET /".into(),
+                    last: "refused".into(),
+                    listening: vec![],
+                    port: None,
+                };
                 (Phase::Running, false, 0, Some(reason))
             }
             (true, Behaviour::Crashes) => {
-                let exit = Exit { code: Some(1), signal: None, oom: None, at: self.now, ran_for: Span(5) };
-                (Phase::Backoff, false, old.map_or(0, |s| s.restarts + 1), Some(Reason::Exited { exit }))
+                let exit = Exit {
+                    code: Some(1),
+                    signal: None,
+                    oom: None,
+                    at: self.now,
+                    ran_for: Span(5),
+                };
+                (
+                    Phase::Backoff,
+                    false,
+                    old.map_or(0, |s| s.restarts + 1),
+                    Some(Reason::Exited { exit }),
+                )
             }
-            (true, Behaviour::PortTaken) => {
-                (Phase::Failed, false, 0, Some(Reason::PortTaken { port: alloc.ports[0].1, holder: Some("nginx (pid 1)".into()) }))
-            }
+            (true, Behaviour::PortTaken) => (
+                Phase::Failed,
+                false,
+                0,
+                Some(Reason::PortTaken {
+                    port: alloc.ports[0].1,
+                    holder: Some("nginx (pid 1)".into()),
+                }),
+            ),
         };
-        if behaviour != Behaviour::Crashes && old.is_some_and(|s| s.phase == phase && s.ready == ready) {
+        if behaviour != Behaviour::Crashes
+            && old.is_some_and(|s| s.phase == phase && s.ready == ready)
+        {
             return None;
         }
         self.seq += 1;
@@ -251,8 +366,18 @@ impl World {
     }
 
     fn next_release_command_status(&mut self, alloc: &Alloc) -> Option<AllocStatus> {
-        let exit = |code| Exit { code: Some(code), signal: None, oom: None, at: self.now, ran_for: Span(5) };
-        let (phase, reason) = match (alloc.phase().is_terminal(), alloc.run, self.release_command_exit) {
+        let exit = |code| Exit {
+            code: Some(code),
+            signal: None,
+            oom: None,
+            at: self.now,
+            ran_for: Span(5),
+        };
+        let (phase, reason) = match (
+            alloc.phase().is_terminal(),
+            alloc.run,
+            self.release_command_exit,
+        ) {
             (true, ..) => return None,
             (_, false, _) => (Phase::Stopped, Some(Reason::StopRequested)),
             (.., None) if alloc.phase() == Phase::Running => return None,
@@ -261,8 +386,18 @@ impl World {
             (.., Some(code)) => (Phase::Failed, Some(Reason::Exited { exit: exit(code) })),
         };
         self.seq += 1;
-        let last_lines = if phase == Phase::Failed { vec!["no such table".into()] } else { vec![] };
-        Some(AllocStatus { seq: self.seq, phase, reason, last_lines, ..AllocStatus::unknown(alloc.id) })
+        let last_lines = if phase == Phase::Failed {
+            vec!["no such table".into()]
+        } else {
+            vec![]
+        };
+        Some(AllocStatus {
+            seq: self.seq,
+            phase,
+            reason,
+            last_lines,
+            ..AllocStatus::unknown(alloc.id)
+        })
     }
 
     /// Advances the clock by `seconds`, running the leader and the agents to quiescence in each second.
@@ -279,7 +414,12 @@ impl World {
     }
 
     fn replicas(&self, name: &str) -> Vec<Arc<Alloc>> {
-        let mut copies: Vec<Arc<Alloc>> = self.state.allocs_of(&key(name)).filter(|a| a.run).cloned().collect();
+        let mut copies: Vec<Arc<Alloc>> = self
+            .state
+            .allocs_of(&key(name))
+            .filter(|a| a.run)
+            .cloned()
+            .collect();
         copies.sort_by_key(|a| a.index);
         copies
     }
@@ -312,14 +452,26 @@ fn a_first_deploy_places_every_slot_and_succeeds() {
     world.deploy("web", spec());
     world.run(2);
     let replicas = world.replicas("web");
-    assert_eq!(replicas.iter().map(|a| a.index).collect::<Vec<_>>(), [0, 1, 2]);
+    assert_eq!(
+        replicas.iter().map(|a| a.index).collect::<Vec<_>>(),
+        [0, 1, 2]
+    );
     assert_eq!(world.ready("web"), 3);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
     let mut ports: Vec<u16> = replicas.iter().map(|a| a.ports[0].1).collect();
     ports.dedup();
     assert_eq!(ports.len(), 3, "each replica must have its own port");
     assert_eq!(
-        view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true).unwrap().summary,
+        view::status(
+            &world.state,
+            Some(1),
+            1,
+            1,
+            &view::SummaryCache::default(),
+            |_| true
+        )
+        .unwrap()
+        .summary,
         "all 3 replicas of 1 workload are ready"
     );
 }
@@ -346,21 +498,45 @@ fn idle_workloads_are_skipped_until_they_change() {
     let mut world = World::new(1);
     world.behaviour.insert(1, Behaviour::NeverReady);
     for name in ["api", "db", "web"] {
-        world.deploy(name, WorkloadSpec { replicas: Some(1), ..spec() });
+        world.deploy(
+            name,
+            WorkloadSpec {
+                replicas: Some(1),
+                ..spec()
+            },
+        );
     }
     world.run(2);
     while world.reconcile() {}
     let due = |world: &World, now: Timestamp| {
         let state = Arc::new(world.state.clone());
-        let rows = world.tracker.clone().due_workloads(&state, now).into_iter().map(|row| row.key.workload.to_string());
+        let rows = world
+            .tracker
+            .clone()
+            .due_workloads(&state, now)
+            .into_iter()
+            .map(|row| row.key.workload.to_string());
         rows.collect::<Vec<_>>()
     };
-    assert_eq!((due(&world, world.now), world.tracker.waiting().count()), (vec![], 3));
+    assert_eq!(
+        (due(&world, world.now), world.tracker.waiting().count()),
+        (vec![], 3)
+    );
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("db"), replicas: 2, deployment });
+    world.apply(Command::Scale {
+        key: key("db"),
+        replicas: 2,
+        deployment,
+    });
     assert_eq!(due(&world, world.now), ["db"]);
-    assert_eq!(due(&world, world.now + Span::secs(1)), ["api", "db", "web"], "waiting workloads must be rechecked after a second");
-    world.apply(Command::NodeDown { node: NodeId(id(100)) });
+    assert_eq!(
+        due(&world, world.now + Span::secs(1)),
+        ["api", "db", "web"],
+        "waiting workloads must be rechecked after a second"
+    );
+    world.apply(Command::NodeDown {
+        node: NodeId(id(100)),
+    });
     assert_eq!(due(&world, world.now), ["api", "db", "web"]);
 }
 
@@ -372,34 +548,62 @@ fn panicking_workload_does_not_block_others() {
     while world.reconcile() {}
     let due = |world: &World| {
         let state = Arc::new(world.state.clone());
-        let rows = world.tracker.clone().due_workloads(&state, world.now).into_iter().map(|row| row.key.workload.to_string());
+        let rows = world
+            .tracker
+            .clone()
+            .due_workloads(&state, world.now)
+            .into_iter()
+            .map(|row| row.key.workload.to_string());
         rows.collect::<Vec<_>>()
     };
     assert_eq!(due(&world), ["db", "web"]);
-    assert_eq!(world.tracker.quarantine_current(), None, "a completed pass must leave no workload to quarantine");
+    assert_eq!(
+        world.tracker.quarantine_current(),
+        None,
+        "a completed pass must leave no workload to quarantine"
+    );
     world.tracker.begin_workload(&key("db"));
     assert_eq!(world.tracker.quarantine_current(), Some(key("db")));
     assert_eq!(due(&world), ["web"]);
     world.deploy("db", spec_version(2));
-    assert_eq!(due(&world), ["db", "web"], "a changed workload must leave quarantine");
+    assert_eq!(
+        due(&world),
+        ["db", "web"],
+        "a changed workload must leave quarantine"
+    );
 }
 
 #[test]
 fn panic_in_node_reconciliation_does_not_block_workloads() {
     let mut world = World::new(1);
     // Rebalancing is due in every pass.
-    world.apply(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) });
+    world.apply(Command::SetRebalance {
+        automatic: true,
+        moves: 1,
+        every: Span::secs(1),
+    });
     let reconciles_nodes = |world: &mut World| {
         let state = Arc::new(world.state.clone());
         let mut new_id = || AllocId(id(1));
-        let outcome = reconciler::reconcile_incremental(&mut world.tracker, &state, &world.observations, world.now, &mut new_id);
+        let outcome = reconciler::reconcile_incremental(
+            &mut world.tracker,
+            &state,
+            &world.observations,
+            world.now,
+            &mut new_id,
+        );
         !outcome.commands.is_empty()
     };
     assert!(reconciles_nodes(&mut world));
     assert_eq!(world.tracker.quarantine_current(), None);
     assert!(!reconciles_nodes(&mut world));
-    world.apply(Command::NodeDown { node: NodeId(id(100)) });
-    assert!(reconciles_nodes(&mut world), "node reconciliation must be retried after a node changes");
+    world.apply(Command::NodeDown {
+        node: NodeId(id(100)),
+    });
+    assert!(
+        reconciles_nodes(&mut world),
+        "node reconciliation must be retried after a node changes"
+    );
 }
 
 #[test]
@@ -428,11 +632,23 @@ fn unplaced_replica_reports_reason_per_node() {
         "unschedulable: host-0: insufficient CPU: requested 3 cores, 1 free; host-1: insufficient CPU: requested 3 cores, 1 free"
     );
     // The API shows the reason both while waiting and after the deadline.
-    assert!(view::deployment(&world.state, &world.deployment("web")).reason.unwrap().message.contains("3 cores"));
+    assert!(
+        view::deployment(&world.state, &world.deployment("web"))
+            .reason
+            .unwrap()
+            .message
+            .contains("3 cores")
+    );
     world.run(70);
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::Failed);
-    assert!(deployment.reason.unwrap().to_string().contains("web-2: unschedulable"));
+    assert!(
+        deployment
+            .reason
+            .unwrap()
+            .to_string()
+            .contains("web-2: unschedulable")
+    );
 }
 
 #[test]
@@ -441,7 +657,10 @@ fn empty_cluster_reports_no_nodes() {
     world.deploy("web", spec());
     world.run(1);
     let workload = world.state.workload(&key("web")).unwrap().clone();
-    assert_eq!(reconciler::unplaced_reason(&world.state, &workload, 0, world.now), Some(Reason::NoNodes));
+    assert_eq!(
+        reconciler::unplaced_reason(&world.state, &workload, 0, world.now),
+        Some(Reason::NoNodes)
+    );
 }
 
 #[test]
@@ -451,15 +670,29 @@ fn scaling_adds_and_removes_highest_slots() {
     world.run(2);
     for (replicas, slots) in [(5, vec![0, 1, 2, 3, 4]), (2, vec![0, 1]), (0, vec![])] {
         let deployment = DeploymentId(world.next_id());
-        world.apply(Command::Scale { key: key("web"), replicas, deployment });
+        world.apply(Command::Scale {
+            key: key("web"),
+            replicas,
+            deployment,
+        });
         world.run(2);
-        assert_eq!(world.replicas("web").iter().map(|a| a.index).collect::<Vec<_>>(), slots);
+        assert_eq!(
+            world
+                .replicas("web")
+                .iter()
+                .map(|a| a.index)
+                .collect::<Vec<_>>(),
+            slots
+        );
         assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
     }
 }
 
 fn spec_version(n: u32) -> WorkloadSpec {
-    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), ..spec() }
+    WorkloadSpec {
+        run: CommandLine::Argv(vec!["app".into(), n.to_string()]),
+        ..spec()
+    }
 }
 
 #[test]
@@ -470,8 +703,15 @@ fn update_starts_new_replica_before_stopping_old() {
     world.deploy("web", spec_version(2));
     for _ in 0..40 {
         let decided = world.reconcile();
-        let running = world.state.allocs_of(&key("web")).filter(|a| !a.has_ended()).count();
-        assert!(world.ready("web") >= 3, "the number of ready replicas must never drop");
+        let running = world
+            .state
+            .allocs_of(&key("web"))
+            .filter(|a| !a.has_ended())
+            .count();
+        assert!(
+            world.ready("web") >= 3,
+            "the number of ready replicas must never drop"
+        );
         assert!(running <= 3 + 2, "replicas must be replaced one at a time");
         if !(world.step_agents() | decided) {
             break;
@@ -484,14 +724,23 @@ fn update_starts_new_replica_before_stopping_old() {
 #[test]
 fn fixed_port_stops_old_replica_first() {
     let mut world = World::new(1);
-    let fixed =
-        |n| WorkloadSpec { replicas: Some(1), ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }], ..spec_version(n) };
+    let fixed = |n| WorkloadSpec {
+        replicas: Some(1),
+        ports: vec![Port {
+            name: Name::new("http").unwrap(),
+            fixed: Some(80),
+        }],
+        ..spec_version(n)
+    };
     world.deploy("web", fixed(1));
     world.run(2);
     world.deploy("web", fixed(2));
     world.run(3);
     let replicas = world.replicas("web");
-    assert_eq!((replicas.len(), replicas[0].release, replicas[0].ports[0].1), (1, 2, 80));
+    assert_eq!(
+        (replicas.len(), replicas[0].release, replicas[0].ports[0].1),
+        (1, 2, 80)
+    );
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
 }
 
@@ -505,12 +754,29 @@ fn failed_update_rolls_back_and_keeps_old_replicas() {
         world.behaviour.insert(2, behaviour);
         world.deploy("web", spec_version(2));
         world.run(70);
-        assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), before, "{behaviour:?}");
+        assert_eq!(
+            world
+                .replicas("web")
+                .iter()
+                .map(|a| a.id)
+                .collect::<Vec<_>>(),
+            before,
+            "{behaviour:?}"
+        );
         let deployment = world.deployment("web");
-        assert_eq!(deployment.phase, DeploymentPhase::RolledBack, "{behaviour:?}");
+        assert_eq!(
+            deployment.phase,
+            DeploymentPhase::RolledBack,
+            "{behaviour:?}"
+        );
         let reason = deployment.reason.unwrap();
         match behaviour {
-            Behaviour::NeverReady => assert!(reason.to_string().contains("no progress for 1m; web-0: GET / not passing"), "{reason}"),
+            Behaviour::NeverReady => assert!(
+                reason
+                    .to_string()
+                    .contains("no progress for 1m; web-0: GET / not passing"),
+                "{reason}"
+            ),
             _ => assert!(matches!(reason, Reason::Exited { .. }), "{reason}"),
         }
         assert_eq!(world.state.workload(&key("web")).unwrap().release, 1);
@@ -527,7 +793,9 @@ fn failed_first_deployment_keeps_replicas_for_inspection() {
     assert_eq!(world.replicas("web").len(), 3);
     // Deploying the same file again is a retry, not a no-op.
     world.behaviour.clear();
-    assert!(matches!(world.deploy("web", spec()), ApplyResult::Deployed { ref deployments, .. } if deployments.len() == 1));
+    assert!(
+        matches!(world.deploy("web", spec()), ApplyResult::Deployed { ref deployments, .. } if deployments.len() == 1)
+    );
     world.run(5);
     assert_eq!(world.deployment("web").phase, DeploymentPhase::Succeeded);
 }
@@ -535,7 +803,10 @@ fn failed_first_deployment_keeps_replicas_for_inspection() {
 #[test]
 fn port_conflict_reschedules_replica_and_blocks_port() {
     let mut world = World::new(1);
-    let one = WorkloadSpec { replicas: Some(1), ..spec() };
+    let one = WorkloadSpec {
+        replicas: Some(1),
+        ..spec()
+    };
     world.behaviour.insert(1, Behaviour::PortTaken);
     world.deploy("web", one);
     world.reconcile();
@@ -544,24 +815,52 @@ fn port_conflict_reschedules_replica_and_blocks_port() {
     world.behaviour.clear();
     world.run(2);
     assert_ne!(world.replicas("web")[0].ports[0].1, taken);
-    assert!(world.state.nodes.values().next().unwrap().blocked_ports.contains_key(&taken));
+    assert!(
+        world
+            .state
+            .nodes
+            .values()
+            .next()
+            .unwrap()
+            .blocked_ports
+            .contains_key(&taken)
+    );
     assert_eq!(world.ready("web"), 1);
 }
 
 #[test]
 fn identical_deploy_is_noop_and_keeps_scaled_count() {
     let mut world = World::new(1);
-    let unset = WorkloadSpec { replicas: None, ..spec() };
+    let unset = WorkloadSpec {
+        replicas: None,
+        ..spec()
+    };
     world.deploy("web", unset.clone());
     world.run(2);
     assert_eq!(world.ready("web"), 1);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), replicas: 4, deployment });
+    world.apply(Command::Scale {
+        key: key("web"),
+        replicas: 4,
+        deployment,
+    });
     world.run(2);
-    assert!(matches!(world.deploy("web", unset.clone()), ApplyResult::Deployed { ref unchanged, .. } if unchanged.len() == 1));
-    world.deploy("web", WorkloadSpec { replicas: None, ..spec_version(9) });
+    assert!(
+        matches!(world.deploy("web", unset.clone()), ApplyResult::Deployed { ref unchanged, .. } if unchanged.len() == 1)
+    );
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            replicas: None,
+            ..spec_version(9)
+        },
+    );
     world.run(9);
-    assert_eq!(world.ready("web"), 4, "the scaled replica count must be kept if the file sets none");
+    assert_eq!(
+        world.ready("web"),
+        4,
+        "the scaled replica count must be kept if the file sets none"
+    );
 }
 
 #[test]
@@ -571,9 +870,17 @@ fn restart_stop_and_remove_take_effect() {
     world.run(2);
     let before: Vec<AllocId> = world.replicas("web").iter().map(|a| a.id).collect();
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Restart { key: key("web"), deployment });
+    world.apply(Command::Restart {
+        key: key("web"),
+        deployment,
+    });
     world.run(5);
-    assert!(world.replicas("web").iter().all(|a| !before.contains(&a.id) && a.release == 2));
+    assert!(
+        world
+            .replicas("web")
+            .iter()
+            .all(|a| !before.contains(&a.id) && a.release == 2)
+    );
     world.apply(Command::StopWorkload { key: key("web") });
     world.run(2);
     assert!(world.replicas("web").is_empty());
@@ -582,24 +889,44 @@ fn restart_stop_and_remove_take_effect() {
     world.run(5);
     assert_eq!(world.ready("web"), 3);
     world.apply(Command::RemoveWorkload { key: key("web") });
-    assert!(matches!(world.deploy("web", spec()), ApplyResult::Refused(CommandError::BeingRemoved(_))));
+    assert!(matches!(
+        world.deploy("web", spec()),
+        ApplyResult::Refused(CommandError::BeingRemoved(_))
+    ));
     world.run(3);
-    assert!(world.state.workloads.is_empty() && world.state.allocs.is_empty() && world.state.releases.is_empty());
+    assert!(
+        world.state.workloads.is_empty()
+            && world.state.allocs.is_empty()
+            && world.state.releases.is_empty()
+    );
 }
 
 #[test]
 fn replicas_of_lost_node_are_replaced() {
     let mut world = World::new(2);
-    world.deploy("web", WorkloadSpec { replicas: Some(2), ..spec() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            replicas: Some(2),
+            ..spec()
+        },
+    );
     world.run(2);
     let lost = world.replicas("web")[0].node;
     world.apply(Command::NodeDown { node: lost });
     world.run(2);
-    let elsewhere = world.replicas("web").iter().filter(|a| a.node != lost && a.is_ready()).count();
+    let elsewhere = world
+        .replicas("web")
+        .iter()
+        .filter(|a| a.node != lost && a.is_ready())
+        .count();
     assert_eq!(elsewhere, 2);
     // When the node returns, each slot keeps one replica.
     let name = world.state.nodes[&lost].facts.name.clone();
-    world.apply(Command::NodeUp { node: lost, facts: facts(&name) });
+    world.apply(Command::NodeUp {
+        node: lost,
+        facts: facts(&name),
+    });
     world.run(3);
     assert_eq!(world.replicas("web").len(), 2);
 }
@@ -613,9 +940,19 @@ fn lost_replicas_stay_without_another_node() {
     let node = world.replicas("web")[0].node;
     world.apply(Command::NodeDown { node });
     world.run(5);
-    assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), before);
+    assert_eq!(
+        world
+            .replicas("web")
+            .iter()
+            .map(|a| a.id)
+            .collect::<Vec<_>>(),
+        before
+    );
     let shown = view::allocation(&world.state, &world.replicas("web")[0]);
-    assert_eq!((shown.current, shown.reason.unwrap().code.as_str()), (false, "OPT-2004"));
+    assert_eq!(
+        (shown.current, shown.reason.unwrap().code.as_str()),
+        (false, "OPT-2004")
+    );
 }
 
 #[test]
@@ -627,12 +964,22 @@ fn a_retried_request_has_one_effect() {
         let deployment = DeploymentId(world.next_id());
         let at = world.now;
         let request = Some((RequestId(id(77)), vec![digest]));
-        world.propose(Proposal { at, request, command: Command::Restart { key: key("web"), deployment } })
+        world.propose(Proposal {
+            at,
+            request,
+            command: Command::Restart {
+                key: key("web"),
+                deployment,
+            },
+        })
     };
     let first = restart(&mut world, 1);
     assert_eq!(restart(&mut world, 1), first);
     assert_eq!(world.state.workload(&key("web")).unwrap().release, 2);
-    assert_eq!(restart(&mut world, 2), ApplyResult::Refused(CommandError::RequestReused));
+    assert_eq!(
+        restart(&mut world, 2),
+        ApplyResult::Refused(CommandError::RequestReused)
+    );
 }
 
 /// The number of stored results is bounded, and the oldest are evicted. They are part of the state, so they survive a
@@ -646,22 +993,41 @@ fn results_are_kept_for_newest_requests() {
         let at = world.now;
         let deployment = DeploymentId(world.next_id());
         let request = Some((RequestId(id(77)), vec![1]));
-        world.propose(Proposal { at, request, command: Command::Restart { key: key("web"), deployment } })
+        world.propose(Proposal {
+            at,
+            request,
+            command: Command::Restart {
+                key: key("web"),
+                deployment,
+            },
+        })
     };
     let first = restart(&mut world);
     for n in 1..REQUESTS_KEPT {
         let at = world.now;
         let request = Some((RequestId(id(100_000 + n as u128)), vec![]));
-        world.propose(Proposal { at, request, command: Command::RevokeToken { id: TokenId(id(1)) } });
+        world.propose(Proposal {
+            at,
+            request,
+            command: Command::RevokeToken { id: TokenId(id(1)) },
+        });
     }
     assert_eq!(world.state.requests.len(), REQUESTS_KEPT);
     world.state = State::from_bytes(&world.state.to_bytes()).unwrap();
     assert_eq!(restart(&mut world), first);
     let at = world.now;
     let request = Some((RequestId(id(99)), vec![]));
-    world.propose(Proposal { at, request, command: Command::RevokeToken { id: TokenId(id(1)) } });
+    world.propose(Proposal {
+        at,
+        request,
+        command: Command::RevokeToken { id: TokenId(id(1)) },
+    });
     assert_eq!(world.state.requests.len(), REQUESTS_KEPT);
-    assert_ne!(restart(&mut world), first, "the oldest result must be evicted");
+    assert_ne!(
+        restart(&mut world),
+        first,
+        "the oldest result must be evicted"
+    );
 }
 
 /// Evicting a result before its day is over would let a retry take effect twice.
@@ -670,15 +1036,29 @@ fn idempotency_keys_last_a_day_and_are_limited_per_sender() {
     let mut world = World::new(0);
     let send = |world: &mut World, sender: &str, key: &str| {
         let request = Some((idempotent_request_id(sender, key), vec![]));
-        world.propose(Proposal { at: world.now, request, command: Command::RevokeToken { id: TokenId(id(1)) } })
+        world.propose(Proposal {
+            at: world.now,
+            request,
+            command: Command::RevokeToken { id: TokenId(id(1)) },
+        })
     };
     let first = send(&mut world, "busy", "0");
     for n in 1..IDEMPOTENCY_KEYS_PER_SENDER_MAX {
         send(&mut world, "busy", &n.to_string());
     }
-    assert_eq!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
-    assert_eq!(send(&mut world, "busy", "0"), first, "the oldest key must still return its result");
-    assert_ne!(send(&mut world, "other", "0"), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
+    assert_eq!(
+        send(&mut world, "busy", "one more"),
+        ApplyResult::Refused(CommandError::TooManyIdempotencyKeys)
+    );
+    assert_eq!(
+        send(&mut world, "busy", "0"),
+        first,
+        "the oldest key must still return its result"
+    );
+    assert_ne!(
+        send(&mut world, "other", "0"),
+        ApplyResult::Refused(CommandError::TooManyIdempotencyKeys)
+    );
     world.state = State::from_bytes(&world.state.to_bytes()).unwrap();
     assert_eq!(
         send(&mut world, "busy", "one more"),
@@ -686,7 +1066,10 @@ fn idempotency_keys_last_a_day_and_are_limited_per_sender() {
         "the limit must survive a snapshot"
     );
     world.now = world.now + REQUEST_KEPT_FOR;
-    assert_ne!(send(&mut world, "busy", "one more"), ApplyResult::Refused(CommandError::TooManyIdempotencyKeys));
+    assert_ne!(
+        send(&mut world, "busy", "one more"),
+        ApplyResult::Refused(CommandError::TooManyIdempotencyKeys)
+    );
 }
 
 #[test]
@@ -694,14 +1077,29 @@ fn tokens_expire_and_are_used_up() {
     let mut world = World::new(0);
     let token = TokenId(id(5));
     let at = world.now;
-    world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at: at + Span::secs(10), uses: 1, role: Role::Agent });
+    world.apply(Command::CreateToken {
+        id: token,
+        secret_hash: vec![],
+        expires_at: at + Span::secs(10),
+        uses: 1,
+        role: Role::Agent,
+    });
     let admit = |world: &mut World, node: u128| {
         let node = NodeId(id(node));
         let certificate_expires_at = world.now;
-        world.apply(Command::AdmitNode { token, node, name: "h".into(), key_fingerprint: vec![], certificate_expires_at })
+        world.apply(Command::AdmitNode {
+            token,
+            node,
+            name: "h".into(),
+            key_fingerprint: vec![],
+            certificate_expires_at,
+        })
     };
     assert!(matches!(admit(&mut world, 1), ApplyResult::Done { .. }));
-    assert_eq!(admit(&mut world, 2), ApplyResult::Refused(CommandError::TokenUsedUp));
+    assert_eq!(
+        admit(&mut world, 2),
+        ApplyResult::Refused(CommandError::TokenUsedUp)
+    );
     world.apply(Command::CreateToken {
         id: TokenId(id(6)),
         secret_hash: vec![],
@@ -717,25 +1115,48 @@ fn tokens_expire_and_are_used_up() {
         key_fingerprint: vec![],
         certificate_expires_at: at,
     };
-    assert_eq!(world.apply(late), ApplyResult::Refused(CommandError::TokenExpired));
+    assert_eq!(
+        world.apply(late),
+        ApplyResult::Refused(CommandError::TokenExpired)
+    );
 }
 
 #[test]
 fn old_and_foreign_reports_are_ignored() {
     let mut world = World::new(2);
-    world.deploy("web", WorkloadSpec { replicas: Some(1), ..spec() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            replicas: Some(1),
+            ..spec()
+        },
+    );
     world.run(2);
     let replica = world.replicas("web")[0].clone();
     let mut old = AllocStatus::clone(replica.status.as_ref().unwrap());
     old.ready = false;
     assert!(matches!(
-        world.apply(Command::Report { node: replica.node, statuses: vec![old.clone()], gone: vec![] }),
+        world.apply(Command::Report {
+            node: replica.node,
+            statuses: vec![old.clone()],
+            gone: vec![]
+        }),
         ApplyResult::Unchanged { .. }
     ));
     old.seq += 1;
-    let other = world.state.nodes.keys().copied().find(|n| *n != replica.node).unwrap();
+    let other = world
+        .state
+        .nodes
+        .keys()
+        .copied()
+        .find(|n| *n != replica.node)
+        .unwrap();
     assert!(matches!(
-        world.apply(Command::Report { node: other, statuses: vec![old], gone: vec![replica.id] }),
+        world.apply(Command::Report {
+            node: other,
+            statuses: vec![old],
+            gone: vec![replica.id]
+        }),
         ApplyResult::Unchanged { .. }
     ));
     assert!(world.replicas("web")[0].is_ready());
@@ -747,30 +1168,85 @@ fn events_of_one_index_are_numbered() {
     let at = world.now;
     for n in 0..2 {
         let deployment = DeploymentId(id(50 + n));
-        let items = vec![DeployItem { key: key(&format!("w{n}")), spec: Arc::new(spec()), source: None, file: None, deployment }];
-        world.state.apply(99, Proposal { at, request: None, command: Command::Deploy { items } });
+        let items = vec![DeployItem {
+            key: key(&format!("w{n}")),
+            spec: Arc::new(spec()),
+            source: None,
+            file: None,
+            deployment,
+        }];
+        world.state.apply(
+            99,
+            Proposal {
+                at,
+                request: None,
+                command: Command::Deploy { items },
+            },
+        );
     }
-    let keys: Vec<(u64, u32)> = world.state.events.keys().copied().filter(|(index, _)| *index == 99).collect();
+    let keys: Vec<(u64, u32)> = world
+        .state
+        .events
+        .keys()
+        .copied()
+        .filter(|(index, _)| *index == 99)
+        .collect();
     assert_eq!(keys, [(99, 0), (99, 1)]);
 }
 
 #[test]
 fn oom_kill_is_reported_despite_immediate_restart() {
     let mut world = World::new(1);
-    world.deploy("web", WorkloadSpec { replicas: Some(1), ..spec() });
+    world.deploy(
+        "web",
+        WorkloadSpec {
+            replicas: Some(1),
+            ..spec()
+        },
+    );
     world.run(2);
     let replica = world.replicas("web")[0].clone();
-    let oom = Some(optimus_common::reason::Oom { limit: Bytes::mib(64), peak: Bytes::mib(64), kills: 1 });
-    let exit = Exit { code: None, signal: Some(9), oom, at: world.now, ran_for: Span::secs(3) };
+    let oom = Some(optimus_common::reason::Oom {
+        limit: Bytes::mib(64),
+        peak: Bytes::mib(64),
+        kills: 1,
+    });
+    let exit = Exit {
+        code: None,
+        signal: Some(9),
+        oom,
+        at: world.now,
+        ran_for: Span::secs(3),
+    };
     let old = AllocStatus::clone(replica.status.as_ref().unwrap());
     // One report covers both the exit and the restart.
-    let status = AllocStatus { seq: old.seq + 1, last_exit: Some(exit), ready: false, reason: Some(Reason::Starting), restarts: 1, ..old };
-    world.apply(Command::Report { node: replica.node, statuses: vec![status], gone: vec![] });
-    let events: Vec<String> =
-        world.state.events.values().filter(|e| e.kind == EventKind::ReplicaExited).map(|e| e.render_message()).collect();
-    assert_eq!(events, ["out of memory: killed at its limit of 64 MiB (peak 64 MiB) after 3s"]);
+    let status = AllocStatus {
+        seq: old.seq + 1,
+        last_exit: Some(exit),
+        ready: false,
+        reason: Some(Reason::Starting),
+        restarts: 1,
+        ..old
+    };
+    world.apply(Command::Report {
+        node: replica.node,
+        statuses: vec![status],
+        gone: vec![],
+    });
+    let events: Vec<String> = world
+        .state
+        .events
+        .values()
+        .filter(|e| e.kind == EventKind::ReplicaExited)
+        .map(|e| e.render_message())
+        .collect();
+    assert_eq!(
+        events,
+        ["out of memory: killed at its limit of 64 MiB (peak 64 MiB) after 3s"]
+    );
     // The explanation also shows it until the replica is ready again.
-    let summary = view::explain_allocation(&world.state, &world.replicas("web")[0], world.now).summary;
+    let summary =
+        view::explain_allocation(&world.state, &world.replicas("web")[0], world.now).summary;
     assert!(summary.ends_with(&events[0]), "{summary}");
 }
 
@@ -782,8 +1258,20 @@ fn future_timestamps_from_skewed_leader_are_not_awaited() {
     world.deploy("web", spec());
     world.reconcile();
     world.step_agents();
-    assert!(world.state.allocs.values().all(|a| a.status.as_ref().unwrap().ready_since > Some(correct_time)));
-    let failures = SlotFailures { release: 1, count: 4, last_at: world.now, nodes: vec![], other: None };
+    assert!(
+        world
+            .state
+            .allocs
+            .values()
+            .all(|a| a.status.as_ref().unwrap().ready_since > Some(correct_time))
+    );
+    let failures = SlotFailures {
+        release: 1,
+        count: 4,
+        last_at: world.now,
+        nodes: vec![],
+        other: None,
+    };
     world.state.failures.insert((key("web"), 2), failures);
     world.now = correct_time;
     world.run(2);
@@ -798,13 +1286,46 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
     let mut index = 0;
     let mut apply = |state: &mut State, command| {
         index += 1;
-        state.apply(index, Proposal { at, request: None, command })
+        state.apply(
+            index,
+            Proposal {
+                at,
+                request: None,
+                command,
+            },
+        )
     };
-    let facts = |level| ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level };
-    apply(&mut state, Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: vec![], ca_key_sealed: vec![] });
-    let admit = |token, key: u8, level| Command::AdmitServer { token, server: facts(level), key_fingerprint: vec![key] };
-    assert!(matches!(apply(&mut state, admit(None, 1, 2)), ApplyResult::Done { .. }));
-    assert!(matches!(apply(&mut state, admit(None, 1, 2)), ApplyResult::Unchanged { .. }), "a retry");
+    let facts = |level| ServerFacts {
+        name: "s".into(),
+        address: "h:1".into(),
+        api: "h:2".into(),
+        version: "1".into(),
+        level,
+    };
+    apply(
+        &mut state,
+        Command::CreateCluster {
+            id: ClusterId(id(1)),
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        },
+    );
+    let admit = |token, key: u8, level| Command::AdmitServer {
+        token,
+        server: facts(level),
+        key_fingerprint: vec![key],
+    };
+    assert!(matches!(
+        apply(&mut state, admit(None, 1, 2)),
+        ApplyResult::Done { .. }
+    ));
+    assert!(
+        matches!(
+            apply(&mut state, admit(None, 1, 2)),
+            ApplyResult::Unchanged { .. }
+        ),
+        "a retry"
+    );
     assert_eq!(
         apply(&mut state, admit(None, 2, 2)),
         ApplyResult::Refused(CommandError::TokenUnknown),
@@ -814,19 +1335,48 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
     let servers = TokenId(id(2));
     let agents = TokenId(id(3));
     for (id, role) in [(servers, Role::Server), (agents, Role::Agent)] {
-        apply(&mut state, Command::CreateToken { id, secret_hash: vec![], expires_at: at + Span::secs(10), uses: 2, role });
+        apply(
+            &mut state,
+            Command::CreateToken {
+                id,
+                secret_hash: vec![],
+                expires_at: at + Span::secs(10),
+                uses: 2,
+                role,
+            },
+        );
     }
-    let wrong = CommandError::TokenRole { is: Role::Agent, wanted: Role::Server };
-    assert_eq!(apply(&mut state, admit(Some(agents), 2, 2)), ApplyResult::Refused(wrong));
-    let node =
-        Command::AdmitNode { token: servers, node: NodeId(id(9)), name: "n".into(), key_fingerprint: vec![9], certificate_expires_at: at };
+    let wrong = CommandError::TokenRole {
+        is: Role::Agent,
+        wanted: Role::Server,
+    };
+    assert_eq!(
+        apply(&mut state, admit(Some(agents), 2, 2)),
+        ApplyResult::Refused(wrong)
+    );
+    let node = Command::AdmitNode {
+        token: servers,
+        node: NodeId(id(9)),
+        name: "n".into(),
+        key_fingerprint: vec![9],
+        certificate_expires_at: at,
+    };
     assert!(
-        matches!(apply(&mut state, node), ApplyResult::Refused(CommandError::TokenRole { .. })),
+        matches!(
+            apply(&mut state, node),
+            ApplyResult::Refused(CommandError::TokenRole { .. })
+        ),
         "a server token must not admit a node"
     );
-    assert!(matches!(apply(&mut state, admit(Some(servers), 2, 2)), ApplyResult::Done { .. }));
+    assert!(matches!(
+        apply(&mut state, admit(Some(servers), 2, 2)),
+        ApplyResult::Done { .. }
+    ));
     assert!(
-        matches!(apply(&mut state, admit(Some(servers), 2, 2)), ApplyResult::Unchanged { .. }),
+        matches!(
+            apply(&mut state, admit(Some(servers), 2, 2)),
+            ApplyResult::Unchanged { .. }
+        ),
         "a retry must not consume another use of the token"
     );
     let second = *state.servers.keys().max().unwrap();
@@ -836,21 +1386,45 @@ fn server_joins_once_per_token_and_ids_are_not_reused() {
         apply(&mut state, Command::RemoveServer { id: second }),
         ApplyResult::Refused(CommandError::ClusterVersionTooLow { .. })
     ));
-    assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 3 }), ApplyResult::Unchanged { .. }));
-    assert!(matches!(apply(&mut state, Command::RaiseVersion { to: 2 }), ApplyResult::Done { .. }));
+    assert!(matches!(
+        apply(&mut state, Command::RaiseVersion { to: 3 }),
+        ApplyResult::Unchanged { .. }
+    ));
+    assert!(matches!(
+        apply(&mut state, Command::RaiseVersion { to: 2 }),
+        ApplyResult::Done { .. }
+    ));
     assert!(matches!(
         apply(&mut state, admit(Some(servers), 3, 1)),
-        ApplyResult::Refused(CommandError::ServerTooOld { cluster: 2, server: 1 })
+        ApplyResult::Refused(CommandError::ServerTooOld {
+            cluster: 2,
+            server: 1
+        })
     ));
 
     assert!(
-        matches!(apply(&mut state, Command::ForgetServer { id: second }), ApplyResult::Unchanged { .. }),
+        matches!(
+            apply(&mut state, Command::ForgetServer { id: second }),
+            ApplyResult::Unchanged { .. }
+        ),
         "a server that is not leaving must not be forgotten"
     );
-    assert!(matches!(apply(&mut state, Command::RemoveServer { id: second }), ApplyResult::Done { .. }));
-    assert_eq!(apply(&mut state, Command::RemoveServer { id: 1 }), ApplyResult::Refused(CommandError::LastServer(1)));
-    assert!(matches!(apply(&mut state, Command::ForgetServer { id: second }), ApplyResult::Done { .. }));
-    assert!(matches!(apply(&mut state, admit(Some(servers), 3, 2)), ApplyResult::Done { .. }));
+    assert!(matches!(
+        apply(&mut state, Command::RemoveServer { id: second }),
+        ApplyResult::Done { .. }
+    ));
+    assert_eq!(
+        apply(&mut state, Command::RemoveServer { id: 1 }),
+        ApplyResult::Refused(CommandError::LastServer(1))
+    );
+    assert!(matches!(
+        apply(&mut state, Command::ForgetServer { id: second }),
+        ApplyResult::Done { .. }
+    ));
+    assert!(matches!(
+        apply(&mut state, admit(Some(servers), 3, 2)),
+        ApplyResult::Done { .. }
+    ));
     assert!(*state.servers.keys().max().unwrap() > second);
     assert_eq!(state.servers.len(), 2);
 }
@@ -860,7 +1434,10 @@ fn returned_node_does_not_block_another_slot() {
     let mut world = World::new(2);
     let fixed = |n, replicas| WorkloadSpec {
         replicas: Some(replicas),
-        ports: vec![Port { name: Name::new("http").unwrap(), fixed: Some(80) }],
+        ports: vec![Port {
+            name: Name::new("http").unwrap(),
+            fixed: Some(80),
+        }],
         ..spec_version(n)
     };
     world.deploy("db", fixed(1, 1));
@@ -870,13 +1447,26 @@ fn returned_node_does_not_block_another_slot() {
     world.apply(Command::NodeDown { node });
     world.deploy("db", fixed(2, 1));
     world.reconcile();
-    assert_eq!(world.replicas("db").len(), 2, "the replica on the down node must remain beside its replacement");
+    assert_eq!(
+        world.replicas("db").len(),
+        2,
+        "the replica on the down node must remain beside its replacement"
+    );
     // The node returns just as a new release needs a second replica, so slot 0 holds the port on both nodes.
-    world.apply(Command::NodeUp { node, facts: facts(&name) });
+    world.apply(Command::NodeUp {
+        node,
+        facts: facts(&name),
+    });
     world.deploy("db", fixed(3, 2));
     world.run(30);
     let replicas = world.replicas("db");
-    assert_eq!(replicas.iter().map(|a| (a.index, a.release, a.is_ready())).collect::<Vec<_>>(), [(0, 3, true), (1, 3, true)]);
+    assert_eq!(
+        replicas
+            .iter()
+            .map(|a| (a.index, a.release, a.is_ready()))
+            .collect::<Vec<_>>(),
+        [(0, 3, true), (1, 3, true)]
+    );
     assert_eq!(world.deployment("db").phase, DeploymentPhase::Succeeded);
 }
 
@@ -887,23 +1477,53 @@ fn restored_cluster_tracks_unknown_allocs_until_resumed() {
     let report = |phase| {
         let mut status = AllocStatus::unknown(AllocId(id(77)));
         status.phase = phase;
-        Command::Report { node, statuses: vec![status], gone: vec![] }
+        Command::Report {
+            node,
+            statuses: vec![status],
+            gone: vec![],
+        }
     };
-    assert!(matches!(world.apply(report(Phase::Running)), ApplyResult::Unchanged { .. }));
+    assert!(matches!(
+        world.apply(report(Phase::Running)),
+        ApplyResult::Unchanged { .. }
+    ));
     world.state.cluster.as_mut().unwrap().recovery_hold = Some(RecoveryHold::default());
-    let unknown_allocs = |world: &World| world.state.cluster.as_ref().unwrap().recovery_hold.as_ref().map(|hold| hold.unknown_allocs.len());
-    for (phase, count) in [(Phase::Running, 1), (Phase::Running, 1), (Phase::Stopped, 0)] {
+    let unknown_allocs = |world: &World| {
+        world
+            .state
+            .cluster
+            .as_ref()
+            .unwrap()
+            .recovery_hold
+            .as_ref()
+            .map(|hold| hold.unknown_allocs.len())
+    };
+    for (phase, count) in [
+        (Phase::Running, 1),
+        (Phase::Running, 1),
+        (Phase::Stopped, 0),
+    ] {
         world.apply(report(phase));
         assert_eq!(unknown_allocs(&world), Some(count));
     }
     assert!(
-        view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true)
-            .unwrap()
-            .summary
-            .contains("optimus cluster resume")
+        view::status(
+            &world.state,
+            Some(1),
+            1,
+            1,
+            &view::SummaryCache::default(),
+            |_| true
+        )
+        .unwrap()
+        .summary
+        .contains("optimus cluster resume")
     );
     world.apply(Command::ResumeCluster);
-    assert_eq!((unknown_allocs(&world), world.state.is_in_recovery_hold()), (None, false));
+    assert_eq!(
+        (unknown_allocs(&world), world.state.is_in_recovery_hold()),
+        (None, false)
+    );
 }
 
 #[test]

@@ -7,7 +7,10 @@ use crate::state::*;
 use crate::state_compare::StateComparator;
 use crate::view::SummaryCache;
 use crate::{reconciler, scheduler, state_diff};
-use optimus_common::spec::{CanaryStep, CommandLine, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep, Strategy, UpdatePolicy};
+use optimus_common::spec::{
+    CanaryStep, CommandLine, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep,
+    Strategy, UpdatePolicy,
+};
 use optimus_common::{AllocId, DeploymentId, Millicores, NodeId, Span};
 
 /// A user action or an external event.
@@ -60,8 +63,24 @@ pub(super) enum Act {
 pub(super) fn act() -> impl Generates<Value = Act> {
     let w = 0u8..3;
     prop_oneof![
-        (w.clone(), 0u8..5, 10u16..2500, 0u8..3, any::<bool>(), 0u8..16)
-            .prop_map(|(workload, copies, cpu, version, fixed, way)| { Act::Deploy { workload, copies, cpu, version, fixed, way } }),
+        (
+            w.clone(),
+            0u8..5,
+            10u16..2500,
+            0u8..3,
+            any::<bool>(),
+            0u8..16
+        )
+            .prop_map(|(workload, copies, cpu, version, fixed, way)| {
+                Act::Deploy {
+                    workload,
+                    copies,
+                    cpu,
+                    version,
+                    fixed,
+                    way,
+                }
+            }),
         (w.clone(), 0u8..7).prop_map(|(workload, how)| Act::Steer { workload, how }),
         (w.clone(), 0u8..6).prop_map(|(workload, copies)| Act::Scale { workload, copies }),
         w.clone().prop_map(Act::Restart),
@@ -82,7 +101,14 @@ pub(super) fn act() -> impl Generates<Value = Act> {
 pub(super) fn perform(world: &mut World, action: &Act) {
     let name = |n: &u8| format!("w{n}");
     match action {
-        Act::Deploy { workload, copies, cpu, version, fixed, way } => {
+        Act::Deploy {
+            workload,
+            copies,
+            cpu,
+            version,
+            fixed,
+            way,
+        } => {
             let mut spec = spec_version(u32::from(*version));
             spec.replicas = Some(u32::from(*copies));
             spec.resources.cpu = Millicores(u32::from(*cpu));
@@ -92,10 +118,20 @@ pub(super) fn perform(world: &mut World, action: &Act) {
                 spec.ports[0].fixed = Some(80);
             }
             set_rollout_variant(&mut spec.update, *way);
-            let keep = if *way % 2 == 0 { ReconnectKeep::Original } else { ReconnectKeep::Newest };
-            let step = ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout: Span::secs(4) };
+            let keep = if *way % 2 == 0 {
+                ReconnectKeep::Original
+            } else {
+                ReconnectKeep::Newest
+            };
+            let step = ReleaseStep {
+                run: CommandLine::Argv(vec!["migrate".into()]),
+                timeout: Span::secs(4),
+            };
             spec.update.release = (*way > 12).then_some(step);
-            spec.disconnect = (*way > 7).then_some(DisconnectPolicy { lost_after: Span::secs(10), keep });
+            spec.disconnect = (*way > 7).then_some(DisconnectPolicy {
+                lost_after: Span::secs(10),
+                keep,
+            });
             world.deploy(&name(workload), spec);
         }
         Act::Steer { workload, how } => {
@@ -109,29 +145,58 @@ pub(super) fn perform(world: &mut World, action: &Act) {
                 5 => DeploymentAction::RollBack { to: None },
                 _ => DeploymentAction::RollBack { to: Some(1) },
             };
-            world.apply(Command::ControlDeployment { key: key(&name(workload)), action, reason: None, deployment });
+            world.apply(Command::ControlDeployment {
+                key: key(&name(workload)),
+                action,
+                reason: None,
+                deployment,
+            });
         }
         Act::Scale { workload, copies } => {
             let deployment = DeploymentId(world.next_id());
-            world.apply(Command::Scale { key: key(&name(workload)), replicas: u32::from(*copies), deployment });
+            world.apply(Command::Scale {
+                key: key(&name(workload)),
+                replicas: u32::from(*copies),
+                deployment,
+            });
         }
         Act::Restart(workload) => {
             let deployment = DeploymentId(world.next_id());
-            world.apply(Command::Restart { key: key(&name(workload)), deployment });
+            world.apply(Command::Restart {
+                key: key(&name(workload)),
+                deployment,
+            });
         }
-        Act::Stop(workload) => drop(world.apply(Command::StopWorkload { key: key(&name(workload)) })),
-        Act::Remove(workload) => drop(world.apply(Command::RemoveWorkload { key: key(&name(workload)) })),
-        Act::NodeDown(n) => drop(world.apply(Command::NodeDown { node: NodeId(id(100 + u128::from(*n))) })),
+        Act::Stop(workload) => drop(world.apply(Command::StopWorkload {
+            key: key(&name(workload)),
+        })),
+        Act::Remove(workload) => drop(world.apply(Command::RemoveWorkload {
+            key: key(&name(workload)),
+        })),
+        Act::NodeDown(n) => drop(world.apply(Command::NodeDown {
+            node: NodeId(id(100 + u128::from(*n))),
+        })),
         Act::Ack(behind) => {
             let generation = world.state.index.saturating_sub(u64::from(*behind));
-            world.apply(Command::AckEndpoints { router: "edge".into(), generation });
+            world.apply(Command::AckEndpoints {
+                router: "edge".into(),
+                generation,
+            });
         }
         Act::NodeUp(n) => {
             let facts = facts(&format!("host-{n}"));
-            world.apply(Command::NodeUp { node: NodeId(id(100 + u128::from(*n))), facts });
+            world.apply(Command::NodeUp {
+                node: NodeId(id(100 + u128::from(*n))),
+                facts,
+            });
         }
         Act::Behave { release, how } => {
-            let how = [Behaviour::Ready, Behaviour::NeverReady, Behaviour::Crashes, Behaviour::PortTaken][usize::from(*how)];
+            let how = [
+                Behaviour::Ready,
+                Behaviour::NeverReady,
+                Behaviour::Crashes,
+                Behaviour::PortTaken,
+            ][usize::from(*how)];
             world.behaviour.insert(u64::from(*release), how);
         }
         Act::Turn => {
@@ -139,32 +204,72 @@ pub(super) fn perform(world: &mut World, action: &Act) {
             world.step_agents();
         }
         Act::Pass(seconds) => world.run(u64::from(*seconds)),
-        Act::CommandsEnd(how) => world.release_command_exit = [Some(0), Some(1), None][usize::from(*how)],
+        Act::CommandsEnd(how) => {
+            world.release_command_exit = [Some(0), Some(1), None][usize::from(*how)]
+        }
         Act::Tend { node, how } => {
-            let drain = NodeChange::Drain { deadline: None, keep_daemons: false };
-            let change = [NodeChange::Cordon, NodeChange::Uncordon, drain][usize::from(*how)].clone();
-            world.apply(Command::ChangeNode { node: NodeId(id(100 + u128::from(*node))), change });
+            let drain = NodeChange::Drain {
+                deadline: None,
+                keep_daemons: false,
+            };
+            let change =
+                [NodeChange::Cordon, NodeChange::Uncordon, drain][usize::from(*how)].clone();
+            world.apply(Command::ChangeNode {
+                node: NodeId(id(100 + u128::from(*node))),
+                change,
+            });
         }
         Act::Resize { workload, cpu } => {
             let deployment = DeploymentId(world.next_id());
-            let limits = NewLimits { cpu: Some(Millicores(u32::from(*cpu))), ..NewLimits::default() };
-            world.apply(Command::Resize { key: key(&name(workload)), limits, replicas: None, deployment });
+            let limits = NewLimits {
+                cpu: Some(Millicores(u32::from(*cpu))),
+                ..NewLimits::default()
+            };
+            world.apply(Command::Resize {
+                key: key(&name(workload)),
+                limits,
+                replicas: None,
+                deployment,
+            });
         }
     }
 }
 
 /// Applies one of several rollout configurations.
 fn set_rollout_variant(update: &mut UpdatePolicy, variant: u8) {
-    update.strategy = [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen][usize::from(variant % 3)];
-    update.canary = if variant < 6 { CountOrPercent::Count(1) } else { CountOrPercent::Percent(50) };
-    update.steps = vec![CanaryStep { weight: 10, bake: Span::secs(2) }, CanaryStep { weight: 50, bake: Span::secs(1) }];
+    update.strategy =
+        [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen][usize::from(variant % 3)];
+    update.canary = if variant < 6 {
+        CountOrPercent::Count(1)
+    } else {
+        CountOrPercent::Percent(50)
+    };
+    update.steps = vec![
+        CanaryStep {
+            weight: 10,
+            bake: Span::secs(2),
+        },
+        CanaryStep {
+            weight: 50,
+            bake: Span::secs(1),
+        },
+    ];
     update.hold = Span::secs(2);
     update.min_ready = Span::secs(u64::from(variant % 5 / 3));
     (update.max_surge, update.max_unavailable) = match variant % 4 {
         0 => (None, None),
-        1 => (Some(CountOrPercent::Count(0)), Some(CountOrPercent::Count(1))),
-        2 => (Some(CountOrPercent::Percent(50)), Some(CountOrPercent::Count(0))),
-        _ => (Some(CountOrPercent::Count(1)), Some(CountOrPercent::Percent(50))),
+        1 => (
+            Some(CountOrPercent::Count(0)),
+            Some(CountOrPercent::Count(1)),
+        ),
+        2 => (
+            Some(CountOrPercent::Percent(50)),
+            Some(CountOrPercent::Count(0)),
+        ),
+        _ => (
+            Some(CountOrPercent::Count(1)),
+            Some(CountOrPercent::Percent(50)),
+        ),
     };
     update.auto_promote = variant != 4;
     update.auto_rollback = variant != 6;
@@ -177,7 +282,12 @@ fn resume_and_promote_all(world: &mut World) {
         for key in keys {
             for action in [DeploymentAction::Resume, DeploymentAction::Promote] {
                 let deployment = DeploymentId(world.next_id());
-                world.apply(Command::ControlDeployment { key: key.clone(), action, reason: None, deployment });
+                world.apply(Command::ControlDeployment {
+                    key: key.clone(),
+                    action,
+                    reason: None,
+                    deployment,
+                });
             }
         }
         world.run(20);
@@ -201,9 +311,17 @@ pub(super) fn assert_converges(world: &mut World) {
     assert!(!world.reconcile(), "the reconciler must be idle");
     for workload in world.state.workloads.values().filter(|w| !w.stopped) {
         for index in 0..workload.replicas {
-            let replicas = world.state.allocs_of(&workload.key).filter(|a| a.run && a.index == index).count();
+            let replicas = world
+                .state
+                .allocs_of(&workload.key)
+                .filter(|a| a.run && a.index == index)
+                .count();
             let unplaced = reconciler::unplaced_reason(&world.state, workload, index, world.now);
-            assert!(replicas == 1 || unplaced.is_some(), "{}-{index} has {replicas} copies", workload.key);
+            assert!(
+                replicas == 1 || unplaced.is_some(),
+                "{}-{index} has {replicas} copies",
+                workload.key
+            );
         }
     }
 }
@@ -217,8 +335,17 @@ fn assert_no_overcommit(state: &State) {
             "{} is overcommitted",
             node.facts.name
         );
-        let ports: Vec<u16> = state.allocs_on(*id).filter(|a| a.holds_resources()).flat_map(|a| a.ports.iter().map(|p| p.1)).collect();
-        assert_eq!(ports.len(), allocated.ports.len(), "a port of {} is assigned twice", node.facts.name);
+        let ports: Vec<u16> = state
+            .allocs_on(*id)
+            .filter(|a| a.holds_resources())
+            .flat_map(|a| a.ports.iter().map(|p| p.1))
+            .collect();
+        assert_eq!(
+            ports.len(),
+            allocated.ports.len(),
+            "a port of {} is assigned twice",
+            node.facts.name
+        );
     }
 }
 

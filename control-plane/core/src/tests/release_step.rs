@@ -6,15 +6,30 @@ use crate::scheduler;
 use optimus_common::protocol::RELEASE_SLOT;
 
 fn migrating(n: u32) -> WorkloadSpec {
-    let release = ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout: Span::secs(30) };
-    let update = UpdatePolicy { deadline: Span::secs(8), release: Some(release), ..UpdatePolicy::default() };
-    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), replicas: Some(2), update, ..spec() }
+    let release = ReleaseStep {
+        run: CommandLine::Argv(vec!["migrate".into()]),
+        timeout: Span::secs(30),
+    };
+    let update = UpdatePolicy {
+        deadline: Span::secs(8),
+        release: Some(release),
+        ..UpdatePolicy::default()
+    };
+    WorkloadSpec {
+        run: CommandLine::Argv(vec!["app".into(), n.to_string()]),
+        replicas: Some(2),
+        update,
+        ..spec()
+    }
 }
 
 impl World {
     /// Returns the allocations that ran release commands, oldest first.
     fn commands(&self) -> Vec<Arc<Alloc>> {
-        self.state.allocs_in_slot(&key("web"), RELEASE_SLOT).cloned().collect()
+        self.state
+            .allocs_in_slot(&key("web"), RELEASE_SLOT)
+            .cloned()
+            .collect()
     }
 }
 
@@ -25,19 +40,38 @@ fn replicas_start_after_command_succeeds() {
     world.deploy("web", migrating(1));
     world.run(20);
     let shown = view::deployment(&world.state, &world.deployment("web"));
-    assert_eq!(shown.phase, DeploymentPhase::Preparing, "the deployment deadline must not apply to the release command");
-    assert!(shown.reason.unwrap().message.starts_with("the release command for release 1 is running on host-"));
+    assert_eq!(
+        shown.phase,
+        DeploymentPhase::Preparing,
+        "the deployment deadline must not apply to the release command"
+    );
+    assert!(
+        shown
+            .reason
+            .unwrap()
+            .message
+            .starts_with("the release command for release 1 is running on host-")
+    );
     let replicas = world.replicas("web");
-    assert_eq!(replicas.iter().map(|a| a.name()).collect::<Vec<_>>(), ["web-release"]);
+    assert_eq!(
+        replicas.iter().map(|a| a.name()).collect::<Vec<_>>(),
+        ["web-release"]
+    );
     assert_eq!(shown.release_step, Some(replicas[0].id));
     let allocs = reconciler::desired_allocs(&world.state, replicas[0].node);
     let desired = reconciler::encode_desired(&world.state, allocs, &|_, _| None).unwrap();
     let sent_spec = desired[0].spec().unwrap();
-    assert_eq!((sent_spec.kind, sent_spec.timeout, sent_spec.run.argv()), (Kind::Job, Some(Span::secs(30)), vec!["migrate".to_owned()]));
+    assert_eq!(
+        (sent_spec.kind, sent_spec.timeout, sent_spec.run.argv()),
+        (Kind::Job, Some(Span::secs(30)), vec!["migrate".to_owned()])
+    );
 
     world.release_command_exit = Some(0);
     world.run(3);
-    assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Succeeded, 2));
+    assert_eq!(
+        (world.deployment("web").phase, world.ready("web")),
+        (DeploymentPhase::Succeeded, 2)
+    );
     assert_eq!(
         (world.commands().len(), world.replicas("web").len()),
         (1, 2),
@@ -48,14 +82,31 @@ fn replicas_start_after_command_succeeds() {
     // The next release runs the command again. A restart and a scale do not.
     world.deploy("web", migrating(2));
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Succeeded, 2));
+    assert_eq!(
+        (world.deployment("web").phase, world.commands().len()),
+        (DeploymentPhase::Succeeded, 2)
+    );
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Restart { key: key("web"), deployment });
+    world.apply(Command::Restart {
+        key: key("web"),
+        deployment,
+    });
     world.run(5);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), replicas: 3, deployment });
+    world.apply(Command::Scale {
+        key: key("web"),
+        replicas: 3,
+        deployment,
+    });
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.ready("web"), world.commands().len()), (DeploymentPhase::Succeeded, 3, 2));
+    assert_eq!(
+        (
+            world.deployment("web").phase,
+            world.ready("web"),
+            world.commands().len()
+        ),
+        (DeploymentPhase::Succeeded, 3, 2)
+    );
 }
 
 #[test]
@@ -65,11 +116,17 @@ fn finished_command_releases_resources_without_stop() {
     world.deploy("web", migrating(1));
     world.run(1);
     let command = world.commands()[0].clone();
-    assert_eq!(scheduler::allocated_resources(&world.state, command.node).allocs, 1);
+    assert_eq!(
+        scheduler::allocated_resources(&world.state, command.node).allocs,
+        1
+    );
     world.release_command_exit = Some(0);
     world.step_agents();
     assert!(world.commands()[0].run);
-    assert_eq!(scheduler::allocated_resources(&world.state, command.node), AllocatedResources::default());
+    assert_eq!(
+        scheduler::allocated_resources(&world.state, command.node),
+        AllocatedResources::default()
+    );
 }
 
 #[test]
@@ -84,15 +141,36 @@ fn failed_command_fails_deployment_with_reason() {
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::RolledBack);
     let why = deployment.reason.unwrap().to_string();
-    assert_eq!(why, "the release command failed: exited with status 3 after 5ms; last log line: no such table");
-    assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), before.iter().map(|a| a.id).collect::<Vec<_>>());
+    assert_eq!(
+        why,
+        "the release command failed: exited with status 3 after 5ms; last log line: no such table"
+    );
+    assert_eq!(
+        world
+            .replicas("web")
+            .iter()
+            .map(|a| a.id)
+            .collect::<Vec<_>>(),
+        before.iter().map(|a| a.id).collect::<Vec<_>>()
+    );
 
     // A retry is a new deployment and runs the command again.
     world.release_command_exit = Some(0);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Retry, reason: None, deployment });
+    world.apply(Command::ControlDeployment {
+        key: key("web"),
+        action: DeploymentAction::Retry,
+        reason: None,
+        deployment,
+    });
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.replicas("web")[0].release), (DeploymentPhase::Succeeded, 2));
+    assert_eq!(
+        (
+            world.deployment("web").phase,
+            world.replicas("web")[0].release
+        ),
+        (DeploymentPhase::Succeeded, 2)
+    );
 }
 
 #[test]
@@ -105,13 +183,28 @@ fn lost_replica_is_replaced_after_command_only_retry() {
     world.behaviour.clear();
     world.run(1);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Retry, reason: None, deployment });
+    world.apply(Command::ControlDeployment {
+        key: key("web"),
+        action: DeploymentAction::Retry,
+        reason: None,
+        deployment,
+    });
     world.run(3);
-    assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Succeeded, 2));
+    assert_eq!(
+        (world.deployment("web").phase, world.commands().len()),
+        (DeploymentPhase::Succeeded, 2)
+    );
     let node = world.replicas("web")[0].node;
     world.apply(Command::NodeDown { node });
     world.run(3);
-    assert!(world.replicas("web").iter().filter(|a| a.node != node && a.is_ready()).count() == 2);
+    assert!(
+        world
+            .replicas("web")
+            .iter()
+            .filter(|a| a.node != node && a.is_ready())
+            .count()
+            == 2
+    );
 }
 
 #[test]
@@ -120,18 +213,42 @@ fn first_release_with_failed_command_starts_no_replica() {
     world.release_command_exit = Some(1);
     world.deploy("web", migrating(1));
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Failed, 0));
-    let why = view::explain_workload(&world.state, world.state.workload(&key("web")).unwrap(), world.now).summary;
-    assert!(why.contains("release command") && why.contains("exited with status 1"), "{why}");
+    assert_eq!(
+        (world.deployment("web").phase, world.replicas("web").len()),
+        (DeploymentPhase::Failed, 0)
+    );
+    let why = view::explain_workload(
+        &world.state,
+        world.state.workload(&key("web")).unwrap(),
+        world.now,
+    )
+    .summary;
+    assert!(
+        why.contains("release command") && why.contains("exited with status 1"),
+        "{why}"
+    );
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Scale { key: key("web"), replicas: 3, deployment });
+    world.apply(Command::Scale {
+        key: key("web"),
+        replicas: 3,
+        deployment,
+    });
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Failed, 0));
+    assert_eq!(
+        (world.deployment("web").phase, world.replicas("web").len()),
+        (DeploymentPhase::Failed, 0)
+    );
     world.release_command_exit = Some(0);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Restart { key: key("web"), deployment });
+    world.apply(Command::Restart {
+        key: key("web"),
+        deployment,
+    });
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Succeeded, 3));
+    assert_eq!(
+        (world.deployment("web").phase, world.ready("web")),
+        (DeploymentPhase::Succeeded, 3)
+    );
 }
 
 #[test]
@@ -150,8 +267,14 @@ fn command_is_not_rerun_after_node_loss() {
         node: command.node,
         ports: vec![],
     };
-    let plan = Plan { place: vec![late_placement], ..Plan::default() };
-    assert!(matches!(world.apply(Command::Plan(plan)), ApplyResult::Unchanged { .. }));
+    let plan = Plan {
+        place: vec![late_placement],
+        ..Plan::default()
+    };
+    assert!(matches!(
+        world.apply(Command::Plan(plan)),
+        ApplyResult::Unchanged { .. }
+    ));
     world.apply(Command::NodeDown { node: command.node });
     world.run(30);
     assert_eq!(
@@ -161,8 +284,15 @@ fn command_is_not_rerun_after_node_loss() {
     );
     world.run(RELEASE_STEP_MARGIN.0 / 1000 + 5);
     let deployment = world.deployment("web");
-    assert_eq!((deployment.phase, world.commands().len()), (DeploymentPhase::Failed, 1));
-    assert!(deployment.reason.unwrap().to_string().contains("did not report a result within 30s plus 1m; the command will not be retried"));
+    assert_eq!(
+        (deployment.phase, world.commands().len()),
+        (DeploymentPhase::Failed, 1)
+    );
+    assert!(
+        deployment.reason.unwrap().to_string().contains(
+            "did not report a result within 30s plus 1m; the command will not be retried"
+        )
+    );
 }
 
 #[test]
@@ -176,15 +306,30 @@ fn newer_deployment_waits_for_previous_command() {
         world.reconcile();
     }
     let commands = world.commands();
-    assert_eq!((commands.len(), commands[0].run), (1, false), "the next command must wait until the previous one has stopped");
+    assert_eq!(
+        (commands.len(), commands[0].run),
+        (1, false),
+        "the next command must wait until the previous one has stopped"
+    );
     world.run(3);
     let commands = world.commands();
-    assert_eq!((commands.len(), commands[1].release, commands[1].run), (2, 2, true));
+    assert_eq!(
+        (commands.len(), commands[1].release, commands[1].run),
+        (2, 2, true)
+    );
     // An abort also stops the command, and no replica has run.
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Abort, reason: None, deployment });
+    world.apply(Command::ControlDeployment {
+        key: key("web"),
+        action: DeploymentAction::Abort,
+        reason: None,
+        deployment,
+    });
     world.run(3);
-    assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Cancelled, 0));
+    assert_eq!(
+        (world.deployment("web").phase, world.replicas("web").len()),
+        (DeploymentPhase::Cancelled, 0)
+    );
     assert!(world.commands().iter().all(|a| a.has_ended()));
 }
 
@@ -197,13 +342,25 @@ fn aborted_deployment_ends_after_command_stops() {
     world.deploy("web", migrating(2));
     world.run(2);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::ControlDeployment { key: key("web"), action: DeploymentAction::Abort, reason: None, deployment });
+    world.apply(Command::ControlDeployment {
+        key: key("web"),
+        action: DeploymentAction::Abort,
+        reason: None,
+        deployment,
+    });
     for _ in 0..3 {
         world.reconcile();
     }
     let command = world.commands().pop().unwrap();
-    assert_eq!((command.release, command.run, command.has_ended()), (2, false, false), "the command must be stopping but not yet ended");
+    assert_eq!(
+        (command.release, command.run, command.has_ended()),
+        (2, false, false),
+        "the command must be stopping but not yet ended"
+    );
     assert_eq!(world.deployment("web").phase, DeploymentPhase::RollingBack);
     world.run(2);
-    assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Cancelled, 2));
+    assert_eq!(
+        (world.deployment("web").phase, world.ready("web")),
+        (DeploymentPhase::Cancelled, 2)
+    );
 }

@@ -24,12 +24,21 @@ fn running(state: &State, key: &WorkloadKey) -> u32 {
 
 /// Counts the workload's slots that have a serving replica.
 fn serving(state: &State, key: &WorkloadKey, replicas: u32) -> u32 {
-    let serves = |a: &&std::sync::Arc<Alloc>| runs(state, a) && a.index < replicas && a.is_ready() && a.draining_since.is_none();
-    state.allocs_of(key).filter(serves).map(|a| a.index).collect::<BTreeSet<_>>().len() as u32
+    let serves = |a: &&std::sync::Arc<Alloc>| {
+        runs(state, a) && a.index < replicas && a.is_ready() && a.draining_since.is_none()
+    };
+    state
+        .allocs_of(key)
+        .filter(serves)
+        .map(|a| a.index)
+        .collect::<BTreeSet<_>>()
+        .len() as u32
 }
 
 fn update_of(state: &State, key: &WorkloadKey, release: u64) -> UpdatePolicy {
-    state.release(key, release).map_or_else(UpdatePolicy::default, |r| r.spec.update.clone())
+    state
+        .release(key, release)
+        .map_or_else(UpdatePolicy::default, |r| r.spec.update.clone())
 }
 
 fn active_deployments(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>> {
@@ -39,12 +48,20 @@ fn active_deployments(state: &State) -> impl Iterator<Item = &std::sync::Arc<Dep
 /// Returns the bounds of the current deployment: the number of slots, the allowed extra replicas, and the minimum
 /// number of serving slots.
 fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
-    let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let deployment = newest.filter(|d| !d.phase.is_final() || crate::state::keeps_previous_release(workload, d));
+    let newest = workload
+        .deployment
+        .and_then(|id| state.deployments.get(&id));
+    let deployment =
+        newest.filter(|d| !d.phase.is_final() || crate::state::keeps_previous_release(workload, d));
     let update = update_of(state, &workload.key, workload.release);
     let replicas = workload.replicas;
-    let slots = deployment.and_then(|d| d.from_replicas).unwrap_or(replicas).max(replicas);
-    let surge = update.max_surge.map_or(update.parallel, |a| a.resolve_ceil(replicas));
+    let slots = deployment
+        .and_then(|d| d.from_replicas)
+        .unwrap_or(replicas)
+        .max(replicas);
+    let surge = update
+        .max_surge
+        .map_or(update.parallel, |a| a.resolve_ceil(replicas));
     let is_migrating = state.allocs_of(&workload.key).any(|a| a.run && a.migrate);
     let extra = match deployment {
         Some(d) if d.phase.is_forward() && d.keeps_old() => {
@@ -57,7 +74,15 @@ fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
         }
         _ => surge,
     };
-    (slots, extra, replicas.saturating_sub(update.max_unavailable.map_or(update.parallel, |a| a.resolve_floor(replicas))))
+    (
+        slots,
+        extra,
+        replicas.saturating_sub(
+            update
+                .max_unavailable
+                .map_or(update.parallel, |a| a.resolve_floor(replicas)),
+        ),
+    )
 }
 
 /// Asserts that a plan applied at `now` neither exceeded the replica limit nor stopped a replica that had to keep
@@ -65,10 +90,19 @@ fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
 ///
 /// `lost` holds the replicas whose node went down while they ran. After the node returns, they run beside their
 /// replacements until those have settled.
-fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSet<AllocId>, now: Timestamp) {
+fn check_plan(
+    before: &State,
+    after: &State,
+    workload: &Workload,
+    lost: &BTreeSet<AllocId>,
+    now: Timestamp,
+) {
     let key = &workload.key;
     let (slots, max_extra, min_serving) = bounds(before, workload);
-    let returned = after.allocs_of(key).filter(|a| runs(after, a) && lost.contains(&a.id)).count() as u32;
+    let returned = after
+        .allocs_of(key)
+        .filter(|a| runs(after, a) && lost.contains(&a.id))
+        .count() as u32;
     let count_before = running(before, key);
     let count_after = running(after, key);
     assert!(
@@ -80,7 +114,11 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
     let count_after = serving(after, key, workload.replicas);
     let update = update_of(before, key, workload.release);
     // Without `max_unavailable`, one replica may stop even if too few are serving, or the rollout would never finish.
-    let min_serving = if update.max_unavailable.is_some() { min_serving } else { min_serving.min(count_before.saturating_sub(1)) };
+    let min_serving = if update.max_unavailable.is_some() {
+        min_serving
+    } else {
+        min_serving.min(count_before.saturating_sub(1))
+    };
     assert!(
         count_after >= count_before.min(min_serving),
         "{key}: {count_after} of {} serve, {min_serving} must; {count_before} did",
@@ -88,9 +126,15 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
     );
     // Also, no replica stops first if its replacement could start beside it.
     let uses_defaults = update.max_unavailable.is_none() && update.max_surge.is_none();
-    let release = before.release(key, workload.release).filter(|_| uses_defaults && count_after < count_before);
-    let full = release.is_none_or(|r| scheduler::unschedulable_reason(after, key, &r.spec, now).is_some());
-    assert!(full, "{key}: serving replicas dropped to {count_after} from {count_before}, although a replacement could have started first");
+    let release = before
+        .release(key, workload.release)
+        .filter(|_| uses_defaults && count_after < count_before);
+    let full =
+        release.is_none_or(|r| scheduler::unschedulable_reason(after, key, &r.spec, now).is_some());
+    assert!(
+        full,
+        "{key}: serving replicas dropped to {count_after} from {count_before}, although a replacement could have started first"
+    );
 }
 
 /// Replays the log and checks every plan. Each plan must be idempotent, and the replay must end in the same state.
@@ -101,7 +145,9 @@ fn check_every_plan(world: &World) {
         let before = state.clone();
         state.apply(*index, proposal.clone());
         match &proposal.command {
-            Command::NodeDown { node } => lost.extend(before.allocs_on(*node).filter(|a| a.run).map(|a| a.id)),
+            Command::NodeDown { node } => {
+                lost.extend(before.allocs_on(*node).filter(|a| a.run).map(|a| a.id))
+            }
             Command::Plan(_) => {
                 for workload in before.workloads.values().filter(|w| !w.stopped) {
                     check_plan(&before, &state, workload, &lost, proposal.at);
@@ -113,13 +159,20 @@ fn check_every_plan(world: &World) {
             _ => {}
         }
     }
-    assert_eq!(state.digest(), world.state.digest(), "a replay must produce the same state");
+    assert_eq!(
+        state.digest(),
+        world.state.digest(),
+        "a replay must produce the same state"
+    );
 }
 
 /// Returns an upper bound for an unhindered deployment: one deadline for each wait for a replica, plus the timeouts of
 /// the other waits.
 fn max_duration(state: &State, deployment: &Deployment) -> Span {
-    let replicas = state.workload(&deployment.key).map_or(0, |w| w.replicas).max(deployment.from_replicas.unwrap_or(0));
+    let replicas = state
+        .workload(&deployment.key)
+        .map_or(0, |w| w.replicas)
+        .max(deployment.from_replicas.unwrap_or(0));
     let update = update_of(state, &deployment.key, deployment.release);
     // One wait for the first replica, and one after each ready replica until the last old one has stopped.
     let rollout = 1 + replicas;
@@ -127,24 +180,45 @@ fn max_duration(state: &State, deployment: &Deployment) -> Span {
     let (relapses, promotion, bakes, shifts) = match deployment.strategy {
         Way::Rolling => (0, 0, 0, 0),
         Way::BlueGreen => (RELAPSES_MAX, 1, update.hold.0, 1),
-        Way::Canary => (RELAPSES_MAX, 1, steps.iter().map(|s| s.bake.0).sum::<u64>(), steps.len() as u64),
+        Way::Canary => (
+            RELAPSES_MAX,
+            1,
+            steps.iter().map(|s| s.bake.0).sum::<u64>(),
+            steps.len() as u64,
+        ),
     };
     // Waits for the start, the rollout, each relapse, the promotion and the rollback.
     let waits = 1 + rollout + relapses + promotion + rollout;
     let traffic_steps = (bakes + shifts * ROUTERS_MAX_WAIT.0) * u64::from(1 + relapses);
     // The deployment's own release command, and that of the previous deployment, which may still be running.
-    let command = update.release.map_or(0, |step| 2 * (step.timeout.0 + RELEASE_STEP_MARGIN.0));
+    let command = update
+        .release
+        .map_or(0, |step| 2 * (step.timeout.0 + RELEASE_STEP_MARGIN.0));
     Span(deployment.deadline.0 * u64::from(waits) + traffic_steps + command)
 }
 
 /// Immediately resumes or promotes every deployment that waits for a user.
 fn unblock_deployments(world: &mut World) {
-    let waits = |d: &&std::sync::Arc<Deployment>| d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old();
-    let waiting: Vec<_> = active_deployments(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
+    let waits = |d: &&std::sync::Arc<Deployment>| {
+        d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old()
+    };
+    let waiting: Vec<_> = active_deployments(&world.state)
+        .filter(waits)
+        .map(|d| (d.key.clone(), d.paused.is_some()))
+        .collect();
     for (key, paused) in waiting {
-        let action = if paused { DeploymentAction::Resume } else { DeploymentAction::Promote };
+        let action = if paused {
+            DeploymentAction::Resume
+        } else {
+            DeploymentAction::Promote
+        };
         let deployment = DeploymentId(world.next_id());
-        world.apply(Command::ControlDeployment { key, action, reason: None, deployment });
+        world.apply(Command::ControlDeployment {
+            key,
+            action,
+            reason: None,
+            deployment,
+        });
     }
 }
 
@@ -177,7 +251,14 @@ fn benign_action() -> impl Generates<Value = Act> {
 /// Builds a world in which release 1 of `w0` runs and release 2 has just been deployed with `parallel = version + 1`.
 fn updated(copies: u8, cpu: u16, version: u8, fixed: bool, way: u8) -> World {
     let mut world = World::new(3);
-    let deploy = |version| Act::Deploy { workload: 0, copies, cpu, version, fixed, way };
+    let deploy = |version| Act::Deploy {
+        workload: 0,
+        copies,
+        cpu,
+        version,
+        fixed,
+        way,
+    };
     perform(&mut world, &deploy(0));
     perform(&mut world, &Act::Pass(12));
     perform(&mut world, &deploy(version));

@@ -7,17 +7,31 @@ use optimus_common::secret::SecretValue;
 use super::*;
 
 fn set(world: &mut World, name: &str) {
-    let data_key = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
-    let done = world.apply(Command::SetSecret { key: SecretKey::for_workload(&key("any"), name), sealed: vec![2; 100], data_key });
+    let data_key = WrappedDataKey {
+        id: vec![1; 16],
+        key_sealed: vec![1; 80],
+        root_key: vec![],
+    };
+    let done = world.apply(Command::SetSecret {
+        key: SecretKey::for_workload(&key("any"), name),
+        sealed: vec![2; 100],
+        data_key,
+    });
     assert!(matches!(done, ApplyResult::Done { .. }), "{done:?}");
 }
 
 #[test]
 fn node_receives_only_its_own_secrets() {
     let mut world = World::new(2);
-    ["OF_WEB", "OF_API", "OF_NOBODY"].iter().for_each(|name| set(&mut world, name));
+    ["OF_WEB", "OF_API", "OF_NOBODY"]
+        .iter()
+        .for_each(|name| set(&mut world, name));
     for (n, name, secret) in [(0, "web", "OF_WEB"), (1, "api", "OF_API")] {
-        let mut spec = WorkloadSpec { replicas: Some(1), secrets: vec![secret.into()], ..spec() };
+        let mut spec = WorkloadSpec {
+            replicas: Some(1),
+            secrets: vec![secret.into()],
+            ..spec()
+        };
         spec.placement.constraints = vec![format!("node.name = host-{n}").parse().unwrap()];
         world.deploy(name, spec);
     }
@@ -30,17 +44,45 @@ fn node_receives_only_its_own_secrets() {
         };
         let allocs = reconciler::desired_allocs(&world.state, NodeId(id(100 + n)));
         let desired = reconciler::encode_desired(&world.state, allocs, &open).unwrap();
-        assert_eq!((desired.len(), opened.into_inner()), (1, vec![secret.to_owned()]));
+        assert_eq!(
+            (desired.len(), opened.into_inner()),
+            (1, vec![secret.to_owned()])
+        );
     }
 }
 
 #[test]
 fn all_secrets_excludes_backup_credentials() {
     let mut world = World::new(1);
-    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "DATABASE_URL", "LEVEL"].iter().for_each(|name| set(&mut world, name));
-    let policy = BackupPolicy { to: Some("s3://acme/optimus".into()), ..backups::policy() };
-    world.deploy("db", WorkloadSpec { backup: Some(Box::new(policy)), ..spec() });
+    [
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "DATABASE_URL",
+        "LEVEL",
+    ]
+    .iter()
+    .for_each(|name| set(&mut world, name));
+    let policy = BackupPolicy {
+        to: Some("s3://acme/optimus".into()),
+        ..backups::policy()
+    };
+    world.deploy(
+        "db",
+        WorkloadSpec {
+            backup: Some(Box::new(policy)),
+            ..spec()
+        },
+    );
     // The spec names one secret and sets one variable itself. The environment has further secrets.
-    let web_spec = WorkloadSpec { secrets: vec!["TOKEN".into()], env: BTreeMap::from([("LEVEL".into(), "info".into())]), ..spec() };
-    assert_eq!(world.state.all_secrets_for(&SecretScope::for_workload(&key("web")), &web_spec), ["TOKEN", "DATABASE_URL"]);
+    let web_spec = WorkloadSpec {
+        secrets: vec!["TOKEN".into()],
+        env: BTreeMap::from([("LEVEL".into(), "info".into())]),
+        ..spec()
+    };
+    assert_eq!(
+        world
+            .state
+            .all_secrets_for(&SecretScope::for_workload(&key("web")), &web_spec),
+        ["TOKEN", "DATABASE_URL"]
+    );
 }

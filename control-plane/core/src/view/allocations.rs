@@ -13,15 +13,22 @@ pub(super) fn is_on_live_node(state: &State, alloc: &Alloc) -> bool {
 pub(super) fn allocation_reason(state: &State, alloc: &Alloc) -> Option<Reason> {
     let node = state.nodes.get(&alloc.node);
     if let Some(node) = node.filter(|n| !n.up && !alloc.has_ended()) {
-        return Some(Reason::NodeDown { node: node.facts.name.clone(), since: node.changed_at });
+        return Some(Reason::NodeDown {
+            node: node.facts.name.clone(),
+            since: node.changed_at,
+        });
     }
     match (&alloc.status, alloc.run) {
-        (None, true) => Some(Reason::WaitingForNode { node: node.map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone()) }),
+        (None, true) => Some(Reason::WaitingForNode {
+            node: node.map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone()),
+        }),
         (Some(status), true) => status.effective_reason(),
         // An allocation's own failure is more informative than the reason for stopping it.
         (status, false) => {
             let reported = status.as_ref().and_then(|s| s.reason.clone());
-            reported.filter(|r| !r.is_benign()).or_else(|| alloc.stop_reason.clone())
+            reported
+                .filter(|r| !r.is_benign())
+                .or_else(|| alloc.stop_reason.clone())
         }
     }
 }
@@ -29,7 +36,11 @@ pub(super) fn allocation_reason(state: &State, alloc: &Alloc) -> Option<Reason> 
 pub(super) fn endpoint(state: &State, alloc: &Alloc) -> Option<String> {
     let (_, port) = alloc.ports.first()?;
     let address = &state.nodes.get(&alloc.node)?.facts.address;
-    Some(if address.contains(':') { format!("http://[{address}]:{port}") } else { format!("http://{address}:{port}") })
+    Some(if address.contains(':') {
+        format!("http://[{address}]:{port}")
+    } else {
+        format!("http://{address}:{port}")
+    })
 }
 
 pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
@@ -75,10 +86,20 @@ pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
         last_lines: status.map(|s| s.last_lines.clone()).unwrap_or_default(),
         limits: status.and_then(|s| s.limits),
         devices: allocation_devices(row),
-        volumes: state.release(key, *release).map(|r| r.spec.placement.volumes.clone()).unwrap_or_default(),
+        volumes: state
+            .release(key, *release)
+            .map(|r| r.spec.placement.volumes.clone())
+            .unwrap_or_default(),
     }
 }
 
 pub(super) fn allocation_devices(alloc: &Alloc) -> Vec<api::AllocationDevice> {
-    alloc.devices.iter().map(|(kind, id)| api::AllocationDevice { kind: kind.clone(), id: id.clone() }).collect()
+    alloc
+        .devices
+        .iter()
+        .map(|(kind, id)| api::AllocationDevice {
+            kind: kind.clone(),
+            id: id.clone(),
+        })
+        .collect()
 }

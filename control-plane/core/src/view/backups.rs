@@ -10,10 +10,16 @@ use optimus_common::{Reason, Timestamp, WorkloadKey};
 
 use super::whole_seconds;
 use crate::backups::{self, ReplicationStatus, WalTarget, backup_problem, policy};
-use crate::state::{BackupPhase, BackupRow, BackupRun, DrillRecord, RecoveryPoint, RepositoryUsageRecord, State, Trigger};
+use crate::state::{
+    BackupPhase, BackupRow, BackupRun, DrillRecord, RecoveryPoint, RepositoryUsageRecord, State,
+    Trigger,
+};
 
 fn node_name(state: &State, node: optimus_common::NodeId) -> String {
-    state.nodes.get(&node).map_or_else(|| node.to_string(), |host| host.facts.name.clone())
+    state
+        .nodes
+        .get(&node)
+        .map_or_else(|| node.to_string(), |host| host.facts.name.clone())
 }
 
 pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint {
@@ -53,30 +59,57 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
 
 /// Returns the replication status of each secondary destination in the policy.
 fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
-    let destinations = policy.map(|policy| policy.secondary_destinations.as_slice()).unwrap_or_default();
+    let destinations = policy
+        .map(|policy| policy.secondary_destinations.as_slice())
+        .unwrap_or_default();
     let to_api = |to: &String| {
-        let ReplicationStatus { newest, missing, failed } = backups::replication_status(row, to);
-        api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // Bounded by `POINTS_MAX`.
+        let ReplicationStatus {
+            newest,
+            missing,
+            failed,
+        } = backups::replication_status(row, to);
+        api::BackupCopies {
+            to: to.clone(),
+            newest,
+            missing: missing as u32,
+            failed,
+        } // Bounded by `POINTS_MAX`.
     };
     destinations.iter().map(to_api).collect()
 }
 
 /// Returns the recovery point of a destination. Only an agent's report makes a destination count as up to date.
-fn wal_destination(row: &BackupRow, WalTarget { to, base_backup }: WalTarget) -> api::WalDestinationStatus {
-    let recorded = row.wal.iter().find(|status| status.to == to).map(|status| status.lag.as_ref());
+fn wal_destination(
+    row: &BackupRow,
+    WalTarget { to, base_backup }: WalTarget,
+) -> api::WalDestinationStatus {
+    let recorded = row
+        .wal
+        .iter()
+        .find(|status| status.to == to)
+        .map(|status| status.lag.as_ref());
     let (recovery_point, message) = match (base_backup, recorded) {
         (None, _) => (None, Some("the destination has no backup yet")),
         (Some(at), None) => (Some(at), Some("WAL archiving is starting")),
         (Some(at), Some(Some(lag))) => (Some(at.max(lag.complete_until)), Some(lag.why.as_str())),
         (Some(_), Some(None)) => (None, None),
     };
-    api::WalDestinationStatus { to, up_to_date: message.is_none(), recovery_point, message: message.map(str::to_owned) }
+    api::WalDestinationStatus {
+        to,
+        up_to_date: message.is_none(),
+        recovery_point,
+        message: message.map(str::to_owned),
+    }
 }
 
 /// Describes the first destination that is behind.
 fn describe_wal_lag(destinations: &[api::WalDestinationStatus]) -> Option<String> {
-    let (to, message) = destinations.iter().find_map(|status| Some((status.to.as_deref(), status.message.as_ref()?)))?;
-    let name = to.map_or("the node's backup directory", |to| to.split_once('?').map_or(to, |(bucket, _)| bucket));
+    let (to, message) = destinations
+        .iter()
+        .find_map(|status| Some((status.to.as_deref(), status.message.as_ref()?)))?;
+    let name = to.map_or("the node's backup directory", |to| {
+        to.split_once('?').map_or(to, |(bucket, _)| bucket)
+    });
     Some(format!("the WAL in {name} is behind: {message}"))
 }
 
@@ -85,11 +118,25 @@ pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
     let mut found: BTreeMap<String, api::BackupRepository> = BTreeMap::new();
     for (key, row) in &state.backups {
         for record in &row.repositories {
-            let RepositoryUsageRecord { node, to, usage, at } = &**record;
-            let RepositoryUsage { stored_bytes, snapshots, restored_bytes, unique_bytes } = *usage;
+            let RepositoryUsageRecord {
+                node,
+                to,
+                usage,
+                at,
+            } = &**record;
+            let RepositoryUsage {
+                stored_bytes,
+                snapshots,
+                restored_bytes,
+                unique_bytes,
+            } = *usage;
             let local = BackupDestination::is_local(to.as_deref());
             let node_name = local.then(|| node_name(state, *node));
-            let location = [node_name.as_deref(), to.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(" ");
+            let location = [node_name.as_deref(), to.as_deref()]
+                .into_iter()
+                .flatten()
+                .collect::<Vec<_>>()
+                .join(" ");
             let id = format!("{}/{} {location}", key.project, key.environment);
             if found.get(&id).is_some_and(|existing| existing.at > *at) {
                 continue;
@@ -160,16 +207,29 @@ pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp)
     let newest = row.originals().next_back()?.at;
     let drill_summary = row.last_successful_drill.as_ref().map_or_else(
         || "no restore test has passed yet".to_owned(),
-        |DrillRecord { backup_at: of, at, took, .. }| {
-            format!("the backup from {of} passed a restore test {} ago, in {took}", whole_seconds(now.since(*at)))
+        |DrillRecord {
+             backup_at: of,
+             at,
+             took,
+             ..
+         }| {
+            format!(
+                "the backup from {of} passed a restore test {} ago, in {took}",
+                whole_seconds(now.since(*at))
+            )
         },
     );
-    Some(format!("the latest backup is from {newest}; {drill_summary}"))
+    Some(format!(
+        "the latest backup is from {newest}; {drill_summary}"
+    ))
 }
 
 pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::WorkloadBackups {
     let policy = policy(state, key).map(|(_, policy)| policy);
-    let wal_destinations: Vec<_> = backups::wal_targets(state, key, row).into_iter().map(|target| wal_destination(row, target)).collect();
+    let wal_destinations: Vec<_> = backups::wal_targets(state, key, row)
+        .into_iter()
+        .map(|target| wal_destination(row, target))
+        .collect();
     let problem = backup_problem(state, key).map(|reason| match reason {
         Reason::Backups { what } => what,
         other => other.to_string(),
@@ -183,10 +243,23 @@ pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::Worklo
         newest: row.points.last().map(|point| recovery_point(state, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),
         proved: row.last_successful_drill.as_ref().map(|proof| {
-            let DrillRecord { snapshot, backup_at: of, at, took, checked } = proof;
-            api::VerifiedBackup { id: snapshot.clone(), of: *of, at: *at, took: *took, checked: *checked }
+            let DrillRecord {
+                snapshot,
+                backup_at: of,
+                at,
+                took,
+                checked,
+            } = proof;
+            api::VerifiedBackup {
+                id: snapshot.clone(),
+                of: *of,
+                at: *at,
+                took: *took,
+                checked: *checked,
+            }
         }),
-        concern: problem.or_else(|| describe_wal_lag(&wal_destinations).filter(|_| !row.points.is_empty())),
+        concern: problem
+            .or_else(|| describe_wal_lag(&wal_destinations).filter(|_| !row.points.is_empty())),
         wal_destinations,
     }
 }

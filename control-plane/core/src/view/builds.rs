@@ -34,7 +34,9 @@ pub fn build(state: &State, row: &Build) -> api::Build {
         steps: plan.display_steps(),
         step: *step,
         node: *node,
-        node_name: node.and_then(|id| state.nodes.get(&id)).map(|node| node.facts.name.clone()),
+        node_name: node
+            .and_then(|id| state.nodes.get(&id))
+            .map(|node| node.facts.name.clone()),
         created_at: *created_at,
         started_at: *started_at,
         ended_at: phase.is_final().then_some(*since),

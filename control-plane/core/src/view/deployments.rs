@@ -48,11 +48,17 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     let is_held = matches!(phase, DeploymentPhase::Held | DeploymentPhase::Building);
     let counted = if is_held { *release } else { counted };
     let deployed_release = state.release(key, *release);
-    let counted_release = if counted == *release { deployed_release } else { state.release(key, counted) };
+    let counted_release = if counted == *release {
+        deployed_release
+    } else {
+        state.release(key, counted)
+    };
     let wanted = workload.map_or(0, |w| match counted_release {
         // A job is deployed once it may run. It has replicas only while runs are active.
         Some(release) if release.spec.kind == Kind::Job => 0,
-        Some(release) if release.spec.kind == Kind::Daemon => scheduler::daemon_nodes(state, w, release).count() as u32,
+        Some(release) if release.spec.kind == Kind::Daemon => {
+            scheduler::daemon_nodes(state, w, release).count() as u32
+        }
         _ if phase.is_forward() => reconciler::replicas_for_step(state, w, row),
         _ => w.replicas,
     });
@@ -63,7 +69,10 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         from_release: *from_release,
         phase: *phase,
         since: *since,
-        ready: state.allocs_of(key).filter(|a| a.run && a.release == counted && a.is_ready()).count() as u32,
+        ready: state
+            .allocs_of(key)
+            .filter(|a| a.run && a.release == counted && a.is_ready())
+            .count() as u32,
         wanted,
         created_at: *created_at,
         ended_at: *ended_at,
@@ -72,7 +81,11 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         trigger: trigger.clone(),
         strategy: strategy.as_str().into(),
         weight: *weight,
-        steps: if *strategy == Strategy::Canary { steps(state, row, *step) } else { vec![] },
+        steps: if *strategy == Strategy::Canary {
+            steps(state, row, *step)
+        } else {
+            vec![]
+        },
         paused: paused.is_some(),
         promoted: *promoted || !row.keeps_old(),
         release_step: *release_step,
@@ -81,7 +94,9 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         asked_by: triggered_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
         commit: deployed_release.and_then(|r| r.commit.as_deref()).cloned(),
-        promoted_from: deployed_release.and_then(|r| r.origin.as_ref()).map(super::origin),
+        promoted_from: deployed_release
+            .and_then(|r| r.origin.as_ref())
+            .map(super::origin),
         traffic: (*traffic != Default::default()).then(|| api::TrafficView {
             new: traffic_side(&traffic.new),
             old: traffic_side(&traffic.old),
@@ -91,8 +106,18 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
 }
 
 fn history_entry(row: &PhaseHistoryEntry) -> api::DeploymentTransition {
-    let PhaseHistoryEntry { at, phase, weight, observed_permille } = *row;
-    api::DeploymentTransition { at, phase, weight, counted_permille: observed_permille }
+    let PhaseHistoryEntry {
+        at,
+        phase,
+        weight,
+        observed_permille,
+    } = *row;
+    api::DeploymentTransition {
+        at,
+        phase,
+        weight,
+        counted_permille: observed_permille,
+    }
 }
 
 fn traffic_side(sample: &Sample) -> api::TrafficSide {
@@ -105,7 +130,9 @@ fn traffic_side(sample: &Sample) -> api::TrafficSide {
 }
 
 fn steps(state: &State, row: &Deployment, current: u32) -> Vec<DeploymentStepView> {
-    let Some(release) = state.release(&row.key, row.release) else { return vec![] };
+    let Some(release) = state.release(&row.key, row.release) else {
+        return vec![];
+    };
     let forward = row.phase.is_forward() && !row.promoted;
     let status = |n: u32| match n.cmp(&current) {
         _ if row.promoted || row.phase == DeploymentPhase::Succeeded => "done",
@@ -118,7 +145,14 @@ fn steps(state: &State, row: &Deployment, current: u32) -> Vec<DeploymentStepVie
         bake: step.bake,
         status: status(n as u32).into(),
     };
-    release.spec.update.canary_steps().iter().enumerate().map(to_api).collect()
+    release
+        .spec
+        .update
+        .canary_steps()
+        .iter()
+        .enumerate()
+        .map(to_api)
+        .collect()
 }
 
 /// Returns when the deployment times out without progress, or when its bake time ends. Returns `None` if it is not
@@ -157,9 +191,17 @@ fn bake_ends_at(state: &State, row: &Deployment) -> Option<optimus_common::Times
 /// Returns why the deployment ended as it did, or what it is waiting for.
 pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reason> {
     let is_held = matches!(row.phase, DeploymentPhase::Held | DeploymentPhase::Building);
-    let own = row.reason.clone().filter(|_| is_held || !row.phase.is_forward());
-    own.or_else(|| state.awaited_build(row).filter(|_| is_held).and_then(|build| state.build_reason(build)))
-        .or_else(|| waiting_for(state, row))
+    let own = row
+        .reason
+        .clone()
+        .filter(|_| is_held || !row.phase.is_forward());
+    own.or_else(|| {
+        state
+            .awaited_build(row)
+            .filter(|_| is_held)
+            .and_then(|build| state.build_reason(build))
+    })
+    .or_else(|| waiting_for(state, row))
 }
 
 /// Returns what an active deployment is waiting for, other than its own replicas.
@@ -167,21 +209,35 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
     if row.phase.is_final() {
         return None;
     }
-    let workload = state.workload(&row.key).filter(|w| w.deployment == Some(row.id))?;
+    let workload = state
+        .workload(&row.key)
+        .filter(|w| w.deployment == Some(row.id))?;
     if let Some(pause) = &row.paused {
-        return Some(Reason::Paused { since: pause.since, why: pause.why.clone() });
+        return Some(Reason::Paused {
+            since: pause.since,
+            why: pause.why.clone(),
+        });
     }
     match row.phase {
-        DeploymentPhase::Preparing if row.release_step.is_some() => match release_command_gate(state, workload, row, row.progress_at) {
-            ReleaseCommandGate::Wait { why, .. } => Some(why),
-            _ => None,
-        },
+        DeploymentPhase::Preparing if row.release_step.is_some() => {
+            match release_command_gate(state, workload, row, row.progress_at) {
+                ReleaseCommandGate::Wait { why, .. } => Some(why),
+                _ => None,
+            }
+        }
         DeploymentPhase::Preparing => {
-            let unmet = preflight(state, workload, &**state.release(&row.key, row.release)?, row.progress_at);
+            let unmet = preflight(
+                state,
+                workload,
+                &**state.release(&row.key, row.release)?,
+                row.progress_at,
+            );
             unmet.or_else(|| row.prefetch_reason.clone())
         }
         DeploymentPhase::Baking => bake_ends_at(state, row).map(|until| Reason::Baking { until }),
         DeploymentPhase::Promoting if row.keeps_old() => Some(Reason::AwaitingPromotion),
-        _ => reconciler::unplaced_slots(state, workload, row.progress_at, 1).pop().map(|(_, reason)| reason),
+        _ => reconciler::unplaced_slots(state, workload, row.progress_at, 1)
+            .pop()
+            .map(|(_, reason)| reason),
     }
 }

@@ -3,8 +3,12 @@
 use optimus_api_types::v1::{self as api, CertificateSource, CertificateState};
 use optimus_common::Timestamp;
 
-use crate::ingress::{CertificateLookup, host_routes, hosts, is_ingress_node, is_localhost, is_orderable, url_of};
-use crate::state::{AcmeOrder, AcmeSettings, IngressSettings, Node, State, StoredCertificate, acme_certificate_name};
+use crate::ingress::{
+    CertificateLookup, host_routes, hosts, is_ingress_node, is_localhost, is_orderable, url_of,
+};
+use crate::state::{
+    AcmeOrder, AcmeSettings, IngressSettings, Node, State, StoredCertificate, acme_certificate_name,
+};
 
 /// Number of nodes listed with the ingress settings.
 const NODES_SHOWN: usize = 1000;
@@ -12,17 +16,28 @@ const NODES_SHOWN: usize = 1000;
 /// Lists all domains, ordered by host.
 pub fn domains(state: &State, now: Timestamp) -> Vec<api::Domain> {
     let lookup = CertificateLookup::new(state, now);
-    hosts(state).keys().filter_map(|host| domain_with(state, &lookup, host, now)).collect()
+    hosts(state)
+        .keys()
+        .filter_map(|host| domain_with(state, &lookup, host, now))
+        .collect()
 }
 
 pub fn domain(state: &State, host: &str, now: Timestamp) -> Option<api::Domain> {
     domain_with(state, &CertificateLookup::new(state, now), host, now)
 }
 
-fn domain_with(state: &State, lookup: &CertificateLookup<'_>, host: &str, now: Timestamp) -> Option<api::Domain> {
+fn domain_with(
+    state: &State,
+    lookup: &CertificateLookup<'_>,
+    host: &str,
+    now: Timestamp,
+) -> Option<api::Domain> {
     let routes: Vec<api::DomainRoute> = host_routes(state, host)
         .into_iter()
-        .map(|(path, key)| api::DomainRoute { path: if path.is_empty() { "/".into() } else { path }, key })
+        .map(|(path, key)| api::DomainRoute {
+            path: if path.is_empty() { "/".into() } else { path },
+            key,
+        })
         .collect();
     if routes.is_empty() && state.ingress.settings.api_domain.as_deref() != Some(host) {
         return None;
@@ -36,13 +51,31 @@ fn domain_with(state: &State, lookup: &CertificateLookup<'_>, host: &str, now: T
     })
 }
 
-fn domain_certificate(state: &State, lookup: &CertificateLookup<'_>, host: &str, now: Timestamp) -> api::DomainCertificate {
+fn domain_certificate(
+    state: &State,
+    lookup: &CertificateLookup<'_>,
+    host: &str,
+    now: Timestamp,
+) -> api::DomainCertificate {
     let served = lookup.served(host);
     let is_supplied = lookup.valid_supplied(host).is_some();
     let is_reserved = crate::ingress::orders::is_reserved(&state.ingress.settings.acme, host);
-    let uses_acme = state.ingress.settings.acme.enabled && is_orderable(host) && !is_supplied && !is_reserved;
-    let AcmeOrder { challenge, failures, last_error, last_attempt, next_attempt, renew_requested } =
-        state.ingress.orders.get(host).filter(|_| uses_acme).cloned().unwrap_or_default();
+    let uses_acme =
+        state.ingress.settings.acme.enabled && is_orderable(host) && !is_supplied && !is_reserved;
+    let AcmeOrder {
+        challenge,
+        failures,
+        last_error,
+        last_attempt,
+        next_attempt,
+        renew_requested,
+    } = state
+        .ingress
+        .orders
+        .get(host)
+        .filter(|_| uses_acme)
+        .cloned()
+        .unwrap_or_default();
     let certificate_state = match &served {
         _ if is_localhost(host) => CertificateState::NotNeeded,
         _ if is_supplied => CertificateState::Custom,
@@ -67,8 +100,12 @@ fn domain_certificate(state: &State, lookup: &CertificateLookup<'_>, host: &str,
     api::DomainCertificate {
         state: certificate_state,
         reason,
-        issuer: served.as_ref().map(|(_, certificate)| certificate.issuer.clone()),
-        not_after: served.as_ref().map(|(_, certificate)| certificate.not_after),
+        issuer: served
+            .as_ref()
+            .map(|(_, certificate)| certificate.issuer.clone()),
+        not_after: served
+            .as_ref()
+            .map(|(_, certificate)| certificate.not_after),
         name: served.map(|(name, _)| name),
         failures,
         last_attempt,
@@ -79,18 +116,38 @@ fn domain_certificate(state: &State, lookup: &CertificateLookup<'_>, host: &str,
 
 /// Lists the supplied and the ACME certificates, ordered by name.
 pub fn certificates(state: &State, now: Timestamp) -> Vec<api::Certificate> {
-    let supplied = state.ingress.certificates.iter().map(|(name, row)| certificate(name.as_str(), row, now));
-    let acme = state.ingress.acme_certificates.iter().map(|(host, row)| certificate(&acme_certificate_name(host), row, now));
+    let supplied = state
+        .ingress
+        .certificates
+        .iter()
+        .map(|(name, row)| certificate(name.as_str(), row, now));
+    let acme = state
+        .ingress
+        .acme_certificates
+        .iter()
+        .map(|(host, row)| certificate(&acme_certificate_name(host), row, now));
     let mut all: Vec<api::Certificate> = supplied.chain(acme).collect();
     all.sort_by(|one, other| one.name.cmp(&other.name));
     all
 }
 
 pub fn certificate(name: &str, row: &StoredCertificate, now: Timestamp) -> api::Certificate {
-    let StoredCertificate { chain: _, key_sealed: _, hosts, issuer, not_before, not_after, directory } = row;
+    let StoredCertificate {
+        chain: _,
+        key_sealed: _,
+        hosts,
+        issuer,
+        not_before,
+        not_after,
+        directory,
+    } = row;
     api::Certificate {
         name: name.to_owned(),
-        source: if directory.is_some() { CertificateSource::Acme } else { CertificateSource::Custom },
+        source: if directory.is_some() {
+            CertificateSource::Acme
+        } else {
+            CertificateSource::Custom
+        },
         hosts: hosts.clone(),
         issuer: issuer.clone(),
         not_before: *not_before,
@@ -100,11 +157,30 @@ pub fn certificate(name: &str, row: &StoredCertificate, now: Timestamp) -> api::
 }
 
 pub fn ingress(state: &State) -> api::IngressView {
-    let IngressSettings { base_domain, api_domain, trusted_proxies, proxy_protocol, ingress_label, acme } = state.ingress.settings.clone();
-    let AcmeSettings { enabled, directory, email, ca_pem, challenge } = acme;
-    let mut nodes: Vec<api::IngressNode> =
-        state.nodes.values().filter(|node| is_ingress_node(state, node)).map(|node| ingress_node(node)).collect();
-    nodes.sort_by(|one, other| (one.problems.is_empty(), &one.name).cmp(&(other.problems.is_empty(), &other.name)));
+    let IngressSettings {
+        base_domain,
+        api_domain,
+        trusted_proxies,
+        proxy_protocol,
+        ingress_label,
+        acme,
+    } = state.ingress.settings.clone();
+    let AcmeSettings {
+        enabled,
+        directory,
+        email,
+        ca_pem,
+        challenge,
+    } = acme;
+    let mut nodes: Vec<api::IngressNode> = state
+        .nodes
+        .values()
+        .filter(|node| is_ingress_node(state, node))
+        .map(|node| ingress_node(node))
+        .collect();
+    nodes.sort_by(|one, other| {
+        (one.problems.is_empty(), &one.name).cmp(&(other.problems.is_empty(), &other.name))
+    });
     nodes.truncate(NODES_SHOWN);
     api::IngressView {
         base_domain,
@@ -131,6 +207,8 @@ fn ingress_node(node: &Node) -> api::IngressNode {
         up: node.up,
         http_port: proxy.and_then(|proxy| proxy.http_port),
         https_port: proxy.and_then(|proxy| proxy.https_port),
-        problems: proxy.map(|proxy| proxy.problems.clone()).unwrap_or_default(),
+        problems: proxy
+            .map(|proxy| proxy.problems.clone())
+            .unwrap_or_default(),
     }
 }

@@ -9,9 +9,16 @@ use crate::{drain, volume_moves};
 
 pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
     let drain = row.drain.as_ref()?;
-    let remaining = if drain.done_at.is_some() { vec![] } else { drain::remaining_allocs(state, row.id) };
+    let remaining = if drain.done_at.is_some() {
+        vec![]
+    } else {
+        drain::remaining_allocs(state, row.id)
+    };
     let remaining = volume_moves::remaining_volumes(state, row).chain(remaining);
-    let remaining = remaining.take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
+    let remaining = remaining
+        .take(REPLICAS_SHOWN)
+        .map(|(copy, why)| api::DrainRemainingReplica { copy, why })
+        .collect();
     Some(api::DrainView {
         started_at: drain.started_at,
         deadline: drain.deadline,
@@ -22,9 +29,21 @@ pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
     })
 }
 
-pub fn drain_preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> api::DrainPreview {
-    let drain::DrainSimulation { replicas: previewed, waves } = drain::preview(state, node, keep_daemons, now);
-    let fate = |drain::PreviewedReplica { replica: copy, key: _, fate }| {
+pub fn drain_preview(
+    state: &State,
+    node: NodeId,
+    keep_daemons: bool,
+    now: Timestamp,
+) -> api::DrainPreview {
+    let drain::DrainSimulation {
+        replicas: previewed,
+        waves,
+    } = drain::preview(state, node, keep_daemons, now);
+    let fate = |drain::PreviewedReplica {
+                    replica: copy,
+                    key: _,
+                    fate,
+                }| {
         let (fate, to, reason) = match fate {
             drain::DrainEffect::Moves { to: _, to_name } => ("moves", Some(to_name), None),
             drain::DrainEffect::Waits { why } => ("waits", None, Some(ReasonView::from(&why))),
@@ -32,18 +51,41 @@ pub fn drain_preview(state: &State, node: NodeId, keep_daemons: bool, now: Times
             drain::DrainEffect::StopsLast => ("stops_last", None, None),
             drain::DrainEffect::Stays => ("stays", None, None),
         };
-        api::DrainPreviewEntry { copy, fate: fate.into(), to, reason }
+        api::DrainPreviewEntry {
+            copy,
+            fate: fate.into(),
+            to,
+            reason,
+        }
     };
-    api::DrainPreview { node, copies: previewed.into_iter().map(fate).collect(), waves }
+    api::DrainPreview {
+        node,
+        copies: previewed.into_iter().map(fate).collect(),
+        waves,
+    }
 }
 
 pub fn rebalance_settings(state: &State) -> api::RebalanceSettings {
-    let RebalanceRow { automatic, moves, every, .. } = state.rebalance.unwrap_or_default();
-    api::RebalanceSettings { automatic, moves, every }
+    let RebalanceRow {
+        automatic,
+        moves,
+        every,
+        ..
+    } = state.rebalance.unwrap_or_default();
+    api::RebalanceSettings {
+        automatic,
+        moves,
+        every,
+    }
 }
 
 pub fn rebalance_moves(state: &State, moves: &[drain::ProposedMove]) -> Vec<api::RebalanceMove> {
-    let name = |node: &NodeId| state.nodes.get(node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
+    let name = |node: &NodeId| {
+        state
+            .nodes
+            .get(node)
+            .map_or_else(|| node.to_string(), |n| n.facts.name.clone())
+    };
     let to_api = |m: &drain::ProposedMove| api::RebalanceMove {
         allocation: m.alloc,
         copy: m.replica.clone(),

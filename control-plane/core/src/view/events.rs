@@ -5,7 +5,16 @@ use optimus_api_types::v1::{self as api, ReasonView};
 use crate::state::Event;
 
 pub fn event(row: &Event) -> api::Event {
-    let Event { index, n, at, kind, subject, message: _, reason, detail: _ } = row;
+    let Event {
+        index,
+        n,
+        at,
+        kind,
+        subject,
+        message: _,
+        reason,
+        detail: _,
+    } = row;
     // The stored name of an event kind is also its public name.
     let kind = serde_name(kind);
     api::Event {

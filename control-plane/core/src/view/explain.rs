@@ -27,64 +27,122 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         "release {} should run with {} {}; {} running, {} ready",
         row.release,
         view.copies_wanted,
-        if view.copies_wanted == 1 { "replica" } else { "replicas" },
+        if view.copies_wanted == 1 {
+            "replica"
+        } else {
+            "replicas"
+        },
         view.copies_running,
         view.copies_ready
     )];
     if let Some(status) = &view.autoscaling {
         // The summary may end with the latest decision, which gets its own line with its time.
-        let summary = status.last_decision.and_then(|decision| status.summary.strip_suffix(&format!("; {decision}")));
-        evidence.push(format!("autoscaling: {}", summary.unwrap_or(&status.summary)));
-        evidence.extend(status.last_decision.map(|decision| format!("latest autoscaling decision, at {}: {decision}", decision.at)));
+        let summary = status
+            .last_decision
+            .and_then(|decision| status.summary.strip_suffix(&format!("; {decision}")));
+        evidence.push(format!(
+            "autoscaling: {}",
+            summary.unwrap_or(&status.summary)
+        ));
+        evidence.extend(status.last_decision.map(|decision| {
+            format!(
+                "latest autoscaling decision, at {}: {decision}",
+                decision.at
+            )
+        }));
     }
     if let Some(d) = &view.deployment {
         let name = d.phase.as_str();
-        evidence.push(format!("latest deployment ({}) of release {}: {name}", d.trigger, d.release));
+        evidence.push(format!(
+            "latest deployment ({}) of release {}: {name}",
+            d.trigger, d.release
+        ));
         if let Some(reason) = &d.reason {
-            let label = if d.phase.is_final() { "reason" } else { "waiting" };
+            let label = if d.phase.is_final() {
+                "reason"
+            } else {
+                "waiting"
+            };
             evidence.push(format!("{label}: {}", reason.message));
         }
     }
-    for alloc in state.allocs_of(key).filter(|a| a.run && !a.is_ready()).take(EVENTS_SHOWN) {
-        let why = allocation_reason(state, alloc).map_or_else(|| "no reason reported".to_owned(), |r| r.to_string());
+    for alloc in state
+        .allocs_of(key)
+        .filter(|a| a.run && !a.is_ready())
+        .take(EVENTS_SHOWN)
+    {
+        let why = allocation_reason(state, alloc)
+            .map_or_else(|| "no reason reported".to_owned(), |r| r.to_string());
         evidence.push(format!("{}: {why}", alloc.name()));
     }
     let mut unschedulable = view.is_unschedulable();
     for (index, reason) in reconciler::unplaced_slots(state, row, now, EVENTS_SHOWN) {
         unschedulable |= reason.is_unschedulable();
-        evidence.push(format!("{}-{index} is not scheduled: {reason}", key.workload));
+        evidence.push(format!(
+            "{}-{index} is not scheduled: {reason}",
+            key.workload
+        ));
     }
     evidence.extend(backups::describe_backups(state, key, now));
     evidence.extend(placement_evidence(state, row, now));
     let subject = key.to_string();
     let summary = match (&view.reason, view.phase) {
         (_, WorkloadPhase::Stopped) => format!("{} was stopped on request", key.workload),
-        (_, WorkloadPhase::Ready) if view.autoscaling.as_ref().is_some_and(|status| status.idle) => {
+        (_, WorkloadPhase::Ready)
+            if view.autoscaling.as_ref().is_some_and(|status| status.idle) =>
+        {
             format!("{} is idle; the next request starts it", key.workload)
         }
         (_, WorkloadPhase::Ready) if view.spec.kind == Kind::Job => {
-            format!("{} is healthy; replicas running for its active runs: {}", key.workload, view.copies_ready)
+            format!(
+                "{} is healthy; replicas running for its active runs: {}",
+                key.workload, view.copies_ready
+            )
         }
-        (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} replicas", key.workload, view.copies_ready, view.copies_wanted),
+        (_, WorkloadPhase::Ready) => format!(
+            "{} is ready: {} of {} replicas",
+            key.workload, view.copies_ready, view.copies_wanted
+        ),
         (Some(reason), _) => {
-            format!("{}: {} of {} replicas ready: {}", key.workload, view.copies_ready, view.copies_wanted, reason.message)
+            format!(
+                "{}: {} of {} replicas ready: {}",
+                key.workload, view.copies_ready, view.copies_wanted, reason.message
+            )
         }
-        (None, _) => format!("{}: {} of {} replicas ready", key.workload, view.copies_ready, view.copies_wanted),
+        (None, _) => format!(
+            "{}: {} of {} replicas ready",
+            key.workload, view.copies_ready, view.copies_wanted
+        ),
     };
     api::Explanation {
         summary,
         allocation: None,
-        placement: unschedulable.then(|| placement_failures(state, row, now)).flatten(),
-        hint: view.reason.as_ref().filter(|_| view.phase != WorkloadPhase::Ready).map(|r| r.hint.clone()),
+        placement: unschedulable
+            .then(|| placement_failures(state, row, now))
+            .flatten(),
+        hint: view
+            .reason
+            .as_ref()
+            .filter(|_| view.phase != WorkloadPhase::Ready)
+            .map(|r| r.hint.clone()),
         workload: view,
         evidence,
-        events: events_of(state, |s| s == subject || s.strip_prefix(&subject).is_some_and(|rest| rest.starts_with('-'))),
+        events: events_of(state, |s| {
+            s == subject
+                || s.strip_prefix(&subject)
+                    .is_some_and(|rest| rest.starts_with('-'))
+        }),
     }
 }
 
 /// Describes how each node rates one more replica, best first: its score terms, or the check it fails and by how much.
 fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<String> {
-    let Some(release) = state.release(&row.key, row.release).filter(|_| !row.stopped) else { return vec![] };
+    let Some(release) = state
+        .release(&row.key, row.release)
+        .filter(|_| !row.stopped)
+    else {
+        return vec![];
+    };
     let evaluations = scheduler::explain_placement(state, &row.key, &release.spec, now);
     let more = evaluations.len().saturating_sub(NODES_SHOWN);
     let mut lines: Vec<String> = evaluations
@@ -92,10 +150,21 @@ fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<Stri
         .take(NODES_SHOWN)
         .map(|evaluation| match evaluation.result {
             Ok(score) => {
-                let terms: Vec<String> = score.terms().iter().map(|(name, value)| format!("{name} {value}")).collect();
-                format!("another replica could run on {} (scores out of 1000: {})", evaluation.name, terms.join(", "))
+                let terms: Vec<String> = score
+                    .terms()
+                    .iter()
+                    .map(|(name, value)| format!("{name} {value}"))
+                    .collect();
+                format!(
+                    "another replica could run on {} (scores out of 1000: {})",
+                    evaluation.name,
+                    terms.join(", ")
+                )
             }
-            Err(refusal) => format!("another replica could not run on {}: {refusal}", evaluation.name),
+            Err(refusal) => format!(
+                "another replica could not run on {}: {refusal}",
+                evaluation.name
+            ),
         })
         .collect();
     if more > 0 {
@@ -109,34 +178,70 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
     let view = allocation(state, row);
     let name = row.name();
     let mut evidence = Vec::new();
-    let node = view.node_name.clone().unwrap_or_else(|| row.node.to_string());
-    evidence.push(format!("release {} placed on {node} at {}", row.release, row.created_at));
+    let node = view
+        .node_name
+        .clone()
+        .unwrap_or_else(|| row.node.to_string());
+    evidence.push(format!(
+        "release {} placed on {node} at {}",
+        row.release, row.created_at
+    ));
     if !view.current {
-        evidence.push(format!("{node} is not responding; showing the last known state"));
+        evidence.push(format!(
+            "{node} is not responding; showing the last known state"
+        ));
     }
     if let (Some(pid), Some(at)) = (view.pid, view.started_at) {
-        evidence.push(format!("process {pid} started at {at}, {} ago", whole_seconds(now.since(at))));
+        evidence.push(format!(
+            "process {pid} started at {at}, {} ago",
+            whole_seconds(now.since(at))
+        ));
     }
-    if let Some(Resources { cpu, memory_limit, .. }) = row.status.as_ref().and_then(|s| s.limits) {
-        let wanted = state.release(&row.key, row.release).filter(|release| row.awaits_limits(&release.spec));
+    if let Some(Resources {
+        cpu, memory_limit, ..
+    }) = row.status.as_ref().and_then(|s| s.limits)
+    {
+        let wanted = state
+            .release(&row.key, row.release)
+            .filter(|release| row.awaits_limits(&release.spec));
         let pending_limits = wanted.map_or_else(String::new, |release| {
-            let Resources { cpu, memory_limit, .. } = release.spec.resources;
-            format!("; release {} specifies {cpu} cores and {}", release.number, memory_limit.human())
+            let Resources {
+                cpu, memory_limit, ..
+            } = release.spec.resources;
+            format!(
+                "; release {} specifies {cpu} cores and {}",
+                release.number,
+                memory_limit.human()
+            )
         });
-        evidence.push(format!("limits: {cpu} cores and {} of memory{pending_limits}", memory_limit.human()));
+        evidence.push(format!(
+            "limits: {cpu} cores and {} of memory{pending_limits}",
+            memory_limit.human()
+        ));
     }
     if view.restarts > 0 {
-        evidence.push(format!("restarted {} {}", view.restarts, if view.restarts == 1 { "time" } else { "times" }));
+        evidence.push(format!(
+            "restarted {} {}",
+            view.restarts,
+            if view.restarts == 1 { "time" } else { "times" }
+        ));
     }
     if let Some(exit) = &view.last_exit {
         let mut line = format!("last exit: {exit} at {}", exit.at);
         if let Some(oom) = exit.oom {
-            line.push_str(&format!("; out of memory: limit {}, peak {}", oom.limit.human(), oom.peak.human()));
+            line.push_str(&format!(
+                "; out of memory: limit {}, peak {}",
+                oom.limit.human(),
+                oom.peak.human()
+            ));
         }
         evidence.push(line);
     }
     for device in &view.devices {
-        evidence.push(format!("has exclusive use of device {} {}", device.kind, device.id));
+        evidence.push(format!(
+            "has exclusive use of device {} {}",
+            device.kind, device.id
+        ));
     }
     for volume in &view.volumes {
         evidence.push(format!("uses volume {volume} on {node}"));
@@ -152,15 +257,22 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
         other => format!("{other:?}").to_lowercase(),
     };
     let summary = match &view.reason {
-        Some(reason) if !matches!(reason.detail, Reason::Starting) => format!("{name} is {phase}: {}", reason.message),
+        Some(reason) if !matches!(reason.detail, Reason::Starting) => {
+            format!("{name} is {phase}: {}", reason.message)
+        }
         _ => format!("{name} is {phase}"),
     };
     let subject = row.subject();
     let workload_row = state.workload(&row.key);
-    let workload_view = workload_row.map_or_else(|| workload_of_orphan(row), |w| workload(state, w, now));
+    let workload_view =
+        workload_row.map_or_else(|| workload_of_orphan(row), |w| workload(state, w, now));
     api::Explanation {
         summary,
-        hint: view.reason.as_ref().filter(|r| !r.detail.is_benign()).map(|r| r.hint.clone()),
+        hint: view
+            .reason
+            .as_ref()
+            .filter(|r| !r.detail.is_benign())
+            .map(|r| r.hint.clone()),
         allocation: Some(view),
         placement: None,
         workload: workload_view,
@@ -194,8 +306,14 @@ fn workload_of_orphan(row: &Alloc) -> api::Workload {
 }
 
 fn events_of(state: &State, matches_subject: impl Fn(&str) -> bool) -> Vec<api::Event> {
-    let mut found: Vec<api::Event> =
-        state.events.values().rev().filter(|e| matches_subject(&e.subject)).take(EVENTS_SHOWN).map(|e| event(e)).collect();
+    let mut found: Vec<api::Event> = state
+        .events
+        .values()
+        .rev()
+        .filter(|e| matches_subject(&e.subject))
+        .take(EVENTS_SHOWN)
+        .map(|e| event(e))
+        .collect();
     found.reverse();
     found
 }

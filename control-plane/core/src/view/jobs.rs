@@ -9,7 +9,9 @@ use optimus_common::spec::Kind;
 
 use super::REPLICAS_SHOWN;
 use crate::jobs;
-use crate::state::{Alloc, JobRow, JobRun, Release, RunPhase, SkipReason, State, Trigger, Workload};
+use crate::state::{
+    Alloc, JobRow, JobRun, Release, RunPhase, SkipReason, State, Trigger, Workload,
+};
 
 fn run_phase(phase: RunPhase) -> api::RunPhase {
     match phase {
@@ -45,8 +47,16 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
         params,
         payload: _,
     } = row;
-    let reason = if phase.is_final() { reason.clone() } else { jobs::pending_reason(state, row, now).or_else(|| reason.clone()) };
-    let named = row.slots().take(REPLICAS_SHOWN).flat_map(|slot| state.allocs_in_slot(job, slot)).map(|a| a.name());
+    let reason = if phase.is_final() {
+        reason.clone()
+    } else {
+        jobs::pending_reason(state, row, now).or_else(|| reason.clone())
+    };
+    let named = row
+        .slots()
+        .take(REPLICAS_SHOWN)
+        .flat_map(|slot| state.allocs_in_slot(job, slot))
+        .map(|a| a.name());
     let mut names: Vec<String> = named.collect();
     names.dedup();
     api::JobRun {
@@ -79,10 +89,17 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
 
 /// Converts a job. Returns `None` if the workload is not a job.
 pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
-    let release = state.release(&row.key, row.release).filter(|r| r.spec.kind == Kind::Job)?;
+    let release = state
+        .release(&row.key, row.release)
+        .filter(|r| r.spec.kind == Kind::Job)?;
     let unknown = JobRow::default();
     let job = state.job(&row.key).map_or(&unknown, |j| &**j);
-    let count = |phase| state.live_runs(&row.key).filter(|r| r.phase == phase).count() as u32;
+    let count = |phase| {
+        state
+            .live_runs(&row.key)
+            .filter(|r| r.phase == phase)
+            .count() as u32
+    };
     let skip = |why: &SkipReason| match why {
         SkipReason::Overlap { run } => format!("run {run} was still active"),
         SkipReason::Missed => "it was missed".to_owned(),
@@ -99,24 +116,48 @@ pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
         waiting: count(RunPhase::Waiting),
         active: count(RunPhase::Active),
         skipped: job.skipped,
-        last_skip: job.last_skip.as_ref().map(|s| format!("{}: {}", s.at, skip(&s.why))),
-        last_run: state.runs_of(&row.key).next_back().map(|run| job_run(state, run, now)),
+        last_skip: job
+            .last_skip
+            .as_ref()
+            .map(|s| format!("{}: {}", s.at, skip(&s.why))),
+        last_run: state
+            .runs_of(&row.key)
+            .next_back()
+            .map(|run| job_run(state, run, now)),
     })
 }
 
 /// Returns how many replicas a job currently needs, and how many are running.
 pub(super) fn job_replica_counts(state: &State, row: &Workload) -> (u32, u32) {
-    let wanted = state.live_runs(&row.key).filter(|r| r.phase == RunPhase::Active).map(|r| r.open_slots().count() as u32).sum();
+    let wanted = state
+        .live_runs(&row.key)
+        .filter(|r| r.phase == RunPhase::Active)
+        .map(|r| r.open_slots().count() as u32)
+        .sum();
     let runs = |a: &&Arc<Alloc>| a.run && a.is_ready();
-    (wanted, state.allocs_of(&row.key).filter(runs).count() as u32)
+    (
+        wanted,
+        state.allocs_of(&row.key).filter(runs).count() as u32,
+    )
 }
 
 /// Returns what blocks a job, or why its last run failed, until a run succeeds. `release` is the target release.
-pub(super) fn job_problem(state: &State, row: &Workload, release: Option<&Arc<Release>>) -> Option<optimus_common::Reason> {
+pub(super) fn job_problem(
+    state: &State,
+    row: &Workload,
+    release: Option<&Arc<Release>>,
+) -> Option<optimus_common::Reason> {
     let release = release.filter(|r| r.spec.kind == Kind::Job)?;
     if let Some(unmet) = jobs::unmet_precondition(state, row, release, row.updated_at) {
         return Some(unmet);
     }
-    let last = state.runs_of(&row.key).rev().find(|r| r.phase.is_final() && r.phase != RunPhase::Cancelled)?;
-    if last.phase == RunPhase::Failed && !is_pipeline_job(&release.spec) { last.reason.clone() } else { None }
+    let last = state
+        .runs_of(&row.key)
+        .rev()
+        .find(|r| r.phase.is_final() && r.phase != RunPhase::Cancelled)?;
+    if last.phase == RunPhase::Failed && !is_pipeline_job(&release.spec) {
+        last.reason.clone()
+    } else {
+        None
+    }
 }

@@ -74,7 +74,11 @@ pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
         memory_reserved: Bytes(allocated.memory),
         copies: allocated.allocs,
         joined_at: *joined_at,
-        last_seen: if *up { Timestamp(now.0 / LAST_SEEN_RESOLUTION_MS * LAST_SEEN_RESOLUTION_MS).max(*changed_at) } else { *changed_at },
+        last_seen: if *up {
+            Timestamp(now.0 / LAST_SEEN_RESOLUTION_MS * LAST_SEEN_RESOLUTION_MS).max(*changed_at)
+        } else {
+            *changed_at
+        },
         certificate_expires_at: *certificate_expires_at,
         clock_skew_ms: *clock_skew_ms,
         conditions,
@@ -106,7 +110,9 @@ pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
     if node.facts.devices.is_empty() {
         return vec![];
     }
-    let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_resources() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
+    let holds = |alloc: &Alloc, kind: &str, id: &str| {
+        alloc.holds_resources() && alloc.devices.iter().any(|(k, i)| k == kind && i == id)
+    };
     let mut listed = Vec::new();
     for group in &node.facts.devices {
         let kind = scheduler::device_kind(group);
@@ -114,9 +120,17 @@ pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
             if listed.len() == DEVICES_SHOWN {
                 return listed;
             }
-            let holder = state.allocs_on(node.id).find(|alloc| holds(alloc, &kind, id)).map(|alloc| alloc.subject());
+            let holder = state
+                .allocs_on(node.id)
+                .find(|alloc| holds(alloc, &kind, id))
+                .map(|alloc| alloc.subject());
             let paths = group.paths.get(id).cloned().unwrap_or_default();
-            listed.push(api::NodeDevice { kind: kind.clone(), id: id.clone(), paths, holder });
+            listed.push(api::NodeDevice {
+                kind: kind.clone(),
+                id: id.clone(),
+                paths,
+                holder,
+            });
         }
     }
     listed

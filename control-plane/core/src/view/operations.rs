@@ -1,6 +1,8 @@
 //! Presents deployments, builds, job runs and backup runs as one list of operations.
 
-use optimus_api_types::v1::{BackupTask, BuildPhase, DeploymentPhase, Operation, OperationKind, OperationState};
+use optimus_api_types::v1::{
+    BackupTask, BuildPhase, DeploymentPhase, Operation, OperationKind, OperationState,
+};
 use optimus_common::{BuildId, DeploymentId, Timestamp, WorkloadKey};
 
 use super::{backup_run, build, deployment};
@@ -18,28 +20,50 @@ pub enum OperationRow<'a> {
 impl<'a> OperationRow<'a> {
     /// Returns all operations, in no particular order.
     pub fn all(state: &'a State) -> impl Iterator<Item = Self> {
-        let deployments = state.deployments.values().map(|row| OperationRow::Deployment(row));
+        let deployments = state
+            .deployments
+            .values()
+            .map(|row| OperationRow::Deployment(row));
         let builds = state.builds.values().map(|row| OperationRow::Build(row));
-        let runs = state.backups.iter().flat_map(|(key, row)| row.runs.iter().map(move |run| OperationRow::Backup(key, run)));
-        deployments.chain(builds).chain(runs).chain(state.runs.values().map(|row| OperationRow::Run(row)))
+        let runs = state.backups.iter().flat_map(|(key, row)| {
+            row.runs
+                .iter()
+                .map(move |run| OperationRow::Backup(key, run))
+        });
+        deployments
+            .chain(builds)
+            .chain(runs)
+            .chain(state.runs.values().map(|row| OperationRow::Run(row)))
     }
 
     /// Finds an operation by its [`OperationRow::id`].
     pub fn find(state: &'a State, id: &str) -> Option<Self> {
         let (kind, id) = id.split_once('-')?;
         match kind {
-            "deployment" => state.deployments.get(&id.parse::<DeploymentId>().ok()?).map(|row| OperationRow::Deployment(row)),
-            "build" => state.builds.get(&id.parse::<BuildId>().ok()?).map(|row| OperationRow::Build(row)),
+            "deployment" => state
+                .deployments
+                .get(&id.parse::<DeploymentId>().ok()?)
+                .map(|row| OperationRow::Deployment(row)),
+            "build" => state
+                .builds
+                .get(&id.parse::<BuildId>().ok()?)
+                .map(|row| OperationRow::Build(row)),
             "run" => {
                 let id = id.parse().ok()?;
-                state.runs.values().find(|run| run.id == id).map(|run| OperationRow::Run(run))
+                state
+                    .runs
+                    .values()
+                    .find(|run| run.id == id)
+                    .map(|run| OperationRow::Run(run))
             }
             _ => {
                 let id = id.parse().ok().filter(|_| kind == "backup")?;
-                state
-                    .backups
-                    .iter()
-                    .find_map(|(key, row)| row.runs.iter().find(|run| run.id == id).map(|run| OperationRow::Backup(key, run)))
+                state.backups.iter().find_map(|(key, row)| {
+                    row.runs
+                        .iter()
+                        .find(|run| run.id == id)
+                        .map(|run| OperationRow::Backup(key, run))
+                })
             }
         }
     }
@@ -86,7 +110,9 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
         OperationRow::Deployment(row) => {
             let path = format!("/v1/deployments/{}", row.id);
             let row = deployment(state, row);
-            use DeploymentPhase::{Building, Cancelled, Failed, Held, RolledBack, Succeeded, Superseded};
+            use DeploymentPhase::{
+                Building, Cancelled, Failed, Held, RolledBack, Succeeded, Superseded,
+            };
             let operation_state = match row.phase {
                 Held | Building => OperationState::Waiting,
                 Succeeded => OperationState::Succeeded,
@@ -134,7 +160,11 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
             }
         }
         OperationRow::Run(row) => {
-            let WorkloadKey { project, environment, workload } = &key;
+            let WorkloadKey {
+                project,
+                environment,
+                workload,
+            } = &key;
             let (operation_state, stage) = match row.phase {
                 RunPhase::Waiting => (OperationState::Waiting, "waiting"),
                 RunPhase::Active => (OperationState::Working, "active"),
@@ -151,13 +181,20 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 created_at,
                 ended_at: row.ended_at,
                 message: row.reason.as_ref().map(ToString::to_string),
-                path: format!("/v1/projects/{project}/envs/{environment}/workloads/{workload}/runs/{}", row.number),
+                path: format!(
+                    "/v1/projects/{project}/envs/{environment}/workloads/{workload}/runs/{}",
+                    row.number
+                ),
                 key,
             }
         }
         OperationRow::Backup(_, run) => {
             let row = backup_run(state, &key, run);
-            let WorkloadKey { project, environment, workload } = &key;
+            let WorkloadKey {
+                project,
+                environment,
+                workload,
+            } = &key;
             Operation {
                 id,
                 kind: match row.task {
@@ -170,7 +207,9 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 },
                 state: match run.phase {
                     BackupPhase::Waiting => OperationState::Waiting,
-                    BackupPhase::Stopping | BackupPhase::Working | BackupPhase::Starting => OperationState::Working,
+                    BackupPhase::Stopping | BackupPhase::Working | BackupPhase::Starting => {
+                        OperationState::Working
+                    }
                     BackupPhase::Succeeded => OperationState::Succeeded,
                     BackupPhase::Failed => OperationState::Failed,
                     BackupPhase::Cancelled => OperationState::Cancelled,
@@ -190,7 +229,10 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 created_at,
                 ended_at: row.ended_at,
                 message: Some(row.message).filter(|message| !message.is_empty()),
-                path: format!("/v1/projects/{project}/envs/{environment}/workloads/{workload}/backup-runs/{}", row.number),
+                path: format!(
+                    "/v1/projects/{project}/envs/{environment}/workloads/{workload}/backup-runs/{}",
+                    row.number
+                ),
                 key,
             }
         }

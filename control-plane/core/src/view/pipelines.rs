@@ -60,8 +60,16 @@ pub fn pipeline_run(state: &State, row: &PipelineRun) -> api::PipelineRun {
         status_version: _,
         reported_version: _,
     } = row;
-    let announced = || announced.clone().map(|sha| api::CommitInfo { sha, author: String::new(), message: String::new() });
-    let preview = pull_request.as_ref().and_then(|request| state.preview(project, request.number));
+    let announced = || {
+        announced.clone().map(|sha| api::CommitInfo {
+            sha,
+            author: String::new(),
+            message: String::new(),
+        })
+    };
+    let preview = pull_request
+        .as_ref()
+        .and_then(|request| state.preview(project, request.number));
     api::PipelineRun {
         project: project.clone(),
         number: *number,
@@ -74,7 +82,9 @@ pub fn pipeline_run(state: &State, row: &PipelineRun) -> api::PipelineRun {
         status: *status,
         reason: reason.clone(),
         stages: stages.clone(),
-        preview_url: preview.filter(|preview| preview.removing.is_none()).and_then(|preview| preview.url.clone()),
+        preview_url: preview
+            .filter(|preview| preview.removing.is_none())
+            .and_then(|preview| preview.url.clone()),
         created_at: *created_at,
         ended_at: *ended_at,
         revision: *revision,
@@ -82,6 +92,24 @@ pub fn pipeline_run(state: &State, row: &PipelineRun) -> api::PipelineRun {
 }
 
 pub fn preview(row: &Preview) -> api::Preview {
-    let Preview { project, environment, pull_request, url, run, created_at, expires_at, removing } = row.clone();
-    api::Preview { project, environment, pull_request, url, run, created_at, expires_at, removing }
+    let Preview {
+        project,
+        environment,
+        pull_request,
+        url,
+        run,
+        created_at,
+        expires_at,
+        removing,
+    } = row.clone();
+    api::Preview {
+        project,
+        environment,
+        pull_request,
+        url,
+        run,
+        created_at,
+        expires_at,
+        removing,
+    }
 }

@@ -12,12 +12,19 @@ use crate::state::{DEFAULT_POOL, PlacementStrategy, Pool, State};
 /// Returns the names of all pools that have settings or nodes. Scans all nodes.
 pub fn pool_names(state: &State) -> BTreeSet<String> {
     let configured = state.pools.keys().map(|name| name.to_string());
-    configured.chain(state.nodes.values().map(|node| node.pool().to_owned())).chain([DEFAULT_POOL.to_owned()]).collect()
+    configured
+        .chain(state.nodes.values().map(|node| node.pool().to_owned()))
+        .chain([DEFAULT_POOL.to_owned()])
+        .collect()
 }
 
 /// Converts a pool, or returns `None` if it has no nodes and no settings. Scans all nodes.
 pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
-    let row = state.pools.iter().find(|(pool_name, _)| pool_name.as_str() == name).map(|(_, row)| row);
+    let row = state
+        .pools
+        .iter()
+        .find(|(pool_name, _)| pool_name.as_str() == name)
+        .map(|(_, row)| row);
     let mut view = api::Pool {
         name: name.to_owned(),
         layout: match row.map(|row| row.strategy).unwrap_or_default() {

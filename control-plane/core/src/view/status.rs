@@ -16,13 +16,23 @@ fn awaiting_user_action(state: &State, row: &Workload) -> Option<String> {
         DeploymentPhase::Promoting => d.keeps_old(),
         _ => false,
     };
-    let newest = [row.held, row.deployment].into_iter().flatten().filter_map(|id| state.deployments.get(&id));
-    newest.filter(|d| !d.phase.is_final() && (d.paused.is_some() || may_wait(d))).find_map(|d| {
-        let reason = deployments::deployment_reason(state, d)?;
-        let needs_user =
-            matches!(reason, Reason::AwaitingApproval { .. } | Reason::AwaitingPromotion | Reason::Missing { .. } | Reason::Paused { .. });
-        needs_user.then(|| format!("{} is waiting: {reason}", row.key))
-    })
+    let newest = [row.held, row.deployment]
+        .into_iter()
+        .flatten()
+        .filter_map(|id| state.deployments.get(&id));
+    newest
+        .filter(|d| !d.phase.is_final() && (d.paused.is_some() || may_wait(d)))
+        .find_map(|d| {
+            let reason = deployments::deployment_reason(state, d)?;
+            let needs_user = matches!(
+                reason,
+                Reason::AwaitingApproval { .. }
+                    | Reason::AwaitingPromotion
+                    | Reason::Missing { .. }
+                    | Reason::Paused { .. }
+            );
+            needs_user.then(|| format!("{} is waiting: {reason}", row.key))
+        })
 }
 
 /// Summarizes the cluster's status. Returns `None` before the cluster is created.
@@ -57,15 +67,31 @@ pub fn status(
             pending_action = pending_action.or_else(|| awaiting_user_action(state, row));
         }
     }
-    let plural = |n: u32, one: &str, many: &str| if n == 1 { format!("{n} {one}") } else { format!("{n} {many}") };
+    let plural = |n: u32, one: &str, many: &str| {
+        if n == 1 {
+            format!("{n} {one}")
+        } else {
+            format!("{n} {many}")
+        }
+    };
     let mut summary = match first_degraded {
         None if workloads == 0 => "nothing is deployed yet".to_owned(),
         None if wanted == 1 || never_started.is_some() => {
-            format!("{}, {ready}/{wanted} replicas ready", plural(workloads, "workload", "workloads"))
+            format!(
+                "{}, {ready}/{wanted} replicas ready",
+                plural(workloads, "workload", "workloads")
+            )
         }
-        None => format!("all {} of {} are ready", plural(wanted, "replica", "replicas"), plural(workloads, "workload", "workloads")),
+        None => format!(
+            "all {} of {} are ready",
+            plural(wanted, "replica", "replicas"),
+            plural(workloads, "workload", "workloads")
+        ),
         Some((key, workload_ready, workload_wanted)) => {
-            format!("{ready} of {} ready; {key} has {workload_ready} of {workload_wanted}", plural(wanted, "replica", "replicas"))
+            format!(
+                "{ready} of {} ready; {key} has {workload_ready} of {workload_wanted}",
+                plural(wanted, "replica", "replicas")
+            )
         }
     };
     if let Some(key) = never_started {
@@ -75,7 +101,10 @@ pub fn status(
         summary.push_str(&format!("; {pending_action}"));
     }
     if nodes_down > 0 {
-        summary.push_str(&format!("; {} down", plural(nodes_down, "node is", "nodes are")));
+        summary.push_str(&format!(
+            "; {} down",
+            plural(nodes_down, "node is", "nodes are")
+        ));
     }
     if state.nodes.is_empty() {
         summary.push_str("; no node has joined");

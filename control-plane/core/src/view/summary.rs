@@ -34,14 +34,29 @@ pub struct WorkloadSummary {
 impl WorkloadSummary {
     fn compute(state: &State, row: &Workload) -> Self {
         let live = live_allocs(state, row);
-        let (phase, copies_wanted, copies_ready) = fleet::phase(state, row, state.release(&row.key, row.release), &live);
+        let (phase, copies_wanted, copies_ready) =
+            fleet::phase(state, row, state.release(&row.key, row.release), &live);
         let mut copies = [0; Phase::ALL.len()];
         for alloc in live.iter().filter(|alloc| is_on_live_node(state, alloc)) {
             copies[alloc.phase() as usize] += 1;
         }
-        let deployments = state.deployments_of(&row.key).filter(|deployment| !deployment.phase.is_final()).count() as u32;
-        let restarts = live.iter().filter_map(|alloc| alloc.status.as_ref()).map(|status| status.restarts).sum();
-        WorkloadSummary { phase, copies_wanted, copies_ready, restarts, copies, deployments }
+        let deployments = state
+            .deployments_of(&row.key)
+            .filter(|deployment| !deployment.phase.is_final())
+            .count() as u32;
+        let restarts = live
+            .iter()
+            .filter_map(|alloc| alloc.status.as_ref())
+            .map(|status| status.restarts)
+            .sum();
+        WorkloadSummary {
+            phase,
+            copies_wanted,
+            copies_ready,
+            restarts,
+            copies,
+            deployments,
+        }
     }
 }
 
@@ -53,35 +68,71 @@ pub struct SummaryCache(OrdMap<WorkloadKey, WorkloadSummary>);
 impl SummaryCache {
     pub fn new(state: &State) -> Self {
         let mut cache = SummaryCache::default();
-        cache.update(state, &state.workloads.keys().cloned().map(ChangedObject::Workload).collect());
+        cache.update(
+            state,
+            &state
+                .workloads
+                .keys()
+                .cloned()
+                .map(ChangedObject::Workload)
+                .collect(),
+        );
         cache
     }
 
     /// Updates the cache for the objects that [changed](crate::state_diff::between) on the way to `state`.
     pub fn update(&mut self, state: &State, changed: &BTreeSet<ChangedObject>) {
         for changed in changed {
-            let ChangedObject::Workload(key) = changed else { continue };
-            let is_service = |row: &&Arc<Workload>| state.release(key, row.release).is_some_and(|r| r.spec.kind == Kind::Service);
+            let ChangedObject::Workload(key) = changed else {
+                continue;
+            };
+            let is_service = |row: &&Arc<Workload>| {
+                state
+                    .release(key, row.release)
+                    .is_some_and(|r| r.spec.kind == Kind::Service)
+            };
             match state.workload(key).filter(is_service) {
-                Some(row) => self.0.insert(key.clone(), WorkloadSummary::compute(state, row)),
+                Some(row) => self
+                    .0
+                    .insert(key.clone(), WorkloadSummary::compute(state, row)),
                 None => self.0.remove(key),
             };
         }
     }
 
     /// Returns the workloads after `key` with their summaries. `state` must be the state of the last update.
-    pub fn after<'a>(&'a self, state: &'a State, key: Option<&WorkloadKey>) -> impl Iterator<Item = (&'a Arc<Workload>, WorkloadSummary)> {
-        let from = || (key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone())), Bound::<WorkloadKey>::Unbounded);
+    pub fn after<'a>(
+        &'a self,
+        state: &'a State,
+        key: Option<&WorkloadKey>,
+    ) -> impl Iterator<Item = (&'a Arc<Workload>, WorkloadSummary)> {
+        let from = || {
+            (
+                key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone())),
+                Bound::<WorkloadKey>::Unbounded,
+            )
+        };
         let mut cached = self.0.range(from()).peekable();
         state.workloads.range(from()).map(move |(key, row)| {
-            while cached.next_if(|(cached_key, _)| *cached_key < key).is_some() {}
-            let summary = cached.next_if(|(cached_key, _)| *cached_key == key).map(|(_, summary)| *summary);
-            (row, summary.unwrap_or_else(|| WorkloadSummary::compute(state, row)))
+            while cached
+                .next_if(|(cached_key, _)| *cached_key < key)
+                .is_some()
+            {}
+            let summary = cached
+                .next_if(|(cached_key, _)| *cached_key == key)
+                .map(|(_, summary)| *summary);
+            (
+                row,
+                summary.unwrap_or_else(|| WorkloadSummary::compute(state, row)),
+            )
         })
     }
 
     /// Returns all workloads with their summaries.
-    pub fn all<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (&'a Arc<Workload>, WorkloadSummary)> {
+    pub fn all<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = (&'a Arc<Workload>, WorkloadSummary)> {
         self.after(state, None)
     }
 }

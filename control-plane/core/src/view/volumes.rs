@@ -11,9 +11,25 @@ use crate::volume_moves;
 pub fn volume(state: &State, row: &Volume) -> api::Volume {
     let Volume { key, node } = row;
     let host = state.nodes.get(node);
-    let holders: Vec<String> = state.volume_holders(key).take(NAMES_SHOWN).map(|alloc| alloc.subject()).collect();
-    let workloads: Vec<_> = state.volume_workloads(key).take(NAMES_SHOWN).map(|row| row.key.clone()).collect();
-    let reported = |alloc: &Arc<Alloc>| alloc.status.as_ref()?.volumes.iter().find(|used| used.name == key.name).cloned();
+    let holders: Vec<String> = state
+        .volume_holders(key)
+        .take(NAMES_SHOWN)
+        .map(|alloc| alloc.subject())
+        .collect();
+    let workloads: Vec<_> = state
+        .volume_workloads(key)
+        .take(NAMES_SHOWN)
+        .map(|row| row.key.clone())
+        .collect();
+    let reported = |alloc: &Arc<Alloc>| {
+        alloc
+            .status
+            .as_ref()?
+            .volumes
+            .iter()
+            .find(|used| used.name == key.name)
+            .cloned()
+    };
     let reported = state.volume_holders(key).find_map(reported);
     api::Volume {
         used: reported.as_ref().map(|reported| reported.used),
@@ -28,17 +44,37 @@ pub fn volume(state: &State, row: &Volume) -> api::Volume {
         orphan: holders.is_empty() && workloads.is_empty(),
         holders,
         workloads,
-        last_move: state.volume_moves.get(key).map(|row| volume_move(state, key, row)),
+        last_move: state
+            .volume_moves
+            .get(key)
+            .map(|row| volume_move(state, key, row)),
     }
 }
 
 fn volume_move(state: &State, key: &VolumeKey, row: &VolumeMove) -> api::VolumeMove {
-    let VolumeMove { id, volumes, from, to, source, phase, restores: _, run: _, data_loss, started_at, since: _, deadline, result: _ } =
-        row;
+    let VolumeMove {
+        id,
+        volumes,
+        from,
+        to,
+        source,
+        phase,
+        restores: _,
+        run: _,
+        data_loss,
+        started_at,
+        since: _,
+        deadline,
+        result: _,
+    } = row;
     api::VolumeMove {
         id: *id,
         volumes: volumes.clone(),
-        workloads: volume_moves::users(state, row.keys(key)).iter().take(NAMES_SHOWN).map(|user| user.key.clone()).collect(),
+        workloads: volume_moves::users(state, row.keys(key))
+            .iter()
+            .take(NAMES_SHOWN)
+            .map(|user| user.key.clone())
+            .collect(),
         from: *from,
         from_name: state.volume_node_name(*from),
         to: *to,
@@ -54,5 +90,11 @@ fn volume_move(state: &State, key: &VolumeKey, row: &VolumeMove) -> api::VolumeM
 
 /// Lists the volumes on a node. Scans all volumes.
 pub(super) fn volumes_on(state: &State, node: &Node) -> Vec<String> {
-    state.volumes.values().filter(|row| row.node == node.id).take(NAMES_SHOWN).map(|row| row.key.to_string()).collect()
+    state
+        .volumes
+        .values()
+        .filter(|row| row.node == node.id)
+        .take(NAMES_SHOWN)
+        .map(|row| row.key.to_string())
+        .collect()
 }

@@ -44,10 +44,23 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
     let all_placed = ready >= wanted && current.is_some_and(|r| r.spec.kind == Kind::Service);
     // Also report restarts, and problems of replicas that are still ready, such as a full log disk.
     let reason = why_not_ready(state, row, &allocs, all_placed, now)
-        .or_else(|| allocs.iter().find_map(|a| watch::slow_crash_loop(state, a, now)))
-        .or_else(|| allocs.iter().find_map(|a| a.status.as_ref()?.reason.clone()).filter(|r| !r.is_benign()))
+        .or_else(|| {
+            allocs
+                .iter()
+                .find_map(|a| watch::slow_crash_loop(state, a, now))
+        })
+        .or_else(|| {
+            allocs
+                .iter()
+                .find_map(|a| a.status.as_ref()?.reason.clone())
+                .filter(|r| !r.is_benign())
+        })
         .or_else(|| crate::backups::backup_problem(state, key));
-    let reason = if phase == WorkloadPhase::Stopped { why_never_started(state, row).cloned() } else { reason };
+    let reason = if phase == WorkloadPhase::Stopped {
+        why_never_started(state, row).cloned()
+    } else {
+        reason
+    };
     api::Workload {
         id: Some(row.id()),
         key: key.clone(),
@@ -55,8 +68,15 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         phase,
         copies_wanted: wanted,
         copies_ready: ready,
-        copies_running: allocs.iter().filter(|a| a.phase() == Phase::Running).count() as u32,
-        restarts: allocs.iter().filter_map(|a| a.status.as_ref()).map(|s| s.restarts).sum(),
+        copies_running: allocs
+            .iter()
+            .filter(|a| a.phase() == Phase::Running)
+            .count() as u32,
+        restarts: allocs
+            .iter()
+            .filter_map(|a| a.status.as_ref())
+            .map(|s| s.restarts)
+            .sum(),
         created_at: *created_at,
         updated_at: *updated_at,
         revision: *revision,
@@ -64,7 +84,12 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
         spec: current.map_or_else(|| Arc::new(missing_spec()), |r| r.spec.clone()),
         deployment: state.newest_deployment(row).map(|d| deployment(state, d)),
         reason: reason.as_ref().map(ReasonView::from),
-        endpoints: allocs.iter().filter(|a| a.run && a.is_ready()).filter_map(|a| endpoint(state, a)).take(ENDPOINTS_SHOWN).collect(),
+        endpoints: allocs
+            .iter()
+            .filter(|a| a.run && a.is_ready())
+            .filter_map(|a| endpoint(state, a))
+            .take(ENDPOINTS_SHOWN)
+            .collect(),
         urls: crate::ingress::urls_of(state, key),
         autoscaling: autoscale_status(state, row),
         usage: None,
@@ -73,11 +98,19 @@ pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload 
 
 /// Returns the failure of a workload's first deployment, if it failed before it could start, as with a failed build.
 pub(super) fn why_never_started<'a>(state: &'a State, row: &'a Workload) -> Option<&'a Reason> {
-    if row.deployment.is_some() || row.removing || state.release(&row.key, row.newest).is_some_and(|release| is_pipeline_job(&release.spec))
+    if row.deployment.is_some()
+        || row.removing
+        || state
+            .release(&row.key, row.newest)
+            .is_some_and(|release| is_pipeline_job(&release.spec))
     {
         return None;
     }
-    state.newest_deployment(row).filter(|d| d.phase == api::DeploymentPhase::Failed)?.reason.as_ref()
+    state
+        .newest_deployment(row)
+        .filter(|d| d.phase == api::DeploymentPhase::Failed)?
+        .reason
+        .as_ref()
 }
 
 /// Returns a placeholder spec for a missing release.
@@ -94,12 +127,31 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
         user: None,
         replicas: None,
         ports: vec![],
-        resources: Resources { cpu: Millicores(0), memory_request: Bytes(0), memory_limit: Bytes(0), pids: 0, io: Default::default() },
-        health: Health { readiness: None, liveness: None },
-        restart: Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) },
-        stop: Stop { signal: "TERM".into(), grace: Span(0) },
+        resources: Resources {
+            cpu: Millicores(0),
+            memory_request: Bytes(0),
+            memory_limit: Bytes(0),
+            pids: 0,
+            io: Default::default(),
+        },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
+        restart: Restart {
+            delay: Span(0),
+            delay_max: Span(0),
+            reset_after: Span(0),
+        },
+        stop: Stop {
+            signal: "TERM".into(),
+            grace: Span(0),
+        },
         update: UpdatePolicy::default(),
-        logs: Logs { size: Bytes(0), age: None },
+        logs: Logs {
+            size: Bytes(0),
+            age: None,
+        },
         secrets: vec![],
         secret_values: BTreeMap::new(),
         runtime: RuntimeSpec::default(),
@@ -119,24 +171,46 @@ pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
 
 /// Returns a workload's allocations that have not ended, ordered by slot.
 pub(super) fn live_allocs<'a>(state: &'a State, row: &'a Workload) -> Vec<&'a Arc<Alloc>> {
-    state.allocs_of(&row.key).filter(|a| !a.has_ended()).collect()
+    state
+        .allocs_of(&row.key)
+        .filter(|a| !a.has_ended())
+        .collect()
 }
 
 /// Returns a workload's desired replica count, and how many of its [`live_allocs`] are ready. `release` is the target
 /// release.
-pub(super) fn wanted_and_ready(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (u32, u32) {
+pub(super) fn wanted_and_ready(
+    state: &State,
+    row: &Workload,
+    release: Option<&Arc<Release>>,
+    live: &[&Arc<Alloc>],
+) -> (u32, u32) {
     let ready = |a: &&&Arc<Alloc>| a.run && a.is_ready() && is_on_live_node(state, a);
     // During a replacement, two allocations in one slot count once.
     let slots_ready = || {
-        let mut slots: Vec<u32> = live.iter().filter(|a| a.index < row.replicas).filter(ready).map(|a| a.index).collect();
+        let mut slots: Vec<u32> = live
+            .iter()
+            .filter(|a| a.index < row.replicas)
+            .filter(ready)
+            .map(|a| a.index)
+            .collect();
         slots.dedup();
         slots.len() as u32
     };
     match release.map(|r| r.spec.kind) {
         _ if row.stopped => (0, slots_ready()),
         Some(Kind::Daemon) => {
-            let nodes = release.map_or(0, |release| scheduler::daemon_nodes(state, row, release).count());
-            (nodes as u32, live.iter().filter(ready).map(|a| a.node).collect::<BTreeSet<_>>().len() as u32)
+            let nodes = release.map_or(0, |release| {
+                scheduler::daemon_nodes(state, row, release).count()
+            });
+            (
+                nodes as u32,
+                live.iter()
+                    .filter(ready)
+                    .map(|a| a.node)
+                    .collect::<BTreeSet<_>>()
+                    .len() as u32,
+            )
         }
         Some(Kind::Job) => job_replica_counts(state, row),
         _ => (row.replicas, slots_ready()),
@@ -144,12 +218,21 @@ pub(super) fn wanted_and_ready(state: &State, row: &Workload, release: Option<&A
 }
 
 /// Returns the most relevant reason why not all replicas are ready. `all_placed` means that no replica is missing.
-fn why_not_ready(state: &State, row: &Workload, live: &[&Arc<Alloc>], all_placed: bool, now: Timestamp) -> Option<Reason> {
+fn why_not_ready(
+    state: &State,
+    row: &Workload,
+    live: &[&Arc<Alloc>],
+    all_placed: bool,
+    now: Timestamp,
+) -> Option<Reason> {
     if row.stopped {
         return None;
     }
     let mut benign_reason = None;
-    for alloc in live.iter().filter(|a| a.run && !(a.is_ready() && is_on_live_node(state, a))) {
+    for alloc in live
+        .iter()
+        .filter(|a| a.run && !(a.is_ready() && is_on_live_node(state, a)))
+    {
         match allocation_reason(state, alloc) {
             Some(reason) if !reason.is_benign() => return Some(reason),
             reason => benign_reason = benign_reason.or(reason),
@@ -158,6 +241,10 @@ fn why_not_ready(state: &State, row: &Workload, live: &[&Arc<Alloc>], all_placed
     if all_placed {
         return benign_reason;
     }
-    let unplaced = reconciler::unplaced_slots(state, row, now, 1).pop().map(|(_, reason)| reason);
-    unplaced.or_else(|| job_problem(state, row, state.release(&row.key, row.release))).or(benign_reason)
+    let unplaced = reconciler::unplaced_slots(state, row, now, 1)
+        .pop()
+        .map(|(_, reason)| reason);
+    unplaced
+        .or_else(|| job_problem(state, row, state.release(&row.key, row.release)))
+        .or(benign_reason)
 }

@@ -19,7 +19,8 @@ use uuid::Uuid;
 
 use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    Alloc, BackupPhase, BackupRun, BackupStep, BackupTask, Command, Placement, State, VolumeKey, VolumeMove, VolumeMoveStep, Workload,
+    Alloc, BackupPhase, BackupRun, BackupStep, BackupTask, Command, Placement, State, VolumeKey,
+    VolumeMove, VolumeMoveStep, Workload,
 };
 
 pub use drains::{blocks_drain, remaining_volumes};
@@ -49,10 +50,16 @@ impl MoveDecision {
 /// creation time.
 pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -> MoveDecision {
     let mut decision = MoveDecision::default();
-    for (key, row) in state.volume_moves.iter().filter(|(key, row)| row.volumes.first() == Some(&key.name)) {
+    for (key, row) in state
+        .volume_moves
+        .iter()
+        .filter(|(key, row)| row.volumes.first() == Some(&key.name))
+    {
         let context = MoveContext { state, key, row };
         let step = if row.locks_volumes() {
-            context.advance(now, new_id, &mut decision).unwrap_or_else(|why| Some(context.fail(why, new_id)))
+            context
+                .advance(now, new_id, &mut decision)
+                .unwrap_or_else(|why| Some(context.fail(why, new_id)))
         } else if context.needs_cleanup() {
             Some(VolumeMoveStep::CleanUp)
         } else if row.phase == VolumeMovePhase::Starting {
@@ -60,9 +67,17 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -
         } else {
             None
         };
-        decision.commands.extend(step.map(|step| Command::MoveVolume { key: key.clone(), id: row.id, step }));
+        decision
+            .commands
+            .extend(step.map(|step| Command::MoveVolume {
+                key: key.clone(),
+                id: row.id,
+                step,
+            }));
     }
-    decision.commands.extend(drains::begin_moves(state, now, new_id));
+    decision
+        .commands
+        .extend(drains::begin_moves(state, now, new_id));
     decision
 }
 
@@ -70,14 +85,22 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -
 pub fn cancel(state: &State, key: &VolumeKey, new_id: &mut dyn FnMut() -> Uuid) -> Option<Command> {
     let row = state.locking_move(key)?;
     let step = MoveContext { state, key, row }.fail("it was cancelled".into(), new_id);
-    Some(Command::MoveVolume { key: key.clone(), id: row.id, step })
+    Some(Command::MoveVolume {
+        key: key.clone(),
+        id: row.id,
+        step,
+    })
 }
 
 /// Returns the workloads that use any of the volumes.
 pub fn users(state: &State, volumes: impl Iterator<Item = VolumeKey>) -> Vec<Arc<Workload>> {
     let mut by_key = BTreeMap::new();
     for volume in volumes {
-        by_key.extend(state.volume_workloads(&volume).map(|row| (row.key.clone(), row.clone())));
+        by_key.extend(
+            state
+                .volume_workloads(&volume)
+                .map(|row| (row.key.clone(), row.clone())),
+        );
     }
     by_key.into_values().collect()
 }
@@ -104,7 +127,10 @@ impl MoveContext<'_> {
     ) -> Result<Option<VolumeMoveStep>, String> {
         let MoveContext { state, key, row } = self;
         if now >= row.deadline {
-            return Err(format!("its deadline passed while {}", status(state, key, row)));
+            return Err(format!(
+                "its deadline passed while {}",
+                status(state, key, row)
+            ));
         }
         decision.wake(row.deadline);
         self.check_nodes(now, decision)?;
@@ -113,7 +139,11 @@ impl MoveContext<'_> {
                 return Ok(None);
             }
             if row.source == VolumeSource::Node {
-                let task = BackupTask::Transfer { node: row.from, volumes: row.volumes.clone(), to: self.target_destination() };
+                let task = BackupTask::Transfer {
+                    node: row.from,
+                    volumes: row.volumes.clone(),
+                    to: self.target_destination(),
+                };
                 (row.transfer_key(key), Some(task))
             } else {
                 self.next_restore()
@@ -121,10 +151,16 @@ impl MoveContext<'_> {
         } else {
             let run = self.run().ok_or("its backup run no longer exists")?;
             match run.phase {
-                BackupPhase::Succeeded if row.phase == VolumeMovePhase::Copying => (row.transfer_key(key), Some(self.restore_transfer()?)),
+                BackupPhase::Succeeded if row.phase == VolumeMovePhase::Copying => {
+                    (row.transfer_key(key), Some(self.restore_transfer()?))
+                }
                 BackupPhase::Succeeded => self.next_restore(),
                 BackupPhase::Failed | BackupPhase::Cancelled => {
-                    let what = if row.phase == VolumeMovePhase::Copying { "copying" } else { "restoring" };
+                    let what = if row.phase == VolumeMovePhase::Copying {
+                        "copying"
+                    } else {
+                        "restoring"
+                    };
                     return Err(format!("{what} the data failed: {}", run.message));
                 }
                 _ => {
@@ -134,7 +170,14 @@ impl MoveContext<'_> {
             }
         };
         let after = row.run.as_ref().map(|(_, id)| *id);
-        Ok(Some(task.map_or(VolumeMoveStep::Rebind, |task| VolumeMoveStep::Run { after, id: RunId(new_id()), owner, task })))
+        Ok(Some(task.map_or(VolumeMoveStep::Rebind, |task| {
+            VolumeMoveStep::Run {
+                after,
+                id: RunId(new_id()),
+                owner,
+                task,
+            }
+        })))
     }
 
     /// Returns the backup destination on the target. Runs lock a repository by its destination, so this uses the name as
@@ -142,23 +185,39 @@ impl MoveContext<'_> {
     fn target_destination(self) -> String {
         let name = self.state.volume_node_name(self.row.to);
         let by_name = format!("node:{name}");
-        let is_unique = crate::backups::repository_host(self.state, Some(&by_name)) == Some(Ok(self.row.to));
-        if is_unique { by_name } else { format!("node:{}", self.row.to) }
+        let is_unique =
+            crate::backups::repository_host(self.state, Some(&by_name)) == Some(Ok(self.row.to));
+        if is_unique {
+            by_name
+        } else {
+            format!("node:{}", self.row.to)
+        }
     }
 
     fn next_restore(self) -> (WorkloadKey, Option<BackupTask>) {
-        self.row.restores.first().cloned().map_or_else(|| (self.row.transfer_key(self.key), None), |(owner, task)| (owner, Some(task)))
+        self.row.restores.first().cloned().map_or_else(
+            || (self.row.transfer_key(self.key), None),
+            |(owner, task)| (owner, Some(task)),
+        )
     }
 
     /// Fails if a node that the move still needs is gone.
     fn check_nodes(self, now: Timestamp, decision: &mut MoveDecision) -> Result<(), String> {
-        let reads_old_node = self.row.source == VolumeSource::Node && self.row.phase != VolumeMovePhase::Restoring;
+        let reads_old_node =
+            self.row.source == VolumeSource::Node && self.row.phase != VolumeMovePhase::Restoring;
         for id in std::iter::once(self.row.to).chain(reads_old_node.then_some(self.row.from)) {
-            let node = self.state.nodes.get(&id).ok_or_else(|| format!("node {id} was removed"))?;
+            let node = self
+                .state
+                .nodes
+                .get(&id)
+                .ok_or_else(|| format!("node {id} was removed"))?;
             if !node.up {
                 let until = zero_if_future(node.changed_at, now) + NODE_DOWN_MAX;
                 if now >= until {
-                    return Err(format!("node {} has been down for {NODE_DOWN_MAX}", node.facts.name));
+                    return Err(format!(
+                        "node {} has been down for {NODE_DOWN_MAX}",
+                        node.facts.name
+                    ));
                 }
                 decision.wake(until);
             }
@@ -170,14 +229,23 @@ impl MoveContext<'_> {
     fn holders(self) -> Vec<Arc<Alloc>> {
         let mut by_id = BTreeMap::new();
         for volume in self.row.keys(self.key) {
-            by_id.extend(self.state.volume_holders(&volume).filter(|a| a.node == self.row.from).map(|a| (a.id, a.clone())));
+            by_id.extend(
+                self.state
+                    .volume_holders(&volume)
+                    .filter(|a| a.node == self.row.from)
+                    .map(|a| (a.id, a.clone())),
+            );
         }
         by_id.into_values().collect()
     }
 
     /// Returns whether the move lets an allocation run to completion.
     fn waits_for_job(self, alloc: &Alloc) -> bool {
-        let is_job = alloc.is_release_step() || self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.kind == Kind::Job);
+        let is_job = alloc.is_release_step()
+            || self
+                .state
+                .release(&alloc.key, alloc.release)
+                .is_some_and(|r| r.spec.kind == Kind::Job);
         is_job && is_up(self.state, alloc.node)
     }
 
@@ -188,42 +256,85 @@ impl MoveContext<'_> {
         if holders.iter().any(|alloc| self.waits_for_job(alloc)) {
             return false;
         }
-        decision.stop.extend(holders.iter().filter(|alloc| alloc.run).map(|alloc| alloc.id));
+        decision.stop.extend(
+            holders
+                .iter()
+                .filter(|alloc| alloc.run)
+                .map(|alloc| alloc.id),
+        );
         // An unreachable node cannot confirm a stop. That matters only if the data comes from it.
-        let is_abandoned = self.row.source != VolumeSource::Node && !is_up(self.state, self.row.from);
+        let is_abandoned =
+            self.row.source != VolumeSource::Node && !is_up(self.state, self.row.from);
         holders.iter().all(|alloc| !alloc.run && is_abandoned)
     }
 
     fn run(self) -> Option<Arc<BackupRun>> {
         let (owner, id) = self.row.run.as_ref()?;
-        self.state.backups.get(owner)?.runs.iter().find(|run| run.id == *id).cloned()
+        self.state
+            .backups
+            .get(owner)?
+            .runs
+            .iter()
+            .find(|run| run.id == *id)
+            .cloned()
     }
 
     /// Returns the task that restores the temporary backup on the target.
     fn restore_transfer(self) -> Result<BackupTask, String> {
         let backups = self.state.backups.get(&self.row.transfer_key(self.key));
-        let point = backups.and_then(|row| row.points.last()).ok_or("its temporary backup was deleted")?;
+        let point = backups
+            .and_then(|row| row.points.last())
+            .ok_or("its temporary backup was deleted")?;
         if point.skipped_files > 0 {
-            return Err(format!("{} of the files could not be read", point.skipped_files));
+            return Err(format!(
+                "{} of the files could not be read",
+                point.skipped_files
+            ));
         }
         let snapshot = point.snapshot.clone();
-        Ok(BackupTask::Restore { snapshot, paths: vec![], in_place: true, until: None, into: None, on: Some(self.row.to) })
+        Ok(BackupTask::Restore {
+            snapshot,
+            paths: vec![],
+            in_place: true,
+            until: None,
+            into: None,
+            on: Some(self.row.to),
+        })
     }
 
     /// Ends the backup runs that wait for the lost node, and would keep `own` from its turn until they time out.
     fn end_stuck_runs(self, own: &BackupRun, new_id: &mut dyn FnMut() -> Uuid) -> Vec<Command> {
         let MoveContext { state, key, row } = self;
         let mut commands = vec![];
-        if own.phase != BackupPhase::Waiting || row.source != VolumeSource::Backup || is_up(state, row.from) {
+        if own.phase != BackupPhase::Waiting
+            || row.source != VolumeSource::Backup
+            || is_up(state, row.from)
+        {
             return commands;
         }
-        for (owner, backups) in state.backups.iter().filter(|(of, _)| of.project == key.project && of.environment == key.environment) {
+        for (owner, backups) in state
+            .backups
+            .iter()
+            .filter(|(of, _)| of.project == key.project && of.environment == key.environment)
+        {
             let has_own = backups.live().any(|run| run.id == own.id);
-            let is_ahead = |run: &BackupRun| has_own && run.phase == BackupPhase::Waiting && run.number < own.number;
-            for run in backups.live().filter(|run| run.node == Some(row.from) || is_ahead(run)) {
+            let is_ahead = |run: &BackupRun| {
+                has_own && run.phase == BackupPhase::Waiting && run.number < own.number
+            };
+            for run in backups
+                .live()
+                .filter(|run| run.node == Some(row.from) || is_ahead(run))
+            {
                 let outcome = Err(format!("volume {key} is being moved off its lost node"));
                 let start = run.stopped.then(|| DeploymentId(new_id()));
-                commands.push(Command::Backup { key: owner.clone(), step: BackupStep::End { number: run.number, outcome, start } });
+                commands.push(Command::Backup {
+                    key: owner.clone(),
+                    step: BackupStep::End {
+                        number: run.number,
+                        outcome,
+                        start,
+                    },
+                });
             }
         }
         commands
@@ -231,7 +342,11 @@ impl MoveContext<'_> {
 
     /// Returns the services that should run on the volumes.
     fn services(self) -> Vec<Arc<Workload>> {
-        let is_service = |row: &Workload| self.state.release(&row.key, row.release).is_some_and(|r| r.spec.kind == Kind::Service);
+        let is_service = |row: &Workload| {
+            self.state
+                .release(&row.key, row.release)
+                .is_some_and(|r| r.spec.kind == Kind::Service)
+        };
         let mut all = users(self.state, self.row.keys(self.key));
         all.retain(|row| !row.stopped && row.replicas > 0 && is_service(row));
         all
@@ -243,15 +358,28 @@ impl MoveContext<'_> {
         let state = self.state;
         let node = self.row.from;
         let mut resume = vec![];
-        let services = if state.nodes.get(&node).is_some_and(|node| node.cordoned) { self.services() } else { vec![] };
+        let services = if state.nodes.get(&node).is_some_and(|node| node.cordoned) {
+            self.services()
+        } else {
+            vec![]
+        };
         for service in services {
             for index in 0..service.replicas {
-                let newest = state.allocs_in_slot(&service.key, index).max_by_key(|alloc| (alloc.created_at, alloc.id));
+                let newest = state
+                    .allocs_in_slot(&service.key, index)
+                    .max_by_key(|alloc| (alloc.created_at, alloc.id));
                 if let Some(old) = newest.filter(|alloc| alloc.node == node && alloc.has_ended()) {
                     let alloc = AllocId(new_id());
                     let key = old.key.clone();
                     let ports = old.ports.clone();
-                    resume.push(Placement { alloc, key, index, release: old.release, node, ports });
+                    resume.push(Placement {
+                        alloc,
+                        key,
+                        index,
+                        release: old.release,
+                        node,
+                        ports,
+                    });
                 }
             }
         }
@@ -260,8 +388,15 @@ impl MoveContext<'_> {
 
     /// Returns a service that has no ready replica on the target yet.
     fn unready_service(self) -> Option<WorkloadKey> {
-        let is_ready = |key: &WorkloadKey| self.state.allocs_of(key).any(|a| a.run && a.node == self.row.to && a.is_ready());
-        self.services().iter().map(|row| row.key.clone()).find(|key| !is_ready(key))
+        let is_ready = |key: &WorkloadKey| {
+            self.state
+                .allocs_of(key)
+                .any(|a| a.run && a.node == self.row.to && a.is_ready())
+        };
+        self.services()
+            .iter()
+            .map(|row| row.key.clone())
+            .find(|key| !is_ready(key))
     }
 
     /// Ends a move whose volumes are on the target. They stay there even if a service does not become ready, because it
@@ -271,7 +406,9 @@ impl MoveContext<'_> {
         let until = zero_if_future(self.row.since, now) + READY_TIMEOUT;
         let result = match self.unready_service() {
             None => moved,
-            Some(key) if now >= until => format!("{moved}, but {key} is not ready after {READY_TIMEOUT}; see `optimus explain {key}`"),
+            Some(key) if now >= until => format!(
+                "{moved}, but {key} is not ready after {READY_TIMEOUT}; see `optimus explain {key}`"
+            ),
             Some(_) => {
                 decision.wake(until);
                 return None;

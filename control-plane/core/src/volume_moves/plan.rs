@@ -9,7 +9,9 @@ use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
 use super::{is_up, users};
-use crate::state::{AllocatedResources, BackupRow, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove};
+use crate::state::{
+    AllocatedResources, BackupRow, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove,
+};
 use crate::{backups, scheduler};
 
 /// The time that a move may take unless its request sets another.
@@ -35,27 +37,56 @@ fn refuse<T>(detail: String, hint: &'static str) -> Result<T, MoveRefusal> {
 }
 
 /// Returns the move that a request starts. It includes the volumes that must stay on the same node as `key`.
-pub fn plan_move(state: &State, key: &VolumeKey, request: MoveRequest, now: Timestamp) -> Result<VolumeMove, MoveRefusal> {
-    let MoveRequest { id, to, source, deadline } = request;
+pub fn plan_move(
+    state: &State,
+    key: &VolumeKey,
+    request: MoveRequest,
+    now: Timestamp,
+) -> Result<VolumeMove, MoveRefusal> {
+    let MoveRequest {
+        id,
+        to,
+        source,
+        deadline,
+    } = request;
     let (Some(volume), Some(target)) = (state.volumes.get(key), state.nodes.get(&to)) else {
-        return refuse(format!("volume {key} or node {to} not found"), "`optimus volume` lists the volumes");
+        return refuse(
+            format!("volume {key} or node {to} not found"),
+            "`optimus volume` lists the volumes",
+        );
     };
     let from = volume.node;
     let group = moving_together(state, key, volume.node);
-    if let Some(member) = group.iter().find(|member| state.locking_move(member).is_some()) {
-        return refuse(format!("volume {member} is already being moved"), "wait for that move, or cancel it with `--cancel`");
+    if let Some(member) = group
+        .iter()
+        .find(|member| state.locking_move(member).is_some())
+    {
+        return refuse(
+            format!("volume {member} is already being moved"),
+            "wait for that move, or cancel it with `--cancel`",
+        );
     }
     if from == to {
-        return refuse(format!("volume {key} is already on {}", target.facts.name), "choose another node");
+        return refuse(
+            format!("volume {key} is already on {}", target.facts.name),
+            "choose another node",
+        );
     }
     check_source(state, key, &group, from, source)?;
-    check_target(state, &group, target, source, now).or_else(|detail| refuse(detail, "choose another node"))?;
+    check_target(state, &group, target, source, now)
+        .or_else(|detail| refuse(detail, "choose another node"))?;
     let (restores, data_loss) = match source {
         VolumeSource::Node => (vec![], None),
-        VolumeSource::Backup => select_backups(state, key, &group, to, now).map(|(restores, loss)| (restores, Some(loss)))?,
+        VolumeSource::Backup => select_backups(state, key, &group, to, now)
+            .map(|(restores, loss)| (restores, Some(loss)))?,
         VolumeSource::Target => {
             let name = &target.facts.name;
-            (vec![], Some(format!("No data will be copied. The files on {name} will be used, and a volume that has none will be empty.")))
+            (
+                vec![],
+                Some(format!(
+                    "No data will be copied. The files on {name} will be used, and a volume that has none will be empty."
+                )),
+            )
         }
     };
     Ok(VolumeMove {
@@ -78,7 +109,12 @@ pub fn plan_move(state: &State, key: &VolumeKey, request: MoveRequest, now: Time
 /// Returns `key` and the other volumes of its group that are on `node`.
 pub(super) fn moving_together(state: &State, key: &VolumeKey, node: NodeId) -> Vec<VolumeKey> {
     let mut group = state.volume_group(key);
-    group.retain(|member| state.volumes.get(member).is_some_and(|row| row.node == node));
+    group.retain(|member| {
+        state
+            .volumes
+            .get(member)
+            .is_some_and(|row| row.node == node)
+    });
     group
 }
 
@@ -94,35 +130,70 @@ pub(super) fn check_source(
         if source != VolumeSource::Node {
             return Ok(());
         }
-        let status = if state.nodes.contains_key(&from) { "is down" } else { "was removed" };
+        let status = if state.nodes.contains_key(&from) {
+            "is down"
+        } else {
+            "was removed"
+        };
         return refuse(
             format!("node {name}, which has volume {key}, {status}"),
             "use `--from-backup` to restore the latest backup, or `--adopt` if the files are already on the target",
         );
     }
     if source == VolumeSource::Backup {
-        return refuse(format!("node {name} is up and has newer data than any backup"), "omit `--from-backup`");
+        return refuse(
+            format!("node {name} is up and has newer data than any backup"),
+            "omit `--from-backup`",
+        );
     }
     for user in users(state, group.iter().cloned()) {
-        let mut runs = state.backups.get(&user.key).into_iter().flat_map(|row| row.live());
-        if runs.any(|run| matches!(run.task, BackupTask::Restore { in_place: true, on: None, .. })) {
-            return refuse(format!("a backup of {} is being restored", user.key), "wait until the restore has finished");
+        let mut runs = state
+            .backups
+            .get(&user.key)
+            .into_iter()
+            .flat_map(|row| row.live());
+        if runs.any(|run| {
+            matches!(
+                run.task,
+                BackupTask::Restore {
+                    in_place: true,
+                    on: None,
+                    ..
+                }
+            )
+        }) {
+            return refuse(
+                format!("a backup of {} is being restored", user.key),
+                "wait until the restore has finished",
+            );
         }
     }
     Ok(())
 }
 
 /// Checks that the target can hold the volumes and run their users, so that no workload is stopped in vain.
-pub(super) fn check_target(state: &State, group: &[VolumeKey], target: &Node, source: VolumeSource, now: Timestamp) -> Result<(), String> {
+pub(super) fn check_target(
+    state: &State,
+    group: &[VolumeKey],
+    target: &Node,
+    source: VolumeSource,
+    now: Timestamp,
+) -> Result<(), String> {
     let name = &target.facts.name;
     if !target.up || target.cordoned {
-        return Err(format!("node {name} is {}", if target.up { "cordoned" } else { "down" }));
+        return Err(format!(
+            "node {name} is {}",
+            if target.up { "cordoned" } else { "down" }
+        ));
     }
-    scheduler::check_disk(state, target).map_err(|reason| format!("{name} cannot take the data: {reason}"))?;
+    scheduler::check_disk(state, target)
+        .map_err(|reason| format!("{name} cannot take the data: {reason}"))?;
     let empty = Arc::new(AllocatedResources::default());
     let allocated = state.allocated_on(target.id).unwrap_or(&empty);
     for user in users(state, group.iter().cloned()) {
-        let Some(release) = state.release(&user.key, user.release) else { continue };
+        let Some(release) = state.release(&user.key, user.release) else {
+            continue;
+        };
         let fits = match user.stopped || release.spec.kind == Kind::Job {
             true => scheduler::check_constraints(target, &release.spec),
             false => scheduler::fits_with(target, allocated, &release.spec, None, now),
@@ -130,14 +201,23 @@ pub(super) fn check_target(state: &State, group: &[VolumeKey], target: &Node, so
         fits.map_err(|reason| format!("{} cannot run on {name}: {reason}", user.key))?;
     }
     let used = |member: &VolumeKey| {
-        let mut reported = state.volume_holders(member).filter_map(|alloc| alloc.status.as_ref()).flat_map(|status| &status.volumes);
-        reported.find(|usage| usage.name == member.name).map_or(0, |usage| usage.used.0)
+        let mut reported = state
+            .volume_holders(member)
+            .filter_map(|alloc| alloc.status.as_ref())
+            .flat_map(|status| &status.volumes);
+        reported
+            .find(|usage| usage.name == member.name)
+            .map_or(0, |usage| usage.used.0)
     };
     let used = Bytes(group.iter().map(used).fold(0, u64::saturating_add));
     let free = target.facts.disk_free;
     // An agent that cannot measure its disk reports zero.
     if source != VolumeSource::Target && free.0 > 0 && used.0 > free.0 {
-        return Err(format!("the data takes {}, but {name} has {} free", used.human(), free.human()));
+        return Err(format!(
+            "the data takes {}, but {name} has {} free",
+            used.human(),
+            free.human()
+        ));
     }
     Ok(())
 }
@@ -154,7 +234,10 @@ fn select_backups(
     let mut losses = vec![];
     for member in group {
         let Some((owner, point)) = latest_backup(state, member, to) else {
-            losses.push(format!("Volume {} has no reachable backup and will be empty.", member.name));
+            losses.push(format!(
+                "Volume {} has no reachable backup and will be empty.",
+                member.name
+            ));
             continue;
         };
         losses.push(match point.continuous {
@@ -164,45 +247,85 @@ fn select_backups(
             ),
             false => format!("Volume {} will be restored from the backup of {}. Later changes will be lost.", member.name, point.at),
         });
-        match selected.iter_mut().find(|(_, other, _)| other.snapshot == point.snapshot) {
+        match selected
+            .iter_mut()
+            .find(|(_, other, _)| other.snapshot == point.snapshot)
+        {
             Some((_, _, volumes)) => volumes.push(&member.name),
             None => selected.push((owner, point, vec![&member.name])),
         }
     }
     if selected.is_empty() {
         return refuse(
-            format!("volume {key} has no backup that {} can reach", state.volume_node_name(to)),
+            format!(
+                "volume {key} has no backup that {} can reach",
+                state.volume_node_name(to)
+            ),
             "use `--adopt` to continue with the files on the target, or with an empty volume if it has none",
         );
     }
     let restores = selected.into_iter().map(|(owner, point, volumes)| {
         // Anything else in the backup must not replace data on the target.
         let is_whole = point.directories.is_empty() && point.volumes.len() == volumes.len();
-        let paths = if is_whole { vec![] } else { volumes.iter().map(|name| format!("/{name}")).collect() };
+        let paths = if is_whole {
+            vec![]
+        } else {
+            volumes.iter().map(|name| format!("/{name}")).collect()
+        };
         let snapshot = point.snapshot.clone();
         let until = point.continuous.then_some(now);
-        (owner.clone(), BackupTask::Restore { snapshot, paths, in_place: true, until, into: None, on: Some(to) })
+        (
+            owner.clone(),
+            BackupTask::Restore {
+                snapshot,
+                paths,
+                in_place: true,
+                until,
+                into: None,
+                on: Some(to),
+            },
+        )
     });
     Ok((restores.collect(), losses.join(" ")))
 }
 
 /// Returns the backup with the most recent data of a volume, among those that `to` can read.
-fn latest_backup<'a>(state: &'a State, volume: &VolumeKey, to: NodeId) -> Option<(&'a WorkloadKey, Arc<RecoveryPoint>)> {
-    let is_reachable = |point: &RecoveryPoint| match backups::repository_host(state, point.to.as_deref()) {
-        Some(host) => host.is_ok_and(|host| is_up(state, host)),
-        None => point.node == to || !BackupDestination::is_local(point.to.as_deref()),
-    };
+fn latest_backup<'a>(
+    state: &'a State,
+    volume: &VolumeKey,
+    to: NodeId,
+) -> Option<(&'a WorkloadKey, Arc<RecoveryPoint>)> {
+    let is_reachable =
+        |point: &RecoveryPoint| match backups::repository_host(state, point.to.as_deref()) {
+            Some(host) => host.is_ok_and(|host| is_up(state, host)),
+            None => point.node == to || !BackupDestination::is_local(point.to.as_deref()),
+        };
     // A directory of the lost node is the last resort. It works if the target has mounted the same disk or share.
-    let is_in_directory = |point: &RecoveryPoint| point.to.is_some() && BackupDestination::is_local(point.to.as_deref());
+    let is_in_directory = |point: &RecoveryPoint| {
+        point.to.is_some() && BackupDestination::is_local(point.to.as_deref())
+    };
     let latest = |is_usable: &dyn Fn(&RecoveryPoint) -> bool| {
-        let rows = state.backups.iter().filter(|(key, _)| key.project == volume.project && key.environment == volume.environment);
+        let rows = state.backups.iter().filter(|(key, _)| {
+            key.project == volume.project && key.environment == volume.environment
+        });
         let candidates = rows.filter_map(|(key, row)| {
-            let points = row.points.iter().filter(|point| point.volumes.contains(&volume.name) && is_usable(point)).cloned().collect();
-            let usable = BackupRow { points, rewinds: row.rewinds.clone(), ..BackupRow::default() };
+            let points = row
+                .points
+                .iter()
+                .filter(|point| point.volumes.contains(&volume.name) && is_usable(point))
+                .cloned()
+                .collect();
+            let usable = BackupRow {
+                points,
+                rewinds: row.rewinds.clone(),
+                ..BackupRow::default()
+            };
             Some((key, usable.point_before(Timestamp(u64::MAX))?.clone()))
         });
         // A WAL that is still being archived continues past any other backup.
-        let is_archiving = |key: &WorkloadKey| backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some());
+        let is_archiving = |key: &WorkloadKey| {
+            backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some())
+        };
         candidates.max_by_key(|(key, point)| (point.continuous && is_archiving(key), point.at))
     };
     latest(&is_reachable).or_else(|| latest(&is_in_directory))

@@ -8,7 +8,8 @@ use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_control_plane::store::Store;
 use optimus_core::access::Scope;
 use optimus_core::state::{
-    ApplyResult, Command, PipelineChange, PipelineRun, Repository, StageRecord, StageStep, State, idempotent_request_id,
+    ApplyResult, Command, PipelineChange, PipelineRun, Repository, StageRecord, StageStep, State,
+    idempotent_request_id,
 };
 
 use crate::api::{CallError, Caller};
@@ -34,7 +35,11 @@ pub(super) type StageResult<T = ()> = Result<T, StageError>;
 
 impl From<CallError> for StageError {
     fn from(error: CallError) -> Self {
-        if error.retryable { StageError::Transient(error.message) } else { StageError::Failed(error.message) }
+        if error.retryable {
+            StageError::Transient(error.message)
+        } else {
+            StageError::Failed(error.message)
+        }
     }
 }
 
@@ -53,8 +58,16 @@ impl Stage {
         let state = deps.store.state();
         let repository = state.pipelines.repositories.get(project)?.clone();
         let run = state.pipeline_run(project, number)?.clone();
-        let position = run.aborting.or_else(|| run.current_stage().map(|(position, _)| position))?;
-        Some(Stage { deps: deps.clone(), state, repository, run, position })
+        let position = run
+            .aborting
+            .or_else(|| run.current_stage().map(|(position, _)| position))?;
+        Some(Stage {
+            deps: deps.clone(),
+            state,
+            repository,
+            run,
+            position,
+        })
     }
 
     pub(super) fn record(&self) -> &PipelineStage {
@@ -70,16 +83,26 @@ impl Stage {
     }
 
     pub(super) fn is_overdue(&self) -> bool {
-        self.record().deadline_at.is_some_and(|deadline| self.now() >= deadline)
+        self.record()
+            .deadline_at
+            .is_some_and(|deadline| self.now() >= deadline)
     }
 
     /// Returns the environment that the stage deploys to or checks.
     pub(super) fn environment(&self) -> StageResult<&Name> {
-        self.record().spec.environment.as_ref().ok_or_else(|| StageError::Failed("the stage has no environment".into()))
+        self.record()
+            .spec
+            .environment
+            .as_ref()
+            .ok_or_else(|| StageError::Failed("the stage has no environment".into()))
     }
 
     pub(super) fn workload_key(&self, environment: &Name, workload: &Name) -> WorkloadKey {
-        WorkloadKey { project: self.run.project.clone(), environment: environment.clone(), workload: workload.clone() }
+        WorkloadKey {
+            project: self.run.project.clone(),
+            environment: environment.clone(),
+            workload: workload.clone(),
+        }
     }
 
     /// Returns a caller with the connection's role, in the environments that the run may use.
@@ -90,23 +113,42 @@ impl Stage {
         let scopes = match self.run.preview_environment() {
             Some(preview) => vec![scope(&preview)],
             None if settings.environments.is_empty() => vec![Scope::Project(project.clone())],
-            None => settings.environments.iter().chain([&job_environment(&self.run)]).map(scope).collect(),
+            None => settings
+                .environments
+                .iter()
+                .chain([&job_environment(&self.run)])
+                .map(scope)
+                .collect(),
         };
-        Caller::new(project, self.state.access.permissions(&settings.role), scopes)
+        Caller::new(
+            project,
+            self.state.access.permissions(&settings.role),
+            scopes,
+        )
     }
 
     /// Run numbers start again when a repository is reconnected, so the key uses the index of the run's creation.
     fn idempotency_key(&self, action: &str) -> String {
-        format!("{}/{}/{}/{action}", self.run.created_index, self.run.attempt, self.position)
+        format!(
+            "{}/{}/{}/{action}",
+            self.run.created_index, self.run.attempt, self.position
+        )
     }
 
     /// Returns a caller whose call takes effect once for each `action` of this attempt at the stage.
     pub(super) fn idempotent_caller(&self, action: &str) -> Caller {
-        Caller { idempotency_key: Some(self.idempotency_key(action)), ..self.caller() }
+        Caller {
+            idempotency_key: Some(self.idempotency_key(action)),
+            ..self.caller()
+        }
     }
 
     /// Returns the result of `action` if it was committed, possibly by a previous leader that could not record it.
-    pub(super) fn result_of<'s>(&self, state: &'s State, action: &str) -> StageResult<Option<&'s ApplyResult>> {
+    pub(super) fn result_of<'s>(
+        &self,
+        state: &'s State,
+        action: &str,
+    ) -> StageResult<Option<&'s ApplyResult>> {
         let id = idempotent_request_id(&self.repository.identity(), &self.idempotency_key(action));
         match state.requests.get(&id).map(|stored| &stored.result) {
             Some(ApplyResult::Refused(refusal)) => Err(StageError::Failed(refusal.to_string())),
@@ -115,7 +157,12 @@ impl Stage {
     }
 
     pub(super) async fn propose(&self, step: StageStep) -> StageResult {
-        let change = PipelineChange::Stage { run: self.run.number, attempt: self.run.attempt, stage: self.position, step };
+        let change = PipelineChange::Stage {
+            run: self.run.number,
+            attempt: self.run.attempt,
+            stage: self.position,
+            step,
+        };
         propose(&self.deps.store, &self.run.project, change).await
     }
 
@@ -126,33 +173,67 @@ impl Stage {
     /// Adds a line to the stage's log, unless it is the last line already.
     pub(super) async fn note(&self, text: String) -> StageResult {
         let text = storable(&text);
-        if self.record().notes.last().is_some_and(|last| last.text == text) {
+        if self
+            .record()
+            .notes
+            .last()
+            .is_some_and(|last| last.text == text)
+        {
             return Ok(());
         }
-        self.add(StageRecord { notes: vec![text], ..StageRecord::default() }).await
+        self.add(StageRecord {
+            notes: vec![text],
+            ..StageRecord::default()
+        })
+        .await
     }
 
-    pub(super) async fn set_checkpoint(&self, name: &str, value: String, notes: Vec<String>) -> StageResult {
-        self.add(StageRecord { notes, checkpoints: [(name.to_owned(), storable(&value))].into(), ..StageRecord::default() }).await
+    pub(super) async fn set_checkpoint(
+        &self,
+        name: &str,
+        value: String,
+        notes: Vec<String>,
+    ) -> StageResult {
+        self.add(StageRecord {
+            notes,
+            checkpoints: [(name.to_owned(), storable(&value))].into(),
+            ..StageRecord::default()
+        })
+        .await
     }
 
     /// Marks the stage as waiting for a protected or frozen environment, or as running again.
     pub(super) async fn set_hold(&self, reason: Option<String>) -> StageResult {
         let reason = reason.as_deref().map(storable);
-        let current = self.record().reason.as_ref().filter(|_| self.record().status == StageStatus::Waiting);
-        if current == reason.as_ref() { Ok(()) } else { self.propose(StageStep::Hold { reason }).await }
+        let current = self
+            .record()
+            .reason
+            .as_ref()
+            .filter(|_| self.record().status == StageStatus::Waiting);
+        if current == reason.as_ref() {
+            Ok(())
+        } else {
+            self.propose(StageStep::Hold { reason }).await
+        }
     }
 }
 
 /// Returns the environment of a run's jobs.
 pub(super) fn job_environment(run: &PipelineRun) -> Name {
-    run.preview_environment().unwrap_or_else(|| Name::new(CI_ENVIRONMENT).expect("the constant is a valid name"))
+    run.preview_environment()
+        .unwrap_or_else(|| Name::new(CI_ENVIRONMENT).expect("the constant is a valid name"))
 }
 
 /// Commits a change, and waits until this server's state includes it.
 pub(super) async fn propose(store: &Store, project: &Name, change: PipelineChange) -> StageResult {
-    let command = Command::Pipeline { project: project.clone(), change };
-    match Box::pin(store.propose_as_leader(command)).await.map_err(|error| StageError::Transient(error.to_string()))? {
+    let command = Command::Pipeline {
+        project: project.clone(),
+        change,
+    };
+    match Box::pin(store.propose_as_leader(command))
+        .await
+        .map_err(|error| StageError::Transient(error.to_string()))?
+    {
         ApplyResult::Refused(refusal) => return Err(StageError::Failed(refusal.to_string())),
         ApplyResult::Unchanged { .. } => store.env.clock.sleep(UNCHANGED_DELAY).await,
         ApplyResult::Done { index } | ApplyResult::Deployed { index, .. } => {
@@ -165,9 +246,16 @@ pub(super) async fn propose(store: &Store, project: &Name, change: PipelineChang
 
 /// Returns `text` as one line of bounded length.
 fn storable(text: &str) -> String {
-    let words: Vec<&str> = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = text
+        .split(|c: char| c.is_whitespace() || c.is_control())
+        .filter(|word| !word.is_empty())
+        .collect();
     let line = words.join(" ");
-    let kept: String = line.char_indices().take_while(|(at, _)| *at < TEXT_MAX).map(|(_, c)| c).collect();
+    let kept: String = line
+        .char_indices()
+        .take_while(|(at, _)| *at < TEXT_MAX)
+        .map(|(_, c)| c)
+        .collect();
     kept.trim_end().to_owned()
 }
 
@@ -177,7 +265,10 @@ mod tests {
 
     #[test]
     fn stored_text_is_one_bounded_line() {
-        assert_eq!(storable(" build failed:\n\tstep 2\u{1b}\r\n"), "build failed: step 2");
+        assert_eq!(
+            storable(" build failed:\n\tstep 2\u{1b}\r\n"),
+            "build failed: step 2"
+        );
         assert_eq!(storable(&"é".repeat(TEXT_MAX)), "é".repeat(TEXT_MAX / 2));
     }
 }

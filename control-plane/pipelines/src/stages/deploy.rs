@@ -5,7 +5,9 @@ use optimus_api_types::pipelines::{StageBuild, StageKind, StageRelease};
 use optimus_api_types::v1::{DeploymentActionRequest, DeploymentPhase};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::ingress;
-use optimus_core::state::{ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State};
+use optimus_core::state::{
+    ApplyResult, Deployment, Release, SecretKey, StageRecord, StageStep, State,
+};
 
 use super::context::{Stage, StageError, StageResult};
 use super::{job_spec, source};
@@ -27,22 +29,43 @@ pub(super) async fn advance(stage: &Stage) -> StageResult {
     if !stage.record().releases.is_empty() {
         return follow(stage).await;
     }
-    let mut warnings = match (stage.result_of(&stage.state, START)?, stage.record().spec.kind) {
+    let mut warnings = match (
+        stage.result_of(&stage.state, START)?,
+        stage.record().spec.kind,
+    ) {
         (Some(_), _) => vec![],
         (None, StageKind::Promote) => Box::pin(promote(stage)).await?,
         (None, _) => Box::pin(deploy(stage)).await?,
     };
     let releases = started_releases(stage, &stage.deps.store.state())?;
     if releases.is_empty() {
-        return Err(StageError::Failed("the stage's workloads were removed".into()));
+        return Err(StageError::Failed(
+            "the stage's workloads were removed".into(),
+        ));
     }
     warnings.truncate(WARNINGS_MAX);
     let note = |release: &StageRelease| match release.deployment {
-        Some(_) => format!("Deploying release {} of {}", release.release, release.workload),
-        None => format!("{} is up to date at release {}", release.workload, release.release),
+        Some(_) => format!(
+            "Deploying release {} of {}",
+            release.release, release.workload
+        ),
+        None => format!(
+            "{} is up to date at release {}",
+            release.workload, release.release
+        ),
     };
-    let notes = releases.iter().map(note).chain(warnings.iter().map(|warning| format!("Warning: {warning}"))).collect();
-    stage.add(StageRecord { notes, releases, ..StageRecord::default() }).await
+    let notes = releases
+        .iter()
+        .map(note)
+        .chain(warnings.iter().map(|warning| format!("Warning: {warning}")))
+        .collect();
+    stage
+        .add(StageRecord {
+            notes,
+            releases,
+            ..StageRecord::default()
+        })
+        .await
 }
 
 /// Deploys the run's project, and returns the warnings.
@@ -50,95 +73,216 @@ async fn deploy(stage: &Stage) -> StageResult<Vec<String>> {
     let environment = stage.environment()?;
     let mut parsed = source::read_project(stage, environment).await?;
     // A fork's preview has only the secrets that a user has set in it.
-    for (name, spec) in parsed.request.spec.workloads.iter_mut().filter(|_| stage.run.is_fork()) {
+    for (name, spec) in parsed
+        .request
+        .spec
+        .workloads
+        .iter_mut()
+        .filter(|_| stage.run.is_fork())
+    {
         let key = stage.workload_key(environment, name);
-        let has_secret = |secret: &str| stage.state.secrets.contains_key(&SecretKey::for_workload(&key, secret));
+        let has_secret = |secret: &str| {
+            stage
+                .state
+                .secrets
+                .contains_key(&SecretKey::for_workload(&key, secret))
+        };
         let removed = job_spec::remove_unavailable(spec, &has_secret, &|_| true);
         if !removed.is_empty() {
-            parsed.warnings.push(format!("{name}: not set, because a fork receives no secrets: {}", removed.join(", ")));
+            parsed.warnings.push(format!(
+                "{name}: not set, because a fork receives no secrets: {}",
+                removed.join(", ")
+            ));
         }
     }
-    stage.deps.api.deploy(stage.idempotent_caller(START), &parsed.request).await?;
+    stage
+        .deps
+        .api
+        .deploy(stage.idempotent_caller(START), &parsed.request)
+        .await?;
     Ok(parsed.warnings)
 }
 
 /// Promotes the releases of the previous `deploy` or `promote` stage, and returns the warnings.
 async fn promote(stage: &Stage) -> StageResult<Vec<String>> {
-    let previous = stage.run.deploy_before(stage.position).map(|(_, previous)| previous).filter(|previous| !previous.releases.is_empty());
-    let Some((from, deployed)) = previous.and_then(|previous| Some((previous.spec.environment.clone()?, &previous.releases))) else {
-        return Err(StageError::Failed("no earlier stage deployed a release to promote".into()));
+    let previous = stage
+        .run
+        .deploy_before(stage.position)
+        .map(|(_, previous)| previous)
+        .filter(|previous| !previous.releases.is_empty());
+    let Some((from, deployed)) = previous
+        .and_then(|previous| Some((previous.spec.environment.clone()?, &previous.releases)))
+    else {
+        return Err(StageError::Failed(
+            "no earlier stage deployed a release to promote".into(),
+        ));
     };
     // A release that crashes soon after its deployment is rolled back automatically.
     let is_rolled_back = |release: &&StageRelease| {
-        release.deployment.and_then(|id| stage.state.deployments.get(&id)).is_some_and(|row| row.phase != DeploymentPhase::Succeeded)
+        release
+            .deployment
+            .and_then(|id| stage.state.deployments.get(&id))
+            .is_some_and(|row| row.phase != DeploymentPhase::Succeeded)
     };
-    if let Some(StageRelease { workload, release, .. }) = deployed.iter().find(is_rolled_back) {
-        return Err(StageError::Failed(format!("release {release} of {workload} was rolled back in {from}, so it is not promoted")));
+    if let Some(StageRelease {
+        workload, release, ..
+    }) = deployed.iter().find(is_rolled_back)
+    {
+        return Err(StageError::Failed(format!(
+            "release {release} of {workload} was rolled back in {from}, so it is not promoted"
+        )));
     }
-    let releases = deployed.iter().map(|release| (release.workload.clone(), release.release)).collect();
-    let request = PromoteRequest { from, workloads: vec![], release: None, releases, if_plan: None };
+    let releases = deployed
+        .iter()
+        .map(|release| (release.workload.clone(), release.release))
+        .collect();
+    let request = PromoteRequest {
+        from,
+        workloads: vec![],
+        release: None,
+        releases,
+        if_plan: None,
+    };
     let to = stage.environment()?;
-    Ok(stage.deps.api.promote(stage.idempotent_caller(START), to, &request).await?)
+    Ok(stage
+        .deps
+        .api
+        .promote(stage.idempotent_caller(START), to, &request)
+        .await?)
 }
 
 /// Returns the releases that the stage's request created or found in place. It is empty if no request was committed.
 fn started_releases(stage: &Stage, state: &State) -> StageResult<Vec<StageRelease>> {
-    let Some(ApplyResult::Deployed { deployments, unchanged, .. }) = stage.result_of(state, START)? else { return Ok(vec![]) };
-    let changed = deployments.iter().filter_map(|id| state.deployments.get(id));
-    let mut releases: Vec<StageRelease> = changed.map(|row| stage_release(state, &row.key, row.release, Some(&**row))).collect();
+    let Some(ApplyResult::Deployed {
+        deployments,
+        unchanged,
+        ..
+    }) = stage.result_of(state, START)?
+    else {
+        return Ok(vec![]);
+    };
+    let changed = deployments
+        .iter()
+        .filter_map(|id| state.deployments.get(id));
+    let mut releases: Vec<StageRelease> = changed
+        .map(|row| stage_release(state, &row.key, row.release, Some(&**row)))
+        .collect();
     for workload in unchanged.iter().filter_map(|key| state.workload(key)) {
-        let number = state.held_deployment(workload).map_or(workload.release, |held| held.release);
+        let number = state
+            .held_deployment(workload)
+            .map_or(workload.release, |held| held.release);
         // A retry finds the deployment of its earlier attempt in place. A failed check must still roll that one back.
-        let own = state.deployments_of(&workload.key).rev().find(|row| row.release == number).filter(|row| {
-            let is_from_this_run = row.created_at >= stage.run.created_at && row.triggered_by == Some(stage.repository.identity());
-            stage.run.attempt > 1 && row.trigger == "deploy" && is_from_this_run
-        });
-        releases.push(stage_release(state, &workload.key, number, own.map(|row| &**row)));
+        let own = state
+            .deployments_of(&workload.key)
+            .rev()
+            .find(|row| row.release == number)
+            .filter(|row| {
+                let is_from_this_run = row.created_at >= stage.run.created_at
+                    && row.triggered_by == Some(stage.repository.identity());
+                stage.run.attempt > 1 && row.trigger == "deploy" && is_from_this_run
+            });
+        releases.push(stage_release(
+            state,
+            &workload.key,
+            number,
+            own.map(|row| &**row),
+        ));
     }
     Ok(releases)
 }
 
-fn stage_release(state: &State, key: &WorkloadKey, release: u64, deployment: Option<&Deployment>) -> StageRelease {
+fn stage_release(
+    state: &State,
+    key: &WorkloadKey,
+    release: u64,
+    deployment: Option<&Deployment>,
+) -> StageRelease {
     StageRelease {
         workload: key.workload.clone(),
         release,
         previous: deployment.and_then(|row| row.from_release),
         deployment: deployment.map(|row| row.id),
-        artifact: state.release(key, release).filter(|row| !row.is_unbuilt()).and_then(|row| row.spec.artifact),
+        artifact: state
+            .release(key, release)
+            .filter(|row| !row.is_unbuilt())
+            .and_then(|row| row.spec.artifact),
     }
 }
 
 /// Returns the build that a release waits for or was made by.
-pub(super) fn build_of(state: &State, workload: &Name, release: &Release, deployment: Option<&Deployment>) -> Option<StageBuild> {
+pub(super) fn build_of(
+    state: &State,
+    workload: &Name,
+    release: &Release,
+    deployment: Option<&Deployment>,
+) -> Option<StageBuild> {
     release.spec.build.as_ref()?;
     let artifact = release.spec.artifact.filter(|_| !release.is_unbuilt());
     let cached = || {
         let artifact = artifact?;
-        let mut builds = state.builds.values().rev().filter(|build| build.key.project == release.key.project);
-        builds.find(|build| build.output.as_ref().is_some_and(|made| made.artifact == artifact)).map(|build| build.id)
+        let mut builds = state
+            .builds
+            .values()
+            .rev()
+            .filter(|build| build.key.project == release.key.project);
+        builds
+            .find(|build| {
+                build
+                    .output
+                    .as_ref()
+                    .is_some_and(|made| made.artifact == artifact)
+            })
+            .map(|build| build.id)
     };
-    Some(StageBuild { workload: workload.clone(), id: deployment.and_then(|row| row.build).or_else(cached)?, artifact })
+    Some(StageBuild {
+        workload: workload.clone(),
+        id: deployment.and_then(|row| row.build).or_else(cached)?,
+        artifact,
+    })
 }
 
 /// Returns the reason why a protected or frozen environment holds a deployment.
 pub(super) fn hold_reason(deployment: &Deployment) -> Option<String> {
-    let reason = deployment.reason.as_ref().filter(|_| deployment.phase == DeploymentPhase::Held)?;
-    Some(format!("the deployment of {} is held: {reason}", deployment.key))
+    let reason = deployment
+        .reason
+        .as_ref()
+        .filter(|_| deployment.phase == DeploymentPhase::Held)?;
+    Some(format!(
+        "the deployment of {} is held: {reason}",
+        deployment.key
+    ))
 }
 
 fn rollout(state: &State, key: &WorkloadKey, release: &StageRelease) -> Rollout {
     let row = match release.deployment {
         Some(id) => state.deployments.get(&id),
-        None if state.workload(key).is_some_and(|workload| workload.stable == Some(release.release)) => return Rollout::Done,
+        None if state
+            .workload(key)
+            .is_some_and(|workload| workload.stable == Some(release.release)) =>
+        {
+            return Rollout::Done;
+        }
         // The same release was requested before, and its deployment had not ended.
-        None => state.deployments_of(key).rev().find(|row| row.release == release.release),
+        None => state
+            .deployments_of(key)
+            .rev()
+            .find(|row| row.release == release.release),
     };
-    let Some(row) = row else { return Rollout::Failed(format!("the deployment of {key} no longer exists")) };
+    let Some(row) = row else {
+        return Rollout::Failed(format!("the deployment of {key} no longer exists"));
+    };
     match row.phase {
         DeploymentPhase::Succeeded => Rollout::Done,
         phase if phase.is_final() => {
-            let reason = row.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            Rollout::Failed(format!("the deployment of {key} did not succeed ({}){reason}", phase.as_str()))
+            let reason = row
+                .reason
+                .as_ref()
+                .map(|reason| format!(": {reason}"))
+                .unwrap_or_default();
+            Rollout::Failed(format!(
+                "the deployment of {key} did not succeed ({}){reason}",
+                phase.as_str()
+            ))
         }
         _ => hold_reason(row).map_or(Rollout::InProgress, Rollout::Held),
     }
@@ -152,12 +296,28 @@ fn updates(stage: &Stage, environment: &Name) -> StageRecord {
     let mut record = StageRecord::default();
     for release in &recorded.releases {
         let key = stage.workload_key(environment, &release.workload);
-        record.url = record.url.take().or_else(|| ingress::urls_of(state, &key).into_iter().next());
-        let Some(row) = release.deployment.and_then(|id| state.deployments.get(&id)).map(|row| &**row) else { continue };
-        record.releases.extend(Some(stage_release(state, &key, release.release, Some(row))).filter(|now| now != release));
-        let built_here = state.release(&key, release.release).filter(|_| row.build.is_some());
+        record.url = record
+            .url
+            .take()
+            .or_else(|| ingress::urls_of(state, &key).into_iter().next());
+        let Some(row) = release
+            .deployment
+            .and_then(|id| state.deployments.get(&id))
+            .map(|row| &**row)
+        else {
+            continue;
+        };
+        record.releases.extend(
+            Some(stage_release(state, &key, release.release, Some(row)))
+                .filter(|now| now != release),
+        );
+        let built_here = state
+            .release(&key, release.release)
+            .filter(|_| row.build.is_some());
         let build = built_here.and_then(|built| build_of(state, &key.workload, built, Some(row)));
-        record.builds.extend(build.filter(|build| !recorded.builds.contains(build)));
+        record
+            .builds
+            .extend(build.filter(|build| !recorded.builds.contains(build)));
     }
     record.url = record.url.take().filter(|_| recorded.url.is_none());
     record
@@ -173,7 +333,11 @@ async fn follow(stage: &Stage) -> StageResult {
     let mut hold = None;
     let mut failure = None;
     for release in &stage.record().releases {
-        match rollout(&stage.state, &stage.workload_key(environment, &release.workload), release) {
+        match rollout(
+            &stage.state,
+            &stage.workload_key(environment, &release.workload),
+            release,
+        ) {
             Rollout::Done => {}
             Rollout::InProgress => is_over = false,
             Rollout::Held(reason) => hold = hold.or(Some(reason)),
@@ -197,15 +361,39 @@ pub(super) async fn abort(stage: &Stage) -> StageResult {
     if releases.is_empty() {
         releases = started_releases(stage, &stage.state).unwrap_or_default(); // a refused request started nothing
     }
-    let request = DeploymentActionRequest { reason: Some(format!("pipeline run {} was stopped", stage.run.number)), to: None };
+    let request = DeploymentActionRequest {
+        reason: Some(format!("pipeline run {} was stopped", stage.run.number)),
+        to: None,
+    };
     for release in &releases {
-        let Some(row) = release.deployment.and_then(|id| stage.state.deployments.get(&id)) else { continue };
+        let Some(row) = release
+            .deployment
+            .and_then(|id| stage.state.deployments.get(&id))
+        else {
+            continue;
+        };
         // An abort applies to the workload's newest deployment, which may be a user's by now.
-        let is_newest = stage.state.workload(&row.key).is_some_and(|workload| workload.held.or(workload.deployment) == Some(row.id));
+        let is_newest = stage
+            .state
+            .workload(&row.key)
+            .is_some_and(|workload| workload.held.or(workload.deployment) == Some(row.id));
         if is_newest && row.phase.is_forward() {
             let caller = stage.idempotent_caller(&format!("abort {}", release.workload));
-            match stage.deps.api.abort_deployment(caller, &row.key, &request).await.map_err(StageError::from) {
-                Err(StageError::Failed(error)) => stage.note(format!("Failed to abort the deployment of {}: {error}", row.key)).await?,
+            match stage
+                .deps
+                .api
+                .abort_deployment(caller, &row.key, &request)
+                .await
+                .map_err(StageError::from)
+            {
+                Err(StageError::Failed(error)) => {
+                    stage
+                        .note(format!(
+                            "Failed to abort the deployment of {}: {error}",
+                            row.key
+                        ))
+                        .await?
+                }
                 result => result?,
             }
         }

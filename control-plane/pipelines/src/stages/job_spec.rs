@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use optimus_common::preview::PREVIEW_LABEL;
 use optimus_common::spec::{
-    CommandLine, Driver, Health, Kind, Placement, ProjectSpec, RunOn, RunPolicy, RuntimeSpec, UpdatePolicy, WorkloadSpec,
+    CommandLine, Driver, Health, Kind, Placement, ProjectSpec, RunOn, RunPolicy, RuntimeSpec,
+    UpdatePolicy, WorkloadSpec,
 };
 use optimus_common::{Name, Span};
 
@@ -22,8 +23,20 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         container.ports.clear();
         container.protocols.clear();
     }
-    let RuntimeSpec { sandbox, files, env_references, .. } = workload.runtime.clone();
-    let Placement { constraints, pool, priority, disk, arch, .. } = workload.placement.clone();
+    let RuntimeSpec {
+        sandbox,
+        files,
+        env_references,
+        ..
+    } = workload.runtime.clone();
+    let Placement {
+        constraints,
+        pool,
+        priority,
+        disk,
+        arch,
+        ..
+    } = workload.placement.clone();
     WorkloadSpec {
         kind: Kind::Job,
         driver,
@@ -31,15 +44,38 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         replicas: None,
         ports: vec![],
         network: Default::default(),
-        health: Health { readiness: None, liveness: None },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
         update: UpdatePolicy::default(),
-        runtime: RuntimeSpec { sandbox, files, env_references, ..RuntimeSpec::default() },
-        labels: workload.labels.clone().into_iter().filter(|(name, _)| name == PREVIEW_LABEL).collect(),
-        placement: Placement { constraints, pool, priority, disk, arch, ..Placement::default() },
+        runtime: RuntimeSpec {
+            sandbox,
+            files,
+            env_references,
+            ..RuntimeSpec::default()
+        },
+        labels: workload
+            .labels
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| name == PREVIEW_LABEL)
+            .collect(),
+        placement: Placement {
+            constraints,
+            pool,
+            priority,
+            disk,
+            arch,
+            ..Placement::default()
+        },
         schedule: None,
         timeout: None,
         disconnect: None,
-        runs: Some(RunPolicy { on: RunOn::Request, ..RunPolicy::default_for(None) }),
+        runs: Some(RunPolicy {
+            on: RunOn::Request,
+            ..RunPolicy::default_for(None)
+        }),
         backup: None,
         monitoring: Default::default(),
         autoscale: None,
@@ -53,18 +89,32 @@ pub(super) fn build_job(workload: &WorkloadSpec) -> WorkloadSpec {
     if let Driver::Container(container) = &mut job.driver {
         container.auth_secret = None;
     }
-    WorkloadSpec { env: BTreeMap::new(), secrets: vec![], runtime: RuntimeSpec::default(), ..job }
+    WorkloadSpec {
+        env: BTreeMap::new(),
+        secrets: vec![],
+        runtime: RuntimeSpec::default(),
+        ..job
+    }
 }
 
 /// Returns a job that runs a shell command with additional variables. The workload's own variables take precedence.
-pub(super) fn command_job(workload: &WorkloadSpec, command: &str, timeout: Span, mut variables: BTreeMap<String, String>) -> WorkloadSpec {
+pub(super) fn command_job(
+    workload: &WorkloadSpec,
+    command: &str,
+    timeout: Span,
+    mut variables: BTreeMap<String, String>,
+) -> WorkloadSpec {
     let line = match variables.contains_key(URL_VARIABLE) {
         true => format!("export OPTIMUS_URL=\"${URL_VARIABLE}\"; {command}"),
         false => command.to_owned(),
     };
     variables.retain(|name, _| !workload.secrets.contains(name));
     variables.extend(workload.env.clone());
-    WorkloadSpec { env: variables, timeout: Some(timeout), ..job(workload, CommandLine::Shell(line)) }
+    WorkloadSpec {
+        env: variables,
+        timeout: Some(timeout),
+        ..job(workload, CommandLine::Shell(line))
+    }
 }
 
 /// Removes the secrets, variables and config files that refer to something that the job's environment does not have.
@@ -82,10 +132,18 @@ pub(super) fn remove_unavailable(
         is_available
     };
     job.secrets.retain(|name| keep(name, has_secret(name)));
-    job.runtime.files.retain(|name, file| keep(name, has_secrets(&file.secrets) && file.services.iter().all(has_service)));
+    job.runtime.files.retain(|name, file| {
+        keep(
+            name,
+            has_secrets(&file.secrets) && file.services.iter().all(has_service),
+        )
+    });
     let env = &mut job.env;
     job.runtime.env_references.retain(|name, secrets| {
-        let needs_missing_service = lacks_service && env.get(name).is_some_and(|value| value.contains("services."));
+        let needs_missing_service = lacks_service
+            && env
+                .get(name)
+                .is_some_and(|value| value.contains("services."));
         let is_kept = keep(name, has_secrets(secrets) && !needs_missing_service);
         if !is_kept {
             env.remove(name);
@@ -96,17 +154,29 @@ pub(super) fn remove_unavailable(
 }
 
 /// Returns the workload that a command runs in: the named one, the only one, or the only one that has source code.
-pub(super) fn select_workload<'p>(project: &'p ProjectSpec, named: Option<&Name>) -> Result<(&'p Name, &'p WorkloadSpec), String> {
+pub(super) fn select_workload<'p>(
+    project: &'p ProjectSpec,
+    named: Option<&Name>,
+) -> Result<(&'p Name, &'p WorkloadSpec), String> {
     let is_candidate = |(name, spec): &(&Name, &WorkloadSpec)| match named {
         Some(named) => *name == named,
         None => project.workloads.len() == 1 || spec.artifact.is_some(),
     };
     let candidates: Vec<_> = project.workloads.iter().filter(is_candidate).collect();
-    let names = project.workloads.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let names = project
+        .workloads
+        .keys()
+        .map(Name::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
     match (candidates.as_slice(), named) {
         ([only], _) => Ok(*only),
-        (_, Some(named)) => Err(format!("the project file has no workload {named}; set the stage's `workload` to one of: {names}")),
-        (_, None) => Err(format!("the project has several workloads; set the stage's `workload` to one of: {names}")),
+        (_, Some(named)) => Err(format!(
+            "the project file has no workload {named}; set the stage's `workload` to one of: {names}"
+        )),
+        (_, None) => Err(format!(
+            "the project has several workloads; set the stage's `workload` to one of: {names}"
+        )),
     }
 }
 
@@ -138,17 +208,35 @@ port = "auto"
     }
 
     fn project() -> ProjectSpec {
-        let context = ParseContext { default_project: Some(name("shop")), base_dir: "/shop".into(), environment: None };
-        spec::parse_toml("optimus.toml", FILE, &context).unwrap().spec
+        let context = ParseContext {
+            default_project: Some(name("shop")),
+            base_dir: "/shop".into(),
+            environment: None,
+        };
+        spec::parse_toml("optimus.toml", FILE, &context)
+            .unwrap()
+            .spec
     }
 
     #[test]
     fn jobs_of_services_are_valid_and_run_only_on_request() {
         let project = project();
         for workload in project.workloads.values() {
-            for job in [build_job(workload), command_job(workload, "make test", Span::secs(60), BTreeMap::new())] {
-                assert_eq!((job.job_runs().on, &job.dir, &job.build), (RunOn::Request, &workload.dir, &workload.build));
-                assert_eq!(spec::check(&ProjectSpec { workloads: [(name("job"), job)].into(), ..project.clone() }), []);
+            for job in [
+                build_job(workload),
+                command_job(workload, "make test", Span::secs(60), BTreeMap::new()),
+            ] {
+                assert_eq!(
+                    (job.job_runs().on, &job.dir, &job.build),
+                    (RunOn::Request, &workload.dir, &workload.build)
+                );
+                assert_eq!(
+                    spec::check(&ProjectSpec {
+                        workloads: [(name("job"), job)].into(),
+                        ..project.clone()
+                    }),
+                    []
+                );
             }
             assert!(build_job(workload).all_secrets().is_empty());
         }
@@ -158,17 +246,33 @@ port = "auto"
     fn checked_url_reaches_the_shell_as_a_variable() {
         let url = "http://shop.example.com/$(reboot)";
         let variables = [(URL_VARIABLE.to_owned(), url.to_owned())].into();
-        let job = command_job(&project().workloads[&name("web")], "curl $OPTIMUS_URL", Span::secs(60), variables);
-        assert_eq!(job.run.display(), "export OPTIMUS_URL=\"$PIPELINE_URL\"; curl $OPTIMUS_URL");
+        let job = command_job(
+            &project().workloads[&name("web")],
+            "curl $OPTIMUS_URL",
+            Span::secs(60),
+            variables,
+        );
+        assert_eq!(
+            job.run.display(),
+            "export OPTIMUS_URL=\"$PIPELINE_URL\"; curl $OPTIMUS_URL"
+        );
         assert_eq!(job.env[URL_VARIABLE], url);
     }
 
     #[test]
     fn references_that_the_environment_lacks_are_removed() {
-        let complete = command_job(&project().workloads[&name("web")], "make test", Span::secs(60), BTreeMap::new());
+        let complete = command_job(
+            &project().workloads[&name("web")],
+            "make test",
+            Span::secs(60),
+            BTreeMap::new(),
+        );
         let mut job = complete.clone();
         assert!(remove_unavailable(&mut job, &|_| true, &|_| true).is_empty() && job == complete);
-        assert_eq!(remove_unavailable(&mut job, &|secret| secret == "TOKEN", &|_| false), ["API_KEY", "AUTH", "DB"]);
+        assert_eq!(
+            remove_unavailable(&mut job, &|secret| secret == "TOKEN", &|_| false),
+            ["API_KEY", "AUTH", "DB"]
+        );
         assert_eq!(job.secrets, ["TOKEN"]);
         assert_eq!(job.env.keys().collect::<Vec<_>>(), ["MODE"]);
     }
@@ -176,10 +280,24 @@ port = "auto"
     #[test]
     fn workload_must_be_named_unless_only_one_has_source_code() {
         let mut project = project();
-        assert!(select_workload(&project, None).unwrap_err().ends_with("one of: db, web"));
-        assert!(select_workload(&project, Some(&name("api"))).unwrap_err().contains("no workload api"));
+        assert!(
+            select_workload(&project, None)
+                .unwrap_err()
+                .ends_with("one of: db, web")
+        );
+        assert!(
+            select_workload(&project, Some(&name("api")))
+                .unwrap_err()
+                .contains("no workload api")
+        );
         project.workloads.get_mut(&name("web")).unwrap().artifact = Some(Digest([1; 32]));
         assert_eq!(select_workload(&project, None).unwrap().0.as_str(), "web");
-        assert_eq!(select_workload(&project, Some(&name("db"))).unwrap().0.as_str(), "db");
+        assert_eq!(
+            select_workload(&project, Some(&name("db")))
+                .unwrap()
+                .0
+                .as_str(),
+            "db"
+        );
     }
 }

@@ -9,7 +9,9 @@ use optimus_common::spec::{InheritedFields, WorkloadSpec};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::access::{Permission, Scope};
 use optimus_core::pipelines::runs_with_expired_jobs;
-use optimus_core::state::{PipelineChange, PipelineRun, SecretKey, StageRecord, StageStep, State, Workload, is_unbuilt};
+use optimus_core::state::{
+    PipelineChange, PipelineRun, SecretKey, StageRecord, StageStep, State, Workload, is_unbuilt,
+};
 use optimus_core::{endpoints, ingress, view};
 
 use super::context::{self, Stage, StageError, StageResult, job_environment};
@@ -29,40 +31,77 @@ struct NewJob {
 
 pub(super) async fn advance_build(stage: &Stage) -> StageResult {
     if stage.result_of(&stage.state, CREATE)?.is_none() {
-        let request = source::read_project(stage, &job_environment(&stage.run)).await?.request;
+        let request = source::read_project(stage, &job_environment(&stage.run))
+            .await?
+            .request;
         let new_job = |(n, (workload, spec)): (usize, (&Name, &WorkloadSpec))| NewJob {
             name: job_name(stage, &format!("build-{workload}"), n),
             workload: workload.clone(),
             spec: job_spec::build_job(spec),
         };
-        let jobs: Vec<NewJob> = request.spec.workloads.iter().filter(|(_, spec)| is_unbuilt(spec)).enumerate().map(new_job).collect();
+        let jobs: Vec<NewJob> = request
+            .spec
+            .workloads
+            .iter()
+            .filter(|(_, spec)| is_unbuilt(spec))
+            .enumerate()
+            .map(new_job)
+            .collect();
         if jobs.is_empty() {
             stage.note("No workload needs a build".into()).await?;
             return stage.propose(StageStep::Succeed).await;
         }
         return create(stage, request, jobs, vec![]).await;
     }
-    if follow_builds(stage).await? { stage.propose(StageStep::Succeed).await } else { Ok(()) }
+    if follow_builds(stage).await? {
+        stage.propose(StageStep::Succeed).await
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) async fn advance_command(stage: &Stage) -> StageResult {
     let job = stage.record().jobs.first();
-    if let Some(StageJob { key, run: Some(number) }) = job {
+    if let Some(StageJob {
+        key,
+        run: Some(number),
+    }) = job
+    {
         return follow_run(stage, key, *number).await;
     }
     let created = stage.result_of(&stage.state, CREATE)?.is_some();
-    let Some(key) = job.filter(|_| created).map(|job| &job.key) else { return Box::pin(create_command_job(stage)).await };
+    let Some(key) = job.filter(|_| created).map(|job| &job.key) else {
+        return Box::pin(create_command_job(stage)).await;
+    };
     if !follow_builds(stage).await? {
         return Ok(());
     }
-    let held = stage.state.workload(key).and_then(|job| stage.state.held_deployment(job));
-    stage.set_hold(held.and_then(|held| deploy::hold_reason(held))).await?;
+    let held = stage
+        .state
+        .workload(key)
+        .and_then(|job| stage.state.held_deployment(job));
+    stage
+        .set_hold(held.and_then(|held| deploy::hold_reason(held)))
+        .await?;
     if held.is_some() {
         return Ok(());
     }
-    let number = stage.deps.api.run_job(stage.idempotent_caller("run"), key).await?;
-    let jobs = vec![StageJob { key: key.clone(), run: Some(number) }];
-    stage.add(StageRecord { notes: vec![format!("Started job {key}")], jobs, ..StageRecord::default() }).await
+    let number = stage
+        .deps
+        .api
+        .run_job(stage.idempotent_caller("run"), key)
+        .await?;
+    let jobs = vec![StageJob {
+        key: key.clone(),
+        run: Some(number),
+    }];
+    stage
+        .add(StageRecord {
+            notes: vec![format!("Started job {key}")],
+            jobs,
+            ..StageRecord::default()
+        })
+        .await
 }
 
 async fn create_command_job(stage: &Stage) -> StageResult {
@@ -73,75 +112,150 @@ async fn create_command_job(stage: &Stage) -> StageResult {
 }
 
 /// Returns the job of a `test` or `check` stage, and notes about it.
-fn command_job(stage: &Stage, environment: &Name, request: &DeployRequest) -> StageResult<(NewJob, Vec<String>)> {
+fn command_job(
+    stage: &Stage,
+    environment: &Name,
+    request: &DeployRequest,
+) -> StageResult<(NewJob, Vec<String>)> {
     let definition = &stage.record().spec;
     let state = &stage.state;
-    let (workload, spec) = job_spec::select_workload(&request.spec, definition.workload.as_ref()).map_err(StageError::Failed)?;
+    let (workload, spec) = job_spec::select_workload(&request.spec, definition.workload.as_ref())
+        .map_err(StageError::Failed)?;
     let mut variables = BTreeMap::from([
         ("CI".to_owned(), "true".to_owned()),
         ("PIPELINE_RUN".to_owned(), stage.run.number.to_string()),
-        ("PIPELINE_COMMIT".to_owned(), stage.run.sha().unwrap_or_default().to_owned()),
+        (
+            "PIPELINE_COMMIT".to_owned(),
+            stage.run.sha().unwrap_or_default().to_owned(),
+        ),
     ]);
     let mut notes = Vec::new();
     if definition.kind == StageKind::Check {
         let url = checked_url(stage, &stage.workload_key(stage.environment()?, workload));
-        notes.push(
-            url.as_ref().map_or_else(|| format!("{workload} has no URL, so OPTIMUS_URL is not set"), |url| format!("Checking {url}")),
-        );
+        notes.push(url.as_ref().map_or_else(
+            || format!("{workload} has no URL, so OPTIMUS_URL is not set"),
+            |url| format!("Checking {url}"),
+        ));
         variables.extend(url.map(|url| (job_spec::URL_VARIABLE.to_owned(), url)));
     }
     let name = job_name(stage, &definition.name, 0);
     let key = stage.workload_key(environment, &name);
-    let mut spec = job_spec::command_job(spec, definition.command.as_deref().unwrap_or_default(), definition.timeout, variables);
-    let has_secret = |secret: &str| state.secrets.contains_key(&SecretKey::for_workload(&key, secret));
-    let has_service = |service: &Name| state.workload(&stage.workload_key(environment, service)).is_some();
+    let mut spec = job_spec::command_job(
+        spec,
+        definition.command.as_deref().unwrap_or_default(),
+        definition.timeout,
+        variables,
+    );
+    let has_secret = |secret: &str| {
+        state
+            .secrets
+            .contains_key(&SecretKey::for_workload(&key, secret))
+    };
+    let has_service = |service: &Name| {
+        state
+            .workload(&stage.workload_key(environment, service))
+            .is_some()
+    };
     let removed = job_spec::remove_unavailable(&mut spec, &has_secret, &has_service);
     if !removed.is_empty() {
-        notes.push(format!("Not set, because environment {environment} lacks their secrets or services: {}", removed.join(", ")));
+        notes.push(format!(
+            "Not set, because environment {environment} lacks their secrets or services: {}",
+            removed.join(", ")
+        ));
     }
-    Ok((NewJob { name, workload: workload.clone(), spec }, notes))
+    Ok((
+        NewJob {
+            name,
+            workload: workload.clone(),
+            spec,
+        },
+        notes,
+    ))
 }
 
 /// Returns the workload's URL, or else the deployed application's URL, or else the address of one of its replicas.
 fn checked_url(stage: &Stage, key: &WorkloadKey) -> Option<String> {
     let state = &stage.state;
     let replica_address = || {
-        let port = &state.release(key, state.workload(key)?.release)?.spec.ports.first()?.name;
-        let replica = endpoints::endpoint_set(state, key)?.endpoints.into_iter().find(|replica| replica.weight > 0)?;
-        let host = if replica.address.contains(':') { format!("[{}]", replica.address) } else { replica.address.clone() };
-        Some(format!("http://{host}:{}", replica.ports.get(port.as_str())?))
+        let port = &state
+            .release(key, state.workload(key)?.release)?
+            .spec
+            .ports
+            .first()?
+            .name;
+        let replica = endpoints::endpoint_set(state, key)?
+            .endpoints
+            .into_iter()
+            .find(|replica| replica.weight > 0)?;
+        let host = if replica.address.contains(':') {
+            format!("[{}]", replica.address)
+        } else {
+            replica.address.clone()
+        };
+        Some(format!(
+            "http://{host}:{}",
+            replica.ports.get(port.as_str())?
+        ))
     };
     let application_url = || stage.run.deploy_before(stage.position)?.1.url.clone();
-    ingress::urls_of(state, key).into_iter().next().or_else(application_url).or_else(replica_address)
+    ingress::urls_of(state, key)
+        .into_iter()
+        .next()
+        .or_else(application_url)
+        .or_else(replica_address)
 }
 
 /// Names the stage's job number `n` after the run and `label`, or by numbers if that is not a valid name.
 fn job_name(stage: &Stage, label: &str, n: usize) -> Name {
     let run = stage.run.number;
-    let named = Name::new(format!("run-{run}-{label}")).or_else(|_| Name::new(format!("run-{run}-stage{}-job{n}", stage.position)));
+    let named = Name::new(format!("run-{run}-{label}"))
+        .or_else(|_| Name::new(format!("run-{run}-stage{}-job{n}", stage.position)));
     named.expect("a prefix and numbers form a valid name")
 }
 
 /// Deploys jobs in place of the workloads of `request`.
-async fn create(stage: &Stage, mut request: DeployRequest, jobs: Vec<NewJob>, notes: Vec<String>) -> StageResult {
+async fn create(
+    stage: &Stage,
+    mut request: DeployRequest,
+    jobs: Vec<NewJob>,
+    notes: Vec<String>,
+) -> StageResult {
     let inherited = std::mem::take(&mut request.unsaid);
     request.spec.workloads.clear();
     request.source = None;
     request.file = Some(owner_marker(&stage.run));
-    let mut record = StageRecord { notes, ..StageRecord::default() };
-    for NewJob { name, workload, mut spec } in jobs {
+    let mut record = StageRecord {
+        notes,
+        ..StageRecord::default()
+    };
+    for NewJob {
+        name,
+        workload,
+        mut spec,
+    } in jobs
+    {
         let fields = inherited.get(&workload).copied().unwrap_or_default();
         let secrets = fields.secrets && stage.record().spec.kind != StageKind::Build;
-        request.unsaid.insert(name.clone(), InheritedFields { secrets, ..fields });
-        record.jobs.push(StageJob { key: stage.workload_key(&request.spec.environment, &name), run: None });
-        spec.labels.insert(JOB_LABEL.to_owned(), workload.to_string());
+        request
+            .unsaid
+            .insert(name.clone(), InheritedFields { secrets, ..fields });
+        record.jobs.push(StageJob {
+            key: stage.workload_key(&request.spec.environment, &name),
+            run: None,
+        });
+        spec.labels
+            .insert(JOB_LABEL.to_owned(), workload.to_string());
         request.spec.workloads.insert(name, spec);
     }
     // Recording comes first, so that no job exists without a run that will remove it.
     if stage.record().jobs.is_empty() {
         stage.add(record).await?;
     }
-    Ok(stage.deps.api.deploy(stage.idempotent_caller(CREATE), &request).await?)
+    Ok(stage
+        .deps
+        .api
+        .deploy(stage.idempotent_caller(CREATE), &request)
+        .await?)
 }
 
 /// Records the builds of the stage's jobs. Returns whether all jobs are built.
@@ -154,15 +268,30 @@ async fn follow_builds(stage: &Stage) -> StageResult<bool> {
         let removed = || StageError::Failed(format!("job {key} was removed"));
         let job = state.workload(key).ok_or_else(removed)?;
         let release = state.release(key, job.newest).ok_or_else(removed)?;
-        let workload = release.spec.labels.get(JOB_LABEL).and_then(|name| Name::new(name.as_str()).ok());
+        let workload = release
+            .spec
+            .labels
+            .get(JOB_LABEL)
+            .and_then(|name| Name::new(name.as_str()).ok());
         let workload = workload.unwrap_or_else(|| key.workload.clone());
-        let deployment = state.deployments_of(key).rev().find(|deployment| deployment.release == job.newest);
+        let deployment = state
+            .deployments_of(key)
+            .rev()
+            .find(|deployment| deployment.release == job.newest);
         if release.is_unbuilt() && job.held.is_none() {
             let reason = deployment.and_then(|deployment| deployment.reason.as_ref());
-            failure = Some(reason.map_or_else(|| format!("{workload}: the build was cancelled"), |reason| format!("{workload}: {reason}")));
+            failure = Some(reason.map_or_else(
+                || format!("{workload}: the build was cancelled"),
+                |reason| format!("{workload}: {reason}"),
+            ));
         }
         is_built &= !release.is_unbuilt();
-        let build = deploy::build_of(state, &workload, release, deployment.map(|deployment| &**deployment));
+        let build = deploy::build_of(
+            state,
+            &workload,
+            release,
+            deployment.map(|deployment| &**deployment),
+        );
         if let Some(build) = build.filter(|build| !stage.record().builds.contains(build)) {
             record.notes.push(build_note(&build));
             record.builds.push(build);
@@ -182,15 +311,19 @@ fn build_note(build: &StageBuild) -> String {
 }
 
 async fn follow_run(stage: &Stage, key: &WorkloadKey, number: u64) -> StageResult {
-    let row = stage.state.run(key, number).ok_or_else(|| StageError::Failed(format!("job {key} was removed")))?;
+    let row = stage
+        .state
+        .run(key, number)
+        .ok_or_else(|| StageError::Failed(format!("job {key} was removed")))?;
     let run = view::job_run(&stage.state, row, stage.now());
     let name = &stage.record().spec.name;
     let reason = run.reason.map(|reason| reason.message);
     match (run.phase, reason) {
         (RunPhase::Succeeded, _) => stage.propose(StageStep::Succeed).await,
-        (RunPhase::Failed | RunPhase::Cancelled, reason) => {
-            Err(StageError::Failed(format!("{name} failed: {}", reason.as_deref().unwrap_or("its job did not succeed"))))
-        }
+        (RunPhase::Failed | RunPhase::Cancelled, reason) => Err(StageError::Failed(format!(
+            "{name} failed: {}",
+            reason.as_deref().unwrap_or("its job did not succeed")
+        ))),
         (RunPhase::Active, Some(reason)) => stage.note(format!("Waiting: {reason}")).await,
         (RunPhase::Waiting | RunPhase::Active, _) => Ok(()),
     }
@@ -205,13 +338,21 @@ fn owner_marker(run: &PipelineRun) -> String {
 fn jobs_of(state: &State, run: &PipelineRun) -> Vec<Arc<Workload>> {
     let environment = job_environment(run);
     let marker = owner_marker(run);
-    state.workloads_in(&run.project, &environment).filter(|job| job.file.as_deref() == Some(&*marker) && !job.removing).cloned().collect()
+    state
+        .workloads_in(&run.project, &environment)
+        .filter(|job| job.file.as_deref() == Some(&*marker) && !job.removing)
+        .cloned()
+        .collect()
 }
 
 /// Returns a caller that can stop and remove a run's jobs, even if the connection's role cannot or no longer exists.
 fn cleanup_caller(run: &PipelineRun) -> Caller {
     let scope = Scope::Environment(run.project.clone(), job_environment(run));
-    Caller::new(&run.project, [Permission::Stop, Permission::Remove].into_iter().collect(), vec![scope])
+    Caller::new(
+        &run.project,
+        [Permission::Stop, Permission::Remove].into_iter().collect(),
+        vec![scope],
+    )
 }
 
 /// Stops the stage's jobs that are building or running. They and their logs remain.
@@ -219,20 +360,34 @@ pub(super) async fn stop(stage: &Stage) -> StageResult {
     for job in jobs_of(&stage.state, &stage.run) {
         let is_busy = job.held.is_some() || stage.state.live_runs(&job.key).next().is_some();
         if is_busy && stage.record().jobs.iter().any(|own| own.key == job.key) {
-            stage.deps.api.stop_workload(cleanup_caller(&stage.run), &job.key).await?;
+            stage
+                .deps
+                .api
+                .stop_workload(cleanup_caller(&stage.run), &job.key)
+                .await?;
         }
     }
     Ok(())
 }
 
 /// Removes the jobs of a project's runs that are too old to keep their logs.
-pub(crate) async fn remove_expired_jobs(deps: &PipelineDeps, project: &Name) -> Result<(), StageError> {
+pub(crate) async fn remove_expired_jobs(
+    deps: &PipelineDeps,
+    project: &Name,
+) -> Result<(), StageError> {
     let state = deps.store.state();
     for run in runs_with_expired_jobs(&state, project) {
         for job in jobs_of(&state, run) {
-            deps.api.remove_workload(cleanup_caller(run), &job.key).await?;
+            deps.api
+                .remove_workload(cleanup_caller(run), &job.key)
+                .await?;
         }
-        context::propose(&deps.store, project, PipelineChange::JobsRemoved { run: run.number }).await?;
+        context::propose(
+            &deps.store,
+            project,
+            PipelineChange::JobsRemoved { run: run.number },
+        )
+        .await?;
     }
     Ok(())
 }

@@ -41,7 +41,9 @@ pub(super) async fn step(stage: &Stage, git: &Git, failures: u32) -> Result<(), 
     };
     let Err(error) = result else { return Ok(()) };
     // If the note cannot be stored either, the next step will fail for the same reason.
-    let _ = stage.note(format!("Retrying after an error: {error}")).await;
+    let _ = stage
+        .note(format!("Retrying after an error: {error}"))
+        .await;
     Err(error.to_string())
 }
 
@@ -56,7 +58,13 @@ async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageResult {
         (StageKind::Source, _) => Box::pin(source::advance(stage, git, failures)).await,
         (StageKind::Build, _) => Box::pin(jobs::advance_build(stage)).await,
         (StageKind::Check, Some(reason)) => match Box::pin(rollback::advance(stage)).await? {
-            Some(outcome) => stage.propose(StageStep::Fail { reason: format!("{reason}; {outcome}") }).await,
+            Some(outcome) => {
+                stage
+                    .propose(StageStep::Fail {
+                        reason: format!("{reason}; {outcome}"),
+                    })
+                    .await
+            }
             None => Ok(()),
         },
         (StageKind::Test | StageKind::Check, _) => Box::pin(jobs::advance_command(stage)).await,
@@ -72,7 +80,9 @@ async fn begin(stage: &Stage) -> StageResult {
     match stage_gate(&stage.state, &stage.run) {
         // The first attempt records the reason for the wait.
         StageGate::Busy { .. } if stage.record().reason.is_some() => Ok(()),
-        StageGate::Busy { .. } | StageGate::Open | StageGate::Overtaken { .. } => stage.propose(StageStep::Begin).await,
+        StageGate::Busy { .. } | StageGate::Open | StageGate::Overtaken { .. } => {
+            stage.propose(StageStep::Begin).await
+        }
     }
 }
 
@@ -80,20 +90,29 @@ async fn begin(stage: &Stage) -> StageResult {
 async fn fail(stage: &Stage, reason: String) -> StageResult {
     jobs::stop(stage).await?;
     if stage.record().spec.kind == StageKind::Check && stage.checkpoint(CHECK_FAILURE).is_none() {
-        return stage.set_checkpoint(CHECK_FAILURE, reason.clone(), vec![reason]).await;
+        return stage
+            .set_checkpoint(CHECK_FAILURE, reason.clone(), vec![reason])
+            .await;
     }
     stage.propose(StageStep::Fail { reason }).await
 }
 
 /// Stops the work of a stage that was cancelled, superseded or timed out.
 async fn abort(stage: &Stage) -> StageResult {
-    let is_abandoned = stage.run.ended_at.is_some_and(|ended_at| stage.now().since(ended_at) > ABORT_MAX);
+    let is_abandoned = stage
+        .run
+        .ended_at
+        .is_some_and(|ended_at| stage.now().since(ended_at) > ABORT_MAX);
     let note = match is_abandoned {
-        true => Some(format!("Gave up stopping the stage's work after {ABORT_MAX}")),
+        true => Some(format!(
+            "Gave up stopping the stage's work after {ABORT_MAX}"
+        )),
         false => match Box::pin(stop_work(stage)).await {
             Ok(true) => None,
             Ok(false) => return Ok(()),
-            Err(StageError::Failed(reason)) => Some(format!("Failed to stop the stage's work: {reason}")),
+            Err(StageError::Failed(reason)) => {
+                Some(format!("Failed to stop the stage's work: {reason}"))
+            }
             Err(error) => return Err(error),
         },
     };
@@ -112,9 +131,15 @@ async fn stop_work(stage: &Stage) -> StageResult<bool> {
     }
     jobs::stop(stage).await?;
     // A check that timed out has failed. One that was cancelled says nothing about the release.
-    if kind == StageKind::Check && (status == StageStatus::Failed || stage.checkpoint(CHECK_FAILURE).is_some()) {
-        let Some(outcome) = rollback::advance(stage).await? else { return Ok(false) };
-        stage.note(format!("The check did not pass; {outcome}")).await?;
+    if kind == StageKind::Check
+        && (status == StageStatus::Failed || stage.checkpoint(CHECK_FAILURE).is_some())
+    {
+        let Some(outcome) = rollback::advance(stage).await? else {
+            return Ok(false);
+        };
+        stage
+            .note(format!("The check did not pass; {outcome}"))
+            .await?;
     }
     Ok(true)
 }

@@ -34,13 +34,15 @@ const INTERRUPT_POLL: Duration = Duration::from_millis(250);
 /// Returns whether an older run of the same ref is still fetching. Runs fetch in order, so that a later run never has an
 /// older head.
 pub(super) fn follows_another_fetch(stage: &Stage) -> bool {
-    let is_fetching = |run: &PipelineRun| run.current_stage().is_some_and(|(_, stage)| stage.spec.kind == StageKind::Source);
+    let is_fetching = |run: &PipelineRun| {
+        run.current_stage()
+            .is_some_and(|(_, stage)| stage.spec.kind == StageKind::Source)
+    };
     let run = &stage.run;
     is_fetching(run)
-        && stage
-            .state
-            .pipeline_runs(&run.project)
-            .any(|other| other.number < run.number && other.git_ref == run.git_ref && is_fetching(other))
+        && stage.state.pipeline_runs(&run.project).any(|other| {
+            other.number < run.number && other.git_ref == run.git_ref && is_fetching(other)
+        })
 }
 
 pub(super) async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageResult {
@@ -52,8 +54,13 @@ pub(super) async fn advance(stage: &Stage, git: &Git, failures: u32) -> StageRes
 
 /// Resolves when the stage has ended or is overdue.
 async fn interrupted(stage: &Stage) {
-    let is_current = |now: Stage| now.run.aborting.is_none() && (now.run.attempt, now.position) == (stage.run.attempt, stage.position);
-    while !stage.is_overdue() && Stage::current(&stage.deps, &stage.run.project, stage.run.number).is_some_and(is_current) {
+    let is_current = |now: Stage| {
+        now.run.aborting.is_none()
+            && (now.run.attempt, now.position) == (stage.run.attempt, stage.position)
+    };
+    while !stage.is_overdue()
+        && Stage::current(&stage.deps, &stage.run.project, stage.run.number).is_some_and(is_current)
+    {
         stage.deps.store.env.clock.sleep(INTERRUPT_POLL).await;
     }
 }
@@ -63,24 +70,51 @@ async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult
     let settings = &stage.repository.settings;
     let git_error = |error: GitError| {
         let message = format!("failed to fetch {}: {error}", run.git_ref);
-        if error.is_transient() && failures < FETCH_RETRIES_MAX { StageError::Transient(message) } else { StageError::Failed(message) }
+        if error.is_transient() && failures < FETCH_RETRIES_MAX {
+            StageError::Transient(message)
+        } else {
+            StageError::Failed(message)
+        }
     };
-    let remote = Remote::open(&*stage.deps.secrets, &stage.state, &stage.repository).map_err(git_error)?;
+    let remote =
+        Remote::open(&*stage.deps.secrets, &stage.state, &stage.repository).map_err(git_error)?;
     let revision = revision(run, settings.host);
     let directory = settings.directory.as_deref().unwrap_or_default();
-    let checkout = Box::pin(git.fetch(&remote, &revision, directory)).await.map_err(git_error)?;
+    let checkout = Box::pin(git.fetch(&remote, &revision, directory))
+        .await
+        .map_err(git_error)?;
     let fetched = checkout.commit.clone();
-    let commit = CommitInfo { sha: fetched.id, author: fetched.author, message: fetched.subject };
+    let commit = CommitInfo {
+        sha: fetched.id,
+        author: fetched.author,
+        message: fetched.subject,
+    };
     if run.commit.is_none() {
-        let notes = vec![format!("Fetched commit {} of {}", commit.short(), run.git_ref)];
-        stage.add(StageRecord { notes, commit: Some(commit.clone()), ..StageRecord::default() }).await?;
+        let notes = vec![format!(
+            "Fetched commit {} of {}",
+            commit.short(),
+            run.git_ref
+        )];
+        stage
+            .add(StageRecord {
+                notes,
+                commit: Some(commit.clone()),
+                ..StageRecord::default()
+            })
+            .await?;
     }
 
     let text = checkout.project_file.clone().unwrap_or_default();
-    let spec = read_pipeline(&text).map_err(|errors| StageError::Failed(describe_errors(&text, &errors)))?;
+    let spec = read_pipeline(&text)
+        .map_err(|errors| StageError::Failed(describe_errors(&text, &errors)))?;
     let changed = Box::pin(changed_paths(stage, &spec, &checkout)).await;
     if let Some(reason) = skip_reason(settings, run, &spec, changed.as_deref()) {
-        return stage.propose(StageStep::Skip { commit: Some(commit), reason }).await;
+        return stage
+            .propose(StageStep::Skip {
+                commit: Some(commit),
+                reason,
+            })
+            .await;
     }
     let stages = plan_stages(settings, run, &spec).map_err(StageError::Failed)?;
 
@@ -91,42 +125,85 @@ async fn fetch_and_store(stage: &Stage, git: &Git, failures: u32) -> StageResult
     if !text.is_empty() {
         let digest = Digest(Sha256::digest(text.as_bytes()).into());
         upload(stage, digest, text.clone().into_bytes()).await?;
-        record.checkpoints.insert(PROJECT_FILE.to_owned(), digest.to_string());
+        record
+            .checkpoints
+            .insert(PROJECT_FILE.to_owned(), digest.to_string());
     }
     let parsed = Box::pin(parse(stage, &job_environment(run), text, source)).await?;
-    record.notes.push(format!("Stored the source ({})", bundle.size.human()));
-    record.notes.extend(parsed.found.map(|found| format!("No project file; detected {found}")));
-    record.notes.extend(checkout.has_submodules.then(|| "Submodules are not fetched, so their directories are empty".to_owned()));
+    record
+        .notes
+        .push(format!("Stored the source ({})", bundle.size.human()));
+    record.notes.extend(
+        parsed
+            .found
+            .map(|found| format!("No project file; detected {found}")),
+    );
+    record.notes.extend(
+        checkout
+            .has_submodules
+            .then(|| "Submodules are not fetched, so their directories are empty".to_owned()),
+    );
     stage.add(record).await?;
-    stage.propose(StageStep::Fetched { commit, source, stages }).await
+    stage
+        .propose(StageStep::Fetched {
+            commit,
+            source,
+            stages,
+        })
+        .await
 }
 
 /// Lists the first errors of a project file on one line, with their line numbers.
 fn describe_errors(text: &str, errors: &SpecErrors) -> String {
     let describe = |error: &SpecError| {
         let before = error.span.as_ref().and_then(|span| text.get(..span.start));
-        let line = before.map(|before| format!(":{}", before.matches('\n').count() + 1)).unwrap_or_default();
-        let hint = error.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
+        let line = before
+            .map(|before| format!(":{}", before.matches('\n').count() + 1))
+            .unwrap_or_default();
+        let hint = error
+            .hint
+            .as_ref()
+            .map(|hint| format!(" ({hint})"))
+            .unwrap_or_default();
         format!("{}{line}: {}{hint}", errors.file, error.message)
     };
-    errors.errors.iter().take(FILE_ERRORS_MAX).map(describe).collect::<Vec<_>>().join("; ")
+    errors
+        .errors
+        .iter()
+        .take(FILE_ERRORS_MAX)
+        .map(describe)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Returns what to fetch. A delivery's hash is only a hint, except for a fork, where it is the approved commit.
 fn revision(run: &PipelineRun, host: GitHostKind) -> String {
-    let pinned = if run.commit.is_some() || run.is_fork() { run.sha() } else { None };
+    let pinned = if run.commit.is_some() || run.is_fork() {
+        run.sha()
+    } else {
+        None
+    };
     match (pinned, &run.git_ref) {
         (Some(sha), _) => sha.to_owned(),
         (None, GitRef::Branch { name }) => format!("refs/heads/{name}"),
         (None, GitRef::Tag { name }) => format!("refs/tags/{name}"),
-        (None, GitRef::PullRequest { number }) if host == GitHostKind::Gitlab => format!("refs/merge-requests/{number}/head"),
+        (None, GitRef::PullRequest { number }) if host == GitHostKind::Gitlab => {
+            format!("refs/merge-requests/{number}/head")
+        }
         (None, GitRef::PullRequest { number }) => format!("refs/pull/{number}/head"),
     }
 }
 
 /// Returns the files that changed since the ref's last successful run, if a trigger needs them and they are known.
-async fn changed_paths(stage: &Stage, spec: &PipelineSpec, checkout: &Checkout) -> Option<Vec<String>> {
-    let base = stage.state.last_successful_commit(&stage.run.project, &stage.run.git_ref).filter(|_| !spec.paths.is_empty())?;
+async fn changed_paths(
+    stage: &Stage,
+    spec: &PipelineSpec,
+    checkout: &Checkout,
+) -> Option<Vec<String>> {
+    let base = stage
+        .state
+        .last_successful_commit(&stage.run.project, &stage.run.git_ref)
+        .filter(|_| !spec.paths.is_empty())?;
     checkout.changed_paths(&base.sha).await
 }
 
@@ -135,15 +212,27 @@ async fn upload(stage: &Stage, digest: Digest, bytes: Vec<u8>) -> StageResult {
     let bytes = Bytes::from(bytes);
     for offset in (0..bytes.len()).step_by(UPLOAD_PART_MAX) {
         let part = bytes.slice(offset..bytes.len().min(offset + UPLOAD_PART_MAX));
-        match stage.deps.api.upload_artifact_part(stage.caller(), digest, offset, bytes.len(), part).await {
+        match stage
+            .deps
+            .api
+            .upload_artifact_part(stage.caller(), digest, offset, bytes.len(), part)
+            .await
+        {
             Ok(artifact) if artifact.received.0 >= bytes.len() as u64 => break,
             Ok(_) => {}
             // Another run is uploading the same files.
-            Err(error) if error.status == StatusCode::CONFLICT => return Err(StageError::Transient(error.message)),
+            Err(error) if error.status == StatusCode::CONFLICT => {
+                return Err(StageError::Transient(error.message));
+            }
             Err(error) => return Err(error.into()),
         }
     }
-    stage.deps.artifacts.wait_until_stored(digest).await.map_err(|error| StageError::Transient(error.to_string()))
+    stage
+        .deps
+        .artifacts
+        .wait_until_stored(digest)
+        .await
+        .map_err(|error| StageError::Transient(error.to_string()))
 }
 
 async fn read_all(mut file: std::fs::File) -> StageResult<Vec<u8>> {
@@ -151,22 +240,39 @@ async fn read_all(mut file: std::fs::File) -> StageResult<Vec<u8>> {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map(|_| bytes)
     });
-    let result = read.await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-    result.map_err(|error| StageError::Transient(format!("failed to read the stored source: {error}")))
+    let result = read
+        .await
+        .unwrap_or_else(|error| Err(std::io::Error::other(error)));
+    result.map_err(|error| {
+        StageError::Transient(format!("failed to read the stored source: {error}"))
+    })
 }
 
 /// Resolves the run's project for an environment, ready to deploy. For a pull request, it also creates the preview.
-pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResult<ReadFileResponse> {
+pub(super) async fn read_project(
+    stage: &Stage,
+    environment: &Name,
+) -> StageResult<ReadFileResponse> {
     let run = &stage.run;
-    let expired = || StageError::Failed("the run's source is no longer stored; retry from the source stage".into());
-    let source = run.source.filter(|source| stage.state.artifacts.contains_key(source)).ok_or_else(expired)?;
-    let file: Option<Digest> = (0..stage.position).find_map(|position| run.checkpoint(position, PROJECT_FILE)?.parse().ok());
+    let expired = || {
+        StageError::Failed(
+            "the run's source is no longer stored; retry from the source stage".into(),
+        )
+    };
+    let source = run
+        .source
+        .filter(|source| stage.state.artifacts.contains_key(source))
+        .ok_or_else(expired)?;
+    let file: Option<Digest> = (0..stage.position)
+        .find_map(|position| run.checkpoint(position, PROJECT_FILE)?.parse().ok());
     let mut text = String::new();
     if let Some(digest) = file {
-        let (file, _) = Box::pin(stage.deps.artifacts.obtain(digest)).await.map_err(|error| match error {
-            ObtainError::Unknown(_) => expired(),
-            error => StageError::Transient(error.to_string()),
-        })?;
+        let (file, _) = Box::pin(stage.deps.artifacts.obtain(digest))
+            .await
+            .map_err(|error| match error {
+                ObtainError::Unknown(_) => expired(),
+                error => StageError::Transient(error.to_string()),
+            })?;
         text = String::from_utf8_lossy(&read_all(file).await?).into_owned();
     }
     if run.pull_request.is_some() {
@@ -175,14 +281,28 @@ pub(super) async fn read_project(stage: &Stage, environment: &Name) -> StageResu
     Box::pin(parse(stage, environment, text, source)).await
 }
 
-async fn parse(stage: &Stage, environment: &Name, text: String, files: Digest) -> StageResult<ReadFileResponse> {
+async fn parse(
+    stage: &Stage,
+    environment: &Name,
+    text: String,
+    files: Digest,
+) -> StageResult<ReadFileResponse> {
     let project = &stage.run.project;
     let has_file = !text.trim().is_empty();
     let result = if stage.run.pull_request.is_some() {
         previews::read_project(&stage.deps, &stage.run, text, files).await
     } else {
-        let request = ReadFileRequest { source: text, project: project.clone(), environment: environment.clone(), files: Some(files) };
-        stage.deps.api.read_project_file(stage.caller(), &request).await
+        let request = ReadFileRequest {
+            source: text,
+            project: project.clone(),
+            environment: environment.clone(),
+            files: Some(files),
+        };
+        stage
+            .deps
+            .api
+            .read_project_file(stage.caller(), &request)
+            .await
     };
     result.map_err(|error| explain_parse_error(error, project, has_file))
 }
@@ -190,9 +310,13 @@ async fn parse(stage: &Stage, environment: &Name, text: String, files: Digest) -
 /// Adds the next step to an error from reading the project. The API's own hints are written for `optimus deploy`.
 fn explain_parse_error(error: CallError, project: &Name, has_file: bool) -> StageError {
     if error.is_not_found() {
-        StageError::Failed(format!("{error}; this pipeline can only deploy project {project}, so check `project` in optimus.toml"))
+        StageError::Failed(format!(
+            "{error}; this pipeline can only deploy project {project}, so check `project` in optimus.toml"
+        ))
     } else if !has_file && error.status == StatusCode::UNPROCESSABLE_ENTITY {
-        StageError::Failed(format!("{error}; commit an optimus.toml, or connect the project's directory with --dir"))
+        StageError::Failed(format!(
+            "{error}; commit an optimus.toml, or connect the project's directory with --dir"
+        ))
     } else {
         error.into()
     }
@@ -207,14 +331,21 @@ mod tests {
     fn project_file_error_is_one_line_with_its_line_number() {
         let text = "name = \"web\"\nreplicas = \"two\n";
         let reason = describe_errors(text, &read_pipeline(text).unwrap_err());
-        assert!(reason.starts_with("optimus.toml:2: the string is not closed (add the closing quote)"), "{reason}");
+        assert!(
+            reason.starts_with("optimus.toml:2: the string is not closed (add the closing quote)"),
+            "{reason}"
+        );
         assert!(!reason.contains('\n'), "{reason}");
     }
 
     #[test]
     fn failed_detection_names_the_next_step() {
         let reason = |has_file: bool| {
-            let error = CallError { status: StatusCode::UNPROCESSABLE_ENTITY, message: "no project found".into(), retryable: false };
+            let error = CallError {
+                status: StatusCode::UNPROCESSABLE_ENTITY,
+                message: "no project found".into(),
+                retryable: false,
+            };
             explain_parse_error(error, &Name::new("shop").unwrap(), has_file).to_string()
         };
         assert!(reason(false).contains("commit an optimus.toml"));

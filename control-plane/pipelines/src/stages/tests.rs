@@ -7,8 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use optimus_api_types::environments::PromoteRequest;
-use optimus_api_types::pipelines::{CommitInfo, GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, RepositorySettings};
-use optimus_api_types::v1::{Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse, SecretRequest};
+use optimus_api_types::pipelines::{
+    CommitInfo, GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings,
+    RepositorySettings,
+};
+use optimus_api_types::v1::{
+    Artifact, DeployRequest, DeploymentActionRequest, ReadFileRequest, ReadFileResponse,
+    SecretRequest,
+};
 use optimus_common::artifact::Digest;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{ParseContext, parse_toml, read_pipeline};
@@ -21,8 +27,8 @@ use optimus_control_plane::store::Store;
 use optimus_control_plane::store::memory::memory_store;
 use optimus_core::state::command::DeployItem;
 use optimus_core::state::{
-    self, ApplyResult, Command, LEVEL, NewPipelineRun, PipelineChange, PipelineRun, SecretKey, SecretVersion, ServerFacts, StageStep,
-    State, VolumeKey, WrappedDataKey, idempotent_request_id,
+    self, ApplyResult, Command, LEVEL, NewPipelineRun, PipelineChange, PipelineRun, SecretKey,
+    SecretVersion, ServerFacts, StageStep, State, VolumeKey, WrappedDataKey, idempotent_request_id,
 };
 use optimus_host::env::HostEnv;
 use parking_lot::Mutex;
@@ -51,11 +57,26 @@ impl FakeApi {
 
 impl PipelineApi for FakeApi {
     fn read_project_file(&self, _: Caller, request: &ReadFileRequest) -> Call<ReadFileResponse> {
-        let context = ParseContext { default_project: Some(name("shop")), base_dir: "/shop".into(), environment: None };
-        let mut spec = parse_toml("optimus.toml", "[service.web]\nimage = \"nginx:1\"\n", &context).unwrap().spec;
+        let context = ParseContext {
+            default_project: Some(name("shop")),
+            base_dir: "/shop".into(),
+            environment: None,
+        };
+        let mut spec = parse_toml(
+            "optimus.toml",
+            "[service.web]\nimage = \"nginx:1\"\n",
+            &context,
+        )
+        .unwrap()
+        .spec;
         spec.environment = request.environment.clone();
         let request = serde_json::from_value(serde_json::to_value(spec).unwrap()).unwrap();
-        Box::pin(ready(Ok(ReadFileResponse { request, warnings: vec![], source: None, found: None })))
+        Box::pin(ready(Ok(ReadFileResponse {
+            request,
+            warnings: vec![],
+            source: None,
+            found: None,
+        })))
     }
 
     /// A retryable error is returned after the commit, like a lost response.
@@ -64,7 +85,11 @@ impl PipelineApi for FakeApi {
         let id = idempotent_request_id("pipeline:shop", &caller.idempotency_key.unwrap());
         let (workload, spec) = request.spec.workloads.iter().next().unwrap();
         let item = DeployItem {
-            key: WorkloadKey { project: caller.project, environment: request.spec.environment.clone(), workload: workload.clone() },
+            key: WorkloadKey {
+                project: caller.project,
+                environment: request.spec.environment.clone(),
+                workload: workload.clone(),
+            },
             spec: Arc::new(spec.clone()),
             source: None,
             file: request.file.as_deref().map(Arc::from),
@@ -74,13 +99,23 @@ impl PipelineApi for FakeApi {
         Box::pin(async move {
             let response = response.await;
             if response.as_ref().err().is_none_or(|error| error.retryable) {
-                store.propose_idempotent(id, vec![], Command::Deploy { items: vec![item] }).await.unwrap();
+                store
+                    .propose_idempotent(id, vec![], Command::Deploy { items: vec![item] })
+                    .await
+                    .unwrap();
             }
             response
         })
     }
 
-    fn upload_artifact_part(&self, _: Caller, _: Digest, _: usize, _: usize, _: Bytes) -> Call<Artifact> {
+    fn upload_artifact_part(
+        &self,
+        _: Caller,
+        _: Digest,
+        _: usize,
+        _: usize,
+        _: Bytes,
+    ) -> Call<Artifact> {
         unreachable!("the tests start after the source stage")
     }
 
@@ -88,11 +123,21 @@ impl PipelineApi for FakeApi {
         self.record(format!("promote {to}"), vec![])
     }
 
-    fn abort_deployment(&self, _: Caller, workload: &WorkloadKey, _: &DeploymentActionRequest) -> Call<()> {
+    fn abort_deployment(
+        &self,
+        _: Caller,
+        workload: &WorkloadKey,
+        _: &DeploymentActionRequest,
+    ) -> Call<()> {
         self.record(format!("abort {workload}"), ())
     }
 
-    fn roll_back(&self, _: Caller, workload: &WorkloadKey, _: &DeploymentActionRequest) -> Call<()> {
+    fn roll_back(
+        &self,
+        _: Caller,
+        workload: &WorkloadKey,
+        _: &DeploymentActionRequest,
+    ) -> Call<()> {
         self.record(format!("roll back {workload}"), ())
     }
 
@@ -120,11 +165,21 @@ impl PipelineApi for FakeApi {
 struct NoSecrets;
 
 impl SecretBox for NoSecrets {
-    fn seal(&self, _: &State, _: &SecretKey, _: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
+    fn seal(
+        &self,
+        _: &State,
+        _: &SecretKey,
+        _: &SecretValue,
+    ) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
         unreachable!()
     }
 
-    fn open(&self, _: &State, _: &SecretKey, _: &SecretVersion) -> Result<SecretValue, RootKeyError> {
+    fn open(
+        &self,
+        _: &State,
+        _: &SecretKey,
+        _: &SecretVersion,
+    ) -> Result<SecretValue, RootKeyError> {
         unreachable!()
     }
 
@@ -138,12 +193,21 @@ fn name(text: &str) -> Name {
 }
 
 fn pipeline(change: PipelineChange) -> Command {
-    Command::Pipeline { project: name("shop"), change }
+    Command::Pipeline {
+        project: name("shop"),
+        change,
+    }
 }
 
 /// Returns the commands that create a cluster in which run 1 has fetched its source and has begun `stage`.
 fn setup_commands(id: ClusterId, stage: &str) -> Vec<Command> {
-    let server = ServerFacts { name: "s".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
+    let server = ServerFacts {
+        name: "s".into(),
+        address: "h:1".into(),
+        api: "h:2".into(),
+        version: "1".into(),
+        level: LEVEL,
+    };
     let settings = RepositorySettings {
         url: "https://git.example.com/acme/shop.git".into(),
         host: GitHostKind::Gitea,
@@ -157,14 +221,44 @@ fn setup_commands(id: ClusterId, stage: &str) -> Vec<Command> {
         previews: PreviewSettings::default(),
         cluster_url: None,
     };
-    let git_ref = GitRef::Branch { name: "main".into() };
-    let run = NewPipelineRun { git_ref, sha: None, pull_request: None, reopened: false, trigger: PipelineTrigger::Manual, by: None };
-    let commit = CommitInfo { sha: "a".repeat(40), author: "Ana".into(), message: "Add search".into() };
-    let stages = read_pipeline(&format!("[pipeline]\nstages = [{stage}]")).unwrap().stages;
-    let step = |stage, step| pipeline(PipelineChange::Stage { run: 1, attempt: 1, stage, step });
+    let git_ref = GitRef::Branch {
+        name: "main".into(),
+    };
+    let run = NewPipelineRun {
+        git_ref,
+        sha: None,
+        pull_request: None,
+        reopened: false,
+        trigger: PipelineTrigger::Manual,
+        by: None,
+    };
+    let commit = CommitInfo {
+        sha: "a".repeat(40),
+        author: "Ana".into(),
+        message: "Add search".into(),
+    };
+    let stages = read_pipeline(&format!("[pipeline]\nstages = [{stage}]"))
+        .unwrap()
+        .stages;
+    let step = |stage, step| {
+        pipeline(PipelineChange::Stage {
+            run: 1,
+            attempt: 1,
+            stage,
+            step,
+        })
+    };
     vec![
-        Command::CreateCluster { id, ca_certificate: vec![], ca_key_sealed: vec![] },
-        Command::AdmitServer { token: None, server, key_fingerprint: vec![9] },
+        Command::CreateCluster {
+            id,
+            ca_certificate: vec![],
+            ca_key_sealed: vec![],
+        },
+        Command::AdmitServer {
+            token: None,
+            server,
+            key_fingerprint: vec![9],
+        },
         Command::RaiseVersion { to: LEVEL },
         pipeline(PipelineChange::Connect {
             settings,
@@ -175,7 +269,14 @@ fn setup_commands(id: ClusterId, stage: &str) -> Vec<Command> {
         }),
         pipeline(PipelineChange::Start(run)),
         step(0, StageStep::Begin),
-        step(0, StageStep::Fetched { commit, source: SOURCE, stages }),
+        step(
+            0,
+            StageStep::Fetched {
+                commit,
+                source: SOURCE,
+                stages,
+            },
+        ),
         step(1, StageStep::Begin),
     ]
 }
@@ -195,27 +296,57 @@ impl Fixture {
         }
         let dir = tempfile::tempdir().unwrap();
         let artifacts = Artifacts::new(ArtifactFiles::open(dir.path()).unwrap(), store.clone());
-        let api = Arc::new(FakeApi { store: store.clone(), calls: Mutex::default(), error: Mutex::default() });
-        let deps = PipelineDeps { api: api.clone(), store, secrets: Arc::new(NoSecrets), artifacts, allow_loopback: false };
-        Fixture { api, deps, _dir: dir }
+        let api = Arc::new(FakeApi {
+            store: store.clone(),
+            calls: Mutex::default(),
+            error: Mutex::default(),
+        });
+        let deps = PipelineDeps {
+            api: api.clone(),
+            store,
+            secrets: Arc::new(NoSecrets),
+            artifacts,
+            allow_loopback: false,
+        };
+        Fixture {
+            api,
+            deps,
+            _dir: dir,
+        }
     }
 
     /// Takes one step, on a snapshot in which the run's source is stored.
     async fn step(&self) -> Result<(), String> {
         let mut stage = Stage::current(&self.deps, &name("shop"), 1).unwrap();
         let now = stage.now();
-        let source =
-            state::Artifact { size: optimus_common::Bytes(1), holders: [1].into(), created_at: now, used_at: now, provenance: None };
-        Arc::make_mut(&mut stage.state).artifacts.insert(SOURCE, Arc::new(source));
+        let source = state::Artifact {
+            size: optimus_common::Bytes(1),
+            holders: [1].into(),
+            created_at: now,
+            used_at: now,
+            provenance: None,
+        };
+        Arc::make_mut(&mut stage.state)
+            .artifacts
+            .insert(SOURCE, Arc::new(source));
         Box::pin(super::step(&stage, &Git::new(false), 0)).await
     }
 
     fn fail_next_call(&self, status: http::StatusCode, message: &str) {
-        *self.api.error.lock() = Some(CallError { status, message: message.into(), retryable: status.is_server_error() });
+        *self.api.error.lock() = Some(CallError {
+            status,
+            message: message.into(),
+            retryable: status.is_server_error(),
+        });
     }
 
     fn run(&self) -> Arc<PipelineRun> {
-        self.deps.store.state().pipeline_run(&name("shop"), 1).unwrap().clone()
+        self.deps
+            .store
+            .state()
+            .pipeline_run(&name("shop"), 1)
+            .unwrap()
+            .clone()
     }
 
     fn calls(&self) -> Vec<String> {
@@ -246,9 +377,21 @@ async fn refused_deploy_fails_the_run_with_its_reason() {
 async fn cancelled_run_aborts_its_deployment() {
     let fixture = Fixture::at(DEPLOY).await;
     fixture.step().await.unwrap();
-    fixture.deps.store.propose(pipeline(PipelineChange::Cancel { run: 1, by: "user:ana".into(), reason: None })).await.unwrap();
+    fixture
+        .deps
+        .store
+        .propose(pipeline(PipelineChange::Cancel {
+            run: 1,
+            by: "user:ana".into(),
+            reason: None,
+        }))
+        .await
+        .unwrap();
     fixture.step().await.unwrap();
-    assert_eq!(fixture.calls(), ["deploy shop/dev/web", "abort shop/dev/web"]);
+    assert_eq!(
+        fixture.calls(),
+        ["deploy shop/dev/web", "abort shop/dev/web"]
+    );
     assert!(!fixture.run().is_live());
 }
 
@@ -257,6 +400,9 @@ async fn test_stage_creates_and_runs_a_job_in_the_ci_environment() {
     let fixture = Fixture::at("{ test = \"make test\" }").await;
     fixture.step().await.unwrap();
     fixture.step().await.unwrap();
-    assert_eq!(fixture.calls(), ["deploy shop/ci/run-1-test", "run shop/ci/run-1-test"]);
+    assert_eq!(
+        fixture.calls(),
+        ["deploy shop/ci/run-1-test", "run shop/ci/run-1-test"]
+    );
     assert_eq!(fixture.run().stages[1].jobs[0].run, Some(1));
 }

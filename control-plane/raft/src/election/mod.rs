@@ -68,13 +68,19 @@ pub(crate) struct CoreState {
 impl CoreState {
     pub(crate) fn voters(&self) -> BTreeMap<u64, Peer> {
         let m = &self.membership;
-        let peer = |id| Peer { id, addr: m.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default() };
+        let peer = |id| Peer {
+            id,
+            addr: m.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default(),
+        };
         m.voter_ids().map(|id| (id, peer(id))).collect()
     }
 
     /// Whether `agreed` is a majority of every active configuration.
     pub(crate) fn is_quorum(&self, agreed: &[u64]) -> bool {
-        self.membership.get_joint_config().iter().all(|set| set.iter().filter(|id| agreed.contains(id)).count() > set.len() / 2)
+        self.membership
+            .get_joint_config()
+            .iter()
+            .all(|set| set.iter().filter(|id| agreed.contains(id)).count() > set.len() / 2)
     }
 }
 
@@ -87,13 +93,30 @@ impl Elector {
         transport: Arc<dyn PeerTransport>,
         leads: watch::Receiver<bool>,
     ) -> Self {
-        Self { id, raft, log, clock, transport, is_leader: leads, transfer_permission: Mutex::default() }
+        Self {
+            id,
+            raft,
+            log,
+            clock,
+            transport,
+            is_leader: leads,
+            transfer_permission: Mutex::default(),
+        }
     }
 
     pub(crate) async fn core_state(&self) -> Result<CoreState, RaftFatal<u64>> {
-        let core = self.raft.with_raft_state(|s| (*s.vote_ref(), s.membership_state.effective().membership().clone()));
+        let core = self.raft.with_raft_state(|s| {
+            (
+                *s.vote_ref(),
+                s.membership_state.effective().membership().clone(),
+            )
+        });
         let (vote, membership) = core.await?;
-        Ok(CoreState { vote, last: self.last(), membership })
+        Ok(CoreState {
+            vote,
+            last: self.last(),
+            membership,
+        })
     }
 
     /// The last locally durable entry.
@@ -122,15 +145,24 @@ impl Elector {
             let (state, voter) = {
                 let metrics = self.raft.metrics();
                 let m = metrics.borrow();
-                (m.state, m.membership_config.membership().voter_ids().any(|id| id == self.id))
+                (
+                    m.state,
+                    m.membership_config
+                        .membership()
+                        .voter_ids()
+                        .any(|id| id == self.id),
+                )
             };
             let pause = match state {
-                ServerState::Follower | ServerState::Candidate => self.due_in().clamp(Duration::from_millis(1), tick),
+                ServerState::Follower | ServerState::Candidate => {
+                    self.due_in().clamp(Duration::from_millis(1), tick)
+                }
                 _ => tick,
             };
             Runtime::sleep(pause).await;
             let now = Now::now();
-            self.clock.advance(now - before, self.transport.round_trip());
+            self.clock
+                .advance(now - before, self.transport.round_trip());
             before = now;
             if state != ServerState::Leader || *self.is_leader.borrow() {
                 last_healthy = now;
@@ -148,7 +180,11 @@ impl Elector {
                     next_heartbeat = now + tick * 2;
                     self.heartbeat().await
                 }
-                ServerState::Follower | ServerState::Candidate if voter && self.due_in().is_zero() => self.campaign().await,
+                ServerState::Follower | ServerState::Candidate
+                    if voter && self.due_in().is_zero() =>
+                {
+                    self.campaign().await
+                }
                 _ => Ok(()),
             };
             if let Err(e) = result {
@@ -178,8 +214,12 @@ impl Elector {
         if !own || *self.is_leader.borrow() {
             return Ok(());
         }
-        tracing::warn!(term = current.vote.leader_id.term, "leader lost its quorum; stepping down");
-        self.advance_term(Vote::new(current.vote.leader_id.term + 1, 0)).await
+        tracing::warn!(
+            term = current.vote.leader_id.term,
+            "leader lost its quorum; stepping down"
+        );
+        self.advance_term(Vote::new(current.vote.leader_id.term + 1, 0))
+            .await
     }
 
     /// Starts an election if the pre-vote succeeds.
@@ -199,7 +239,10 @@ impl Elector {
         if !self.due_in().is_zero() {
             return Ok(());
         }
-        tracing::info!(term = current.vote.leader_id.term + 1, "starting an election");
+        tracing::info!(
+            term = current.vote.leader_id.term + 1,
+            "starting an election"
+        );
         self.clock.restart();
         self.raft.trigger().elect().await
     }
@@ -211,14 +254,20 @@ impl Elector {
         if current.is_quorum(&agreed) {
             return true;
         }
-        let request = ElectionMessage::PreVote { last: current.last.map(Into::into) };
+        let request = ElectionMessage::PreVote {
+            last: current.last.map(Into::into),
+        };
         let ttl = self.clock.call_ttl();
         let others = current.voters().into_values().filter(|p| p.id != self.id);
-        let mut responses: FuturesUnordered<_> = others.map(|peer| self.request_consent(peer, &request, ttl)).collect();
+        let mut responses: FuturesUnordered<_> = others
+            .map(|peer| self.request_consent(peer, &request, ttl))
+            .collect();
         while let Some((id, response)) = responses.next().await {
             match response {
                 Ok(consent) if consent.agreed => agreed.push(id),
-                Ok(consent) => tracing::debug!(peer = id, reason = consent.reason, "pre-vote rejected"),
+                Ok(consent) => {
+                    tracing::debug!(peer = id, reason = consent.reason, "pre-vote rejected")
+                }
                 Err(e) => tracing::debug!(peer = id, error = %e, "pre-vote request failed"),
             }
             if current.is_quorum(&agreed) {
@@ -236,10 +285,14 @@ impl Elector {
         ttl: Duration,
     ) -> impl Future<Output = (u64, Result<Consent, PeerError>)> + use<> {
         let id = peer.id;
-        let call = self.transport.call(peer, PeerRpc::Transfer, message.encode(id), ttl);
+        let call = self
+            .transport
+            .call(peer, PeerRpc::Transfer, message.encode(id), ttl);
         async move {
             // Enforce the timeout here too, so that a transport that ignores it cannot delay an election.
-            let response = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+            let response = Runtime::timeout(ttl, call)
+                .await
+                .unwrap_or(Err(PeerError::Timeout));
             (id, response.and_then(|body| Consent::decode(&body)))
         }
     }
@@ -256,7 +309,10 @@ impl Elector {
     fn bound_to(&self, current: &CoreState) -> Option<String> {
         let leader = current.vote.leader_id.node_id;
         if !current.vote.committed {
-            return self.clock.voted_recently().then(|| format!("this server recently voted for server {leader}"));
+            return self
+                .clock
+                .voted_recently()
+                .then(|| format!("this server recently voted for server {leader}"));
         }
         let lease_is_valid = match leader == self.id {
             true => *self.is_leader.borrow(),
@@ -267,7 +323,11 @@ impl Elector {
 
     /// Permits one vote for `target` within `ttl`, despite the lease of `leader`.
     pub(crate) fn allow(&self, leader: Vote, target: u64, ttl: Duration) {
-        let allowed = TransferPermission { leader, target, until: self.clock.now() + ttl };
+        let allowed = TransferPermission {
+            leader,
+            target,
+            until: self.clock.now() + ttl,
+        };
         *self.transfer_permission.lock() = Some(allowed);
     }
 
@@ -275,7 +335,9 @@ impl Elector {
     fn take_permission(&self, leader: Vote, target: u64) -> bool {
         let now = self.clock.now();
         let mut allowed = self.transfer_permission.lock();
-        allowed.take_if(|a| a.leader == leader && a.target == target && now <= a.until).is_some()
+        allowed
+            .take_if(|a| a.leader == leader && a.target == target && now <= a.until)
+            .is_some()
     }
 
     /// Records a message from `leader`, which counts as being processed until the guard is dropped.
@@ -284,21 +346,34 @@ impl Elector {
             return None; // deposed; the response will tell it so
         }
         self.clock.record_leader_contact(leader);
-        Some(LeaderMessageGuard { _writing: self.clock.begin_write(), clock: &self.clock, leader })
+        Some(LeaderMessageGuard {
+            _writing: self.clock.begin_write(),
+            clock: &self.clock,
+            leader,
+        })
     }
 
     /// Handles a vote request.
-    pub(crate) async fn vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, RaftError<u64>> {
+    pub(crate) async fn vote(
+        &self,
+        request: VoteRequest<u64>,
+    ) -> Result<VoteResponse<u64>, RaftError<u64>> {
         let current = self.core_state().await.map_err(RaftError::Fatal)?;
         let candidate = request.vote.leader_id.node_id;
         if current.vote.committed && request.vote > current.vote {
             let allowed = self.take_permission(current.vote, candidate);
             if !allowed && let Some(reason) = self.bound_to(&current) {
                 tracing::debug!(candidate, reason, "vote rejected");
-                return Ok(VoteResponse { vote: current.vote, vote_granted: false, last_log_id: current.last });
+                return Ok(VoteResponse {
+                    vote: current.vote,
+                    vote_granted: false,
+                    last_log_id: current.last,
+                });
             }
             if request.last_log_id >= current.last {
-                self.advance_term(request.vote).await.map_err(RaftError::Fatal)?;
+                self.advance_term(request.vote)
+                    .await
+                    .map_err(RaftError::Fatal)?;
             }
         }
         let response = self.raft.vote(request).await?;
@@ -315,8 +390,14 @@ impl Elector {
     /// The term is delivered in an empty snapshot. openraft adopts the term of every snapshot it is offered, and
     /// ignores one that covers no more than what is committed.
     async fn advance_term(&self, later: Vote) -> Result<(), RaftFatal<u64>> {
-        let empty_snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotFile::default()) };
-        self.raft.install_full_snapshot(later, empty_snapshot).await.map(drop)
+        let empty_snapshot = Snapshot {
+            meta: SnapshotMeta::default(),
+            snapshot: Box::new(SnapshotFile::default()),
+        };
+        self.raft
+            .install_full_snapshot(later, empty_snapshot)
+            .await
+            .map(drop)
     }
 
     /// Starts an election immediately, at the leader's request.

@@ -85,19 +85,36 @@ struct EnvelopeV1 {
 
 impl ElectionMessage {
     pub(crate) fn encode(&self, to: u64) -> Bytes {
-        encode(Kind::Request, PeerRpc::Transfer as u64, &EnvelopeV1 { to, message: self.clone() }).into()
+        encode(
+            Kind::Request,
+            PeerRpc::Transfer as u64,
+            &EnvelopeV1 {
+                to,
+                message: self.clone(),
+            },
+        )
+        .into()
     }
 
     /// Decodes a message addressed to server `me` from the authenticated server `from`.
     pub(crate) fn decode(me: u64, from: u64, body: &[u8]) -> Result<Self, PeerError> {
-        let damaged = |d: Damage| PeerError::Refused(format!("Transfer request from server {from}: {d}"));
-        let EnvelopeV1 { to, message } = decode(Kind::Request, PeerRpc::Transfer as u64, body).map_err(damaged)?;
+        let damaged =
+            |d: Damage| PeerError::Refused(format!("Transfer request from server {from}: {d}"));
+        let EnvelopeV1 { to, message } =
+            decode(Kind::Request, PeerRpc::Transfer as u64, body).map_err(damaged)?;
         if to != me {
-            return Err(PeerError::Refused(format!("Transfer request for server {to} reached server {me}")));
+            return Err(PeerError::Refused(format!(
+                "Transfer request for server {to} reached server {me}"
+            )));
         }
         match &message {
-            Self::AllowVote { leader, .. } | Self::StartElection { leader, .. } if leader.node != from || !leader.committed => {
-                Err(PeerError::Refused(format!("server {from} sent a Transfer request that claims to be from server {}", leader.node)))
+            Self::AllowVote { leader, .. } | Self::StartElection { leader, .. }
+                if leader.node != from || !leader.committed =>
+            {
+                Err(PeerError::Refused(format!(
+                    "server {from} sent a Transfer request that claims to be from server {}",
+                    leader.node
+                )))
             }
             _ => Ok(message),
         }
@@ -114,7 +131,10 @@ pub(crate) struct Consent {
 
 impl Consent {
     fn new(objection: Option<String>) -> Self {
-        Self { agreed: objection.is_none(), reason: objection.unwrap_or_default() }
+        Self {
+            agreed: objection.is_none(),
+            reason: objection.unwrap_or_default(),
+        }
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, PeerError> {
@@ -135,10 +155,18 @@ impl Elector {
         let current = self.core_state().await.map_err(stopped)?;
         let objection = match message {
             ElectionMessage::PreVote { last } => self.objection(&current, last.map(Into::into)),
-            ElectionMessage::AllowVote { leader, target, ttl_ms } => {
+            ElectionMessage::AllowVote {
+                leader,
+                target,
+                ttl_ms,
+            } => {
                 let objection = leader_objection(&current, leader);
                 if objection.is_none() {
-                    self.allow(leader.into(), target, Duration::from_millis(ttl_ms).min(PERMISSION_TTL));
+                    self.allow(
+                        leader.into(),
+                        target,
+                        Duration::from_millis(ttl_ms).min(PERMISSION_TTL),
+                    );
                     if target == me {
                         self.warm_connections(&current, me).await;
                     }
@@ -146,7 +174,8 @@ impl Elector {
                 objection
             }
             ElectionMessage::StartElection { leader, last } => {
-                let objection = leader_objection(&current, leader).or_else(|| candidacy_objection(&current, me, last.map(Into::into)));
+                let objection = leader_objection(&current, leader)
+                    .or_else(|| candidacy_objection(&current, me, last.map(Into::into)));
                 if objection.is_none() {
                     self.elect_now().await.map_err(stopped)?;
                 }
@@ -159,18 +188,26 @@ impl Elector {
     /// Sends a harmless pre-vote to all other voters, to open connections before the election. A follower has only
     /// talked to its leader, and handshakes with the others would add milliseconds without a leader.
     async fn warm_connections(&self, current: &CoreState, me: u64) {
-        let request = ElectionMessage::PreVote { last: current.last.map(Into::into) };
+        let request = ElectionMessage::PreVote {
+            last: current.last.map(Into::into),
+        };
         // Keep this short: the leader waits for it even if one of the voters is dead.
         let ttl = (self.clock.call_ttl() / 2).min(STRAGGLER_WAIT);
         let others = current.voters().into_values().filter(|p| p.id != me);
-        let responses: FuturesUnordered<_> = others.map(|p| self.request_consent(p, &request, ttl)).collect();
+        let responses: FuturesUnordered<_> = others
+            .map(|p| self.request_consent(p, &request, ttl))
+            .collect();
         responses.count().await;
     }
 }
 
 fn leader_objection(current: &CoreState, leader: VoteV1) -> Option<String> {
-    (current.vote != Vote::from(leader))
-        .then(|| format!("the server's current vote is {}, not that of server {}", current.vote, leader.node))
+    (current.vote != Vote::from(leader)).then(|| {
+        format!(
+            "the server's current vote is {}, not that of server {}",
+            current.vote, leader.node
+        )
+    })
 }
 
 fn candidacy_objection(current: &CoreState, me: u64, last: Option<LogId>) -> Option<String> {
@@ -182,7 +219,10 @@ fn candidacy_objection(current: &CoreState, me: u64, last: Option<LogId>) -> Opt
 
 /// Returns how many entries `server` is known to hold, including purged ones.
 fn replicated_count(m: &RaftMetrics<u64, BasicNode>, server: u64) -> u64 {
-    let matched = m.replication.as_ref().and_then(|r| r.get(&server).copied().flatten());
+    let matched = m
+        .replication
+        .as_ref()
+        .and_then(|r| r.get(&server).copied().flatten());
     matched.map_or(0, |id| id.index + 1)
 }
 
@@ -200,7 +240,10 @@ pub(crate) struct LeadershipTransfer<'a> {
 impl LeadershipTransfer<'_> {
     /// Transfers leadership to `to`, or to the most up-to-date other voter. Returns the new leader.
     pub(crate) async fn run(&self, to: Option<u64>) -> Result<u64, TransferError> {
-        let _no_change = self.membership.try_lock().map_err(|_| TransferError::Busy)?;
+        let _no_change = self
+            .membership
+            .try_lock()
+            .map_err(|_| TransferError::Busy)?;
         let current = self.core_state().await?;
         self.check_leading(&current)?;
         let target = self.prepare(&current, to).await?;
@@ -210,14 +253,19 @@ impl LeadershipTransfer<'_> {
             let current = self.core_state().await?;
             self.check_leading(&current)?;
             self.wait_caught_up(target.id, 0, MAX_PAUSE).await?;
-            let lead = ElectionMessage::StartElection { leader: current.vote.into(), last: current.last.map(Into::into) };
+            let lead = ElectionMessage::StartElection {
+                leader: current.vote.into(),
+                last: current.last.map(Into::into),
+            };
             self.require_consent(&target, &lead).await?;
             self.wait_deposed().await?;
             // Nothing more is appended here. Release the proposers, which find the next leader faster on their own.
             drop(gate_guard);
             self.wait_for_successor().await
         };
-        let result = Runtime::timeout(MAX_PAUSE, transfer).await.unwrap_or(Err(TransferError::Timeout { target: target.id }));
+        let result = Runtime::timeout(MAX_PAUSE, transfer)
+            .await
+            .unwrap_or(Err(TransferError::Timeout { target: target.id }));
         match &result {
             Ok(leader) => tracing::info!(leader, "leadership transferred"),
             Err(e) => tracing::warn!(target = target.id, error = %e, "leadership transfer failed"),
@@ -226,14 +274,22 @@ impl LeadershipTransfer<'_> {
     }
 
     async fn core_state(&self) -> Result<CoreState, TransferError> {
-        self.elector.core_state().await.map_err(|e| TransferError::Fatal(e.to_string()))
+        self.elector
+            .core_state()
+            .await
+            .map_err(|e| TransferError::Fatal(e.to_string()))
     }
 
     fn check_leading(&self, current: &CoreState) -> Result<(), TransferError> {
         if current.vote.committed && current.vote.leader_id.node_id == self.id {
             return Ok(());
         }
-        let leader = self.raft.metrics().borrow().current_leader.filter(|l| *l != self.id);
+        let leader = self
+            .raft
+            .metrics()
+            .borrow()
+            .current_leader
+            .filter(|l| *l != self.id);
         Err(TransferError::NoLeader { leader })
     }
 
@@ -242,7 +298,8 @@ impl LeadershipTransfer<'_> {
         let mut last_error = TransferError::NoOther;
         for target in self.candidates(current, to)? {
             let ready = async {
-                self.wait_caught_up(target.id, MAX_LAG, CATCH_UP_TIMEOUT).await?;
+                self.wait_caught_up(target.id, MAX_LAG, CATCH_UP_TIMEOUT)
+                    .await?;
                 self.request_permissions(current, &target).await
             };
             match ready.await {
@@ -259,7 +316,9 @@ impl LeadershipTransfer<'_> {
         let mut voters = current.voters();
         if let Some(to) = to {
             let voter = voters.remove(&to).filter(|_| to != self.id);
-            return voter.map(|peer| vec![peer]).ok_or(TransferError::NotVoter(to));
+            return voter
+                .map(|peer| vec![peer])
+                .ok_or(TransferError::NotVoter(to));
         }
         voters.remove(&self.id);
         let mut others: Vec<Peer> = voters.into_values().collect();
@@ -272,30 +331,48 @@ impl LeadershipTransfer<'_> {
     }
 
     /// Waits until the target lags by at most `lag` entries.
-    async fn wait_caught_up(&self, target: u64, lag: u64, limit: Duration) -> Result<(), TransferError> {
+    async fn wait_caught_up(
+        &self,
+        target: u64,
+        lag: u64,
+        limit: Duration,
+    ) -> Result<(), TransferError> {
         let mut metrics = self.raft.metrics();
         let last = || self.elector.last().map_or(0, |id| id.index + 1);
-        let caught_up = metrics.wait_for(|m| replicated_count(m, target) >= last().saturating_sub(lag));
+        let caught_up =
+            metrics.wait_for(|m| replicated_count(m, target) >= last().saturating_sub(lag));
         let waited = Runtime::timeout(limit, caught_up).await;
         match waited {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(TransferError::Fatal("openraft has stopped".to_owned())),
-            Err(_) => {
-                Err(TransferError::Behind { target, held: self.replicated_count(target).saturating_sub(1), last: last().saturating_sub(1) })
-            }
+            Err(_) => Err(TransferError::Behind {
+                target,
+                held: self.replicated_count(target).saturating_sub(1),
+                last: last().saturating_sub(1),
+            }),
         }
     }
 
     /// Asks every voter to waive its lease once for the target. A quorum that includes the target must agree.
-    async fn request_permissions(&self, current: &CoreState, target: &Peer) -> Result<(), TransferError> {
+    async fn request_permissions(
+        &self,
+        current: &CoreState,
+        target: &Peer,
+    ) -> Result<(), TransferError> {
         let leader = current.vote;
         self.elector.allow(leader, target.id, PERMISSION_TTL);
         let ttl_ms = u64::try_from(PERMISSION_TTL.as_millis()).unwrap_or(u64::MAX);
-        let allow = ElectionMessage::AllowVote { leader: leader.into(), target: target.id, ttl_ms };
+        let allow = ElectionMessage::AllowVote {
+            leader: leader.into(),
+            target: target.id,
+            ttl_ms,
+        };
         // The target contacts the other voters before it responds, and may wait for one of them.
         let ttl = self.elector.clock.call_ttl() + STRAGGLER_WAIT;
         let others = current.voters().into_values().filter(|p| p.id != self.id);
-        let mut responses: FuturesUnordered<_> = others.map(|p| self.elector.request_consent(p, &allow, ttl)).collect();
+        let mut responses: FuturesUnordered<_> = others
+            .map(|p| self.elector.request_consent(p, &allow, ttl))
+            .collect();
         let mut agreed = vec![self.id];
         let mut reason = "no response".to_owned();
         while let Some((id, response)) = responses.next().await {
@@ -309,30 +386,50 @@ impl LeadershipTransfer<'_> {
                 return Ok(());
             }
         }
-        Err(TransferError::Refused { target: target.id, reason })
+        Err(TransferError::Refused {
+            target: target.id,
+            reason,
+        })
     }
 
-    async fn require_consent(&self, target: &Peer, message: &ElectionMessage) -> Result<(), TransferError> {
-        let (_, response) = self.elector.request_consent(target.clone(), message, MAX_PAUSE).await;
+    async fn require_consent(
+        &self,
+        target: &Peer,
+        message: &ElectionMessage,
+    ) -> Result<(), TransferError> {
+        let (_, response) = self
+            .elector
+            .request_consent(target.clone(), message, MAX_PAUSE)
+            .await;
         let reason = match response {
             Ok(Consent { agreed: true, .. }) => return Ok(()),
             Ok(Consent { reason, .. }) => reason,
             Err(e) => e.to_string(),
         };
-        Err(TransferError::Refused { target: target.id, reason })
+        Err(TransferError::Refused {
+            target: target.id,
+            reason,
+        })
     }
 
     /// Waits until this server is no longer the leader.
     async fn wait_deposed(&self) -> Result<(), TransferError> {
         let mut metrics = self.raft.metrics();
-        let deposed = metrics.wait_for(|m| m.state != ServerState::Leader).await.map(drop);
+        let deposed = metrics
+            .wait_for(|m| m.state != ServerState::Leader)
+            .await
+            .map(drop);
         deposed.map_err(|_| TransferError::Fatal("openraft has stopped".to_owned()))
     }
 
     /// Waits until another server is the leader.
     async fn wait_for_successor(&self) -> Result<u64, TransferError> {
         let mut metrics = self.raft.metrics();
-        let succession = metrics.wait_for(|m| m.state != ServerState::Leader && m.current_leader.is_some_and(|l| l != self.id)).await;
+        let succession = metrics
+            .wait_for(|m| {
+                m.state != ServerState::Leader && m.current_leader.is_some_and(|l| l != self.id)
+            })
+            .await;
         let leader = succession.ok().and_then(|m| m.current_leader);
         leader.ok_or_else(|| TransferError::Fatal("openraft has stopped".to_owned()))
     }

@@ -60,7 +60,11 @@ pub(crate) enum StepOutcome {
 
 impl Compactor {
     pub(crate) fn new(forced: Option<usize>) -> Self {
-        Self { needs_check: true, forced_step_bytes: forced, ..Self::default() }
+        Self {
+            needs_check: true,
+            forced_step_bytes: forced,
+            ..Self::default()
+        }
     }
 
     /// Records that purged entries were deleted.
@@ -70,7 +74,9 @@ impl Compactor {
 
     /// Records that `bytes` of entries were appended.
     pub(crate) fn on_append(&mut self, bytes: usize) {
-        self.extra_step_bytes = self.extra_step_bytes.saturating_add(bytes.saturating_mul(2));
+        self.extra_step_bytes = self
+            .extra_step_bytes
+            .saturating_add(bytes.saturating_mul(2));
     }
 
     /// Records that the entries from `from` on were truncated.
@@ -86,14 +92,23 @@ impl Compactor {
     ///
     /// # Errors
     /// Returns disk errors. A full disk is not an error: the compaction is abandoned and the old file remains valid.
-    pub(crate) fn step(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
+    pub(crate) fn step(
+        &mut self,
+        disk: &dyn Disk,
+        old: &Database,
+        live: u64,
+        purged: Option<u64>,
+    ) -> Result<StepOutcome, StoreError> {
         if self.running.is_none() && !std::mem::take(&mut self.needs_check) {
             return Ok(StepOutcome::Idle);
         }
         let stepped = self.copy(disk, old, live, purged);
         match stepped {
             Err(StoreError::Full { .. }) => {
-                tracing::warn!(file = FILE, "not enough disk space to compact the log; compaction skipped");
+                tracing::warn!(
+                    file = FILE,
+                    "not enough disk space to compact the log; compaction skipped"
+                );
                 self.min_file_size = file_size(disk)?.saturating_mul(5) / 4;
                 self.running = None;
                 // The new file may be using space that is needed elsewhere.
@@ -104,43 +119,71 @@ impl Compactor {
         }
     }
 
-    fn copy(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
+    fn copy(
+        &mut self,
+        disk: &dyn Disk,
+        old: &Database,
+        live: u64,
+        purged: Option<u64>,
+    ) -> Result<StepOutcome, StoreError> {
         let running = match &mut self.running {
             Some(running) => running,
             none => {
                 let size = file_size(disk)?;
-                if self.forced_step_bytes.is_none() && (size < MIN_FILE_SIZE.max(self.min_file_size) || size / RATIO < live) {
+                if self.forced_step_bytes.is_none()
+                    && (size < MIN_FILE_SIZE.max(self.min_file_size) || size / RATIO < live)
+                {
                     return Ok(StepOutcome::Idle);
                 }
                 tracing::info!(file = FILE, size, live, "compacting the log");
                 tables::remove_if_exists(disk, COMPACTING)?;
                 self.extra_step_bytes = 0;
-                none.insert(Compaction { db: tables::open_database(disk, COMPACTING)?, first: 0, next: 0, truncated_from: None })
+                none.insert(Compaction {
+                    db: tables::open_database(disk, COMPACTING)?,
+                    first: 0,
+                    next: 0,
+                    truncated_from: None,
+                })
             }
         };
-        let budget = self.forced_step_bytes.unwrap_or(STEP_BYTES).saturating_add(std::mem::take(&mut self.extra_step_bytes));
+        let budget = self
+            .forced_step_bytes
+            .unwrap_or(STEP_BYTES)
+            .saturating_add(std::mem::take(&mut self.extra_step_bytes));
         if !running.copy(old, purged, budget)? {
             return Ok(StepOutcome::More);
         }
         failpoint::hit("compact.before_rename");
-        disk.rename(COMPACTING, FILE).map_err(|e| StoreError::io("rename", COMPACTING, e))?;
+        disk.rename(COMPACTING, FILE)
+            .map_err(|e| StoreError::io("rename", COMPACTING, e))?;
         failpoint::hit("compact.after_rename");
-        disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", FILE, e))?;
+        disk.sync_dir()
+            .map_err(|e| StoreError::io("flush the directory of", FILE, e))?;
         failpoint::hit("compact.durable");
         let size = file_size(disk)?;
         tracing::info!(file = FILE, size, live, "log compaction finished");
         self.min_file_size = size.saturating_mul(2);
-        Ok(self.running.take().map_or(StepOutcome::Idle, |r| StepOutcome::Replaced(r.db)))
+        Ok(self
+            .running
+            .take()
+            .map_or(StepOutcome::Idle, |r| StepOutcome::Replaced(r.db)))
     }
 }
 
 fn file_size(disk: &dyn Disk) -> Result<u64, StoreError> {
-    disk.open(FILE).and_then(|f| f.len()).map_err(|e| StoreError::io("measure", FILE, e))
+    disk.open(FILE)
+        .and_then(|f| f.len())
+        .map_err(|e| StoreError::io("measure", FILE, e))
 }
 
 impl Compaction {
     /// Durably copies about `budget` bytes of entries. Returns whether the new file is now complete.
-    fn copy(&mut self, old: &Database, purged: Option<u64>, budget: usize) -> Result<bool, StoreError> {
+    fn copy(
+        &mut self,
+        old: &Database,
+        purged: Option<u64>,
+        budget: usize,
+    ) -> Result<bool, StoreError> {
         let read_error = |e: redb::Error| StoreError::redb("read", FILE, e);
         let write_error = |e: redb::Error| StoreError::redb("write", COMPACTING, e);
         let read = old.begin_read().map_err(|e| read_error(e.into()))?;
@@ -152,11 +195,15 @@ impl Compaction {
         {
             let mut new_log = write.open_table(LOG).map_err(|e| write_error(e.into()))?;
             if let Some(cut) = self.truncated_from {
-                new_log.retain_in(cut.., |_, _| false).map_err(|e| write_error(e.into()))?;
+                new_log
+                    .retain_in(cut.., |_, _| false)
+                    .map_err(|e| write_error(e.into()))?;
             }
             // Remove entries that were purged after they had been copied.
             if let Some(purged) = purged.filter(|p| *p >= self.first) {
-                new_log.retain_in(..=purged, |_, _| false).map_err(|e| write_error(e.into()))?;
+                new_log
+                    .retain_in(..=purged, |_, _| false)
+                    .map_err(|e| write_error(e.into()))?;
             }
             let mut bytes = 0;
             for item in log.range(next..).map_err(|e| read_error(e.into()))? {
@@ -167,12 +214,18 @@ impl Compaction {
                 let (key, value) = item.map_err(|e| read_error(e.into()))?;
                 let index = key.value();
                 let value = value.value();
-                record::open(Kind::Entry, index, value).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
-                if next > 0 && index != next && new_log.last().map_err(|e| write_error(e.into()))?.is_some() {
+                record::open(Kind::Entry, index, value)
+                    .map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
+                if next > 0
+                    && index != next
+                    && new_log.last().map_err(|e| write_error(e.into()))?.is_some()
+                {
                     let gap = Damage::Content(format!("the log has a gap, expected entry {next}"));
                     return Err(StoreError::damaged(FILE, "log", index, gap));
                 }
-                new_log.insert(index, value).map_err(|e| write_error(e.into()))?;
+                new_log
+                    .insert(index, value)
+                    .map_err(|e| write_error(e.into()))?;
                 bytes += value.len();
                 next = index + 1;
             }
@@ -180,11 +233,15 @@ impl Compaction {
             if is_complete {
                 for item in meta.iter().map_err(|e| read_error(e.into()))? {
                     let (key, value) = item.map_err(|e| read_error(e.into()))?;
-                    new_meta.insert(key.value(), value.value()).map_err(|e| write_error(e.into()))?;
+                    new_meta
+                        .insert(key.value(), value.value())
+                        .map_err(|e| write_error(e.into()))?;
                 }
             }
         }
-        write.commit().map_err(|e| StoreError::redb("flush", COMPACTING, e))?;
+        write
+            .commit()
+            .map_err(|e| StoreError::redb("flush", COMPACTING, e))?;
         self.first = self.first.max(purged.map_or(0, |p| p + 1));
         self.next = next;
         self.truncated_from = None;

@@ -54,7 +54,12 @@ pub(super) struct Journal {
 impl Journal {
     /// Opens the journal of server `node`, or creates one of `size` bytes. A new file is written in full, because
     /// flushing newly allocated blocks costs an extra file system commit.
-    pub(super) fn open(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<Self, StoreError> {
+    pub(super) fn open(
+        disk: &dyn Disk,
+        node: u64,
+        size: u64,
+        salt: u64,
+    ) -> Result<Self, StoreError> {
         let fail = |e| StoreError::io("prepare", JOURNAL, e);
         if !disk.exists(JOURNAL).map_err(fail)? {
             create(disk, node, size, salt)?;
@@ -62,13 +67,22 @@ impl Journal {
         let file = disk.open(JOURNAL).map_err(fail)?;
         let size = file.len().map_err(fail)?;
         let salt = read_header(&*file, size, node)?;
-        Ok(Self { file, salt, size, write_offset: START as u64 })
+        Ok(Self {
+            file,
+            salt,
+            size,
+            write_offset: START as u64,
+        })
     }
 
     /// Encodes a record, or returns `None` if it does not fit.
     pub(super) fn encode_record(&self, number: u64, content: &JournalV1) -> Option<Vec<u8>> {
         let salted_number = number ^ self.salt;
-        let bytes = [salted_number.to_le_bytes().as_slice(), &encode(Kind::Journal, salted_number, content)].concat();
+        let bytes = [
+            salted_number.to_le_bytes().as_slice(),
+            &encode(Kind::Journal, salted_number, content),
+        ]
+        .concat();
         (self.write_offset + bytes.len() as u64 <= self.size).then_some(bytes)
     }
 
@@ -115,15 +129,25 @@ fn create(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreE
 fn read_header(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
     let refuse = |d: Damage| StoreError::damaged(JOURNAL, "head", 0, d);
     if !(START as u64..=BYTES_MAX).contains(&size) {
-        return Err(refuse(Damage::Content(format!("the file is {size} bytes long, expected {START} to {BYTES_MAX}"))));
+        return Err(refuse(Damage::Content(format!(
+            "the file is {size} bytes long, expected {START} to {BYTES_MAX}"
+        ))));
     }
     let mut page = vec![0; START];
-    file.read_at(0, &mut page).map_err(|e| StoreError::io("read", JOURNAL, e))?;
+    file.read_at(0, &mut page)
+        .map_err(|e| StoreError::io("read", JOURNAL, e))?;
     let length = record::length(&page).ok_or(Damage::Magic).map_err(refuse)?;
-    let bytes = page.get(..length).ok_or(Damage::Short(START)).map_err(refuse)?;
+    let bytes = page
+        .get(..length)
+        .ok_or(Damage::Short(START))
+        .map_err(refuse)?;
     let head: JournalHeadV1 = decode(Kind::JournalHead, 0, bytes).map_err(refuse)?;
     if head.node != node {
-        return Err(StoreError::WrongOwner { file: JOURNAL.to_owned(), owner: head.node, asked: node });
+        return Err(StoreError::WrongOwner {
+            file: JOURNAL.to_owned(),
+            owner: head.node,
+            asked: node,
+        });
     }
     Ok(head.salt)
 }
@@ -144,8 +168,13 @@ pub(super) fn replay(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), St
     file.read_at(START as u64, &mut bytes).map_err(fail)?;
 
     let (db_commit, next) = db_position(db)?;
-    let records: Vec<_> = read_records(&bytes, salt, db_commit)?.into_iter().filter(|(number, _)| *number > db_commit).collect();
-    let Some((newest, _)) = records.last() else { return Ok(()) };
+    let records: Vec<_> = read_records(&bytes, salt, db_commit)?
+        .into_iter()
+        .filter(|(number, _)| *number > db_commit)
+        .collect();
+    let Some((newest, _)) = records.last() else {
+        return Ok(());
+    };
     check_contiguous(&records, next)?;
     let write_error = |e: redb::Error| StoreError::redb("write", FILE, e);
     let write = db.begin_write().map_err(|e| write_error(e.into()))?;
@@ -154,19 +183,25 @@ pub(super) fn replay(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), St
         let mut meta = write.open_table(META).map_err(|e| write_error(e.into()))?;
         for (_, content) in &records {
             for entry in &content.entries {
-                log.insert(entry.index, &*entry.record.0).map_err(|e| write_error(e.into()))?;
+                log.insert(entry.index, &*entry.record.0)
+                    .map_err(|e| write_error(e.into()))?;
             }
             if let Some(vote) = &content.vote {
-                meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice()).map_err(|e| write_error(e.into()))?;
+                meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice())
+                    .map_err(|e| write_error(e.into()))?;
             }
             if let Some(committed) = &content.committed {
-                meta.insert(COMMITTED, encode(Kind::Committed, 0, committed).as_slice()).map_err(|e| write_error(e.into()))?;
+                meta.insert(COMMITTED, encode(Kind::Committed, 0, committed).as_slice())
+                    .map_err(|e| write_error(e.into()))?;
             }
         }
         let mark = encode(Kind::Generation, 0, &GenerationV1 { number: *newest });
-        meta.insert(GENERATION, mark.as_slice()).map_err(|e| write_error(e.into()))?;
+        meta.insert(GENERATION, mark.as_slice())
+            .map_err(|e| write_error(e.into()))?;
     }
-    write.commit().map_err(|e| StoreError::redb("flush", FILE, e))
+    write
+        .commit()
+        .map_err(|e| StoreError::redb("flush", FILE, e))
 }
 
 /// Returns the number of redb's last commit and the next log index, which is `None` for an empty log.
@@ -175,16 +210,22 @@ fn db_position(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
     let read = db.begin_read().map_err(|e| read_error(e.into()))?;
     let meta = read.open_table(META).map_err(|e| read_error(e.into()))?;
     let log = read.open_table(LOG).map_err(|e| read_error(e.into()))?;
-    let number = tables::read_meta::<GenerationV1>(&meta, Kind::Generation, GENERATION)?.map_or(0, |g| g.number);
-    let purged = tables::read_meta::<LogIdV1>(&meta, Kind::PurgeMark, PURGED)?.map(|id| LogId::from(id).index);
-    let last = log.last().map_err(|e| read_error(e.into()))?.map(|(key, _)| key.value());
+    let number = tables::read_meta::<GenerationV1>(&meta, Kind::Generation, GENERATION)?
+        .map_or(0, |g| g.number);
+    let purged = tables::read_meta::<LogIdV1>(&meta, Kind::PurgeMark, PURGED)?
+        .map(|id| LogId::from(id).index);
+    let last = log
+        .last()
+        .map_err(|e| read_error(e.into()))?
+        .map(|(key, _)| key.value());
     Ok((number, last.max(purged).and_then(|l| l.checked_add(1))))
 }
 
 /// Verifies each entry, and that the entries continue redb's log, before anything is written.
 fn check_contiguous(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Result<(), StoreError> {
     for entry in records.iter().flat_map(|(_, content)| &content.entries) {
-        record::open(Kind::Entry, entry.index, &entry.record.0).map_err(|d| StoreError::damaged(JOURNAL, "entries", entry.index, d))?;
+        record::open(Kind::Entry, entry.index, &entry.record.0)
+            .map_err(|d| StoreError::damaged(JOURNAL, "entries", entry.index, d))?;
         if let Some(next) = next.filter(|n| *n != entry.index) {
             let gap = Damage::Content(format!("the log has a gap, expected entry {next}"));
             return Err(StoreError::damaged(JOURNAL, "entries", entry.index, gap));
@@ -199,22 +240,35 @@ fn lost_record_error(number: u64, description: String) -> StoreError {
 }
 
 /// Reads the consecutive records from the start, with their numbers. `db_commit` is the number of redb's last commit.
-fn read_records(bytes: &[u8], salt: u64, db_commit: u64) -> Result<Vec<(u64, JournalV1)>, StoreError> {
+fn read_records(
+    bytes: &[u8],
+    salt: u64,
+    db_commit: u64,
+) -> Result<Vec<(u64, JournalV1)>, StoreError> {
     let mut found: Vec<(u64, JournalV1)> = Vec::new();
     let mut at = 0;
     while let Some((number, length)) = valid_record(&bytes[at..], salt) {
-        if found.last().is_some_and(|(last, _)| last.checked_add(1) != Some(number)) {
+        if found
+            .last()
+            .is_some_and(|(last, _)| last.checked_add(1) != Some(number))
+        {
             break;
         }
         let envelope = &bytes[at + NUMBER_LEN..at + length];
-        let content = decode(Kind::Journal, number ^ salt, envelope).map_err(|d| StoreError::damaged(JOURNAL, "records", number, d))?;
+        let content = decode(Kind::Journal, number ^ salt, envelope)
+            .map_err(|d| StoreError::damaged(JOURNAL, "records", number, d))?;
         found.push((number, content));
         at += length;
     }
     if let Some((first, _)) = found.first().filter(|(first, _)| first - 1 > db_commit) {
-        return Err(lost_record_error(*first - 1, format!("{FILE} ends with commit {db_commit}, but the journal begins with {first}")));
+        return Err(lost_record_error(
+            *first - 1,
+            format!("{FILE} ends with commit {db_commit}, but the journal begins with {first}"),
+        ));
     }
-    let newest = found.last().map_or(db_commit, |(last, _)| (*last).max(db_commit));
+    let newest = found
+        .last()
+        .map_or(db_commit, |(last, _)| (*last).max(db_commit));
     // Anything after these records must be older or unfinished.
     let rest = &bytes[at..];
     let ahead = newest.saturating_add(1)..newest.saturating_add(bytes.len() as u64);
@@ -223,7 +277,10 @@ fn read_records(bytes: &[u8], salt: u64, db_commit: u64) -> Result<Vec<(u64, Jou
         .filter(|record| record_number(record, salt).is_some_and(|n| ahead.contains(&n)))
         .find_map(|record| valid_record(record, salt));
     match stray {
-        Some((stray, _)) => Err(lost_record_error(newest + 1, format!("record {stray} exists, but the record after {newest} is missing"))),
+        Some((stray, _)) => Err(lost_record_error(
+            newest + 1,
+            format!("record {stray} exists, but the record after {newest} is missing"),
+        )),
         None => Ok(found),
     }
 }
@@ -231,8 +288,13 @@ fn read_records(bytes: &[u8], salt: u64, db_commit: u64) -> Result<Vec<(u64, Jou
 /// Returns the offsets at which an envelope appears to start. All-zero pages are skipped quickly.
 fn envelope_offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
     const PAGE: usize = 4096;
-    let pages = bytes.chunks(PAGE).enumerate().filter(|(_, page)| **page != [0; PAGE][..page.len()]);
-    pages.flat_map(move |(n, page)| (n * PAGE..n * PAGE + page.len()).filter(|at| record::has_magic(&bytes[*at..])))
+    let pages = bytes
+        .chunks(PAGE)
+        .enumerate()
+        .filter(|(_, page)| **page != [0; PAGE][..page.len()]);
+    pages.flat_map(move |(n, page)| {
+        (n * PAGE..n * PAGE + page.len()).filter(|at| record::has_magic(&bytes[*at..]))
+    })
 }
 
 /// Returns the number that a record at the start of `bytes` would have. Zero is not a valid number.

@@ -24,7 +24,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{AsyncRuntime, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::{
+    AsyncRuntime, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError,
+};
 use optimus_common::disk::Disk;
 use optimus_common::injected_bugs::is_injected;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -113,7 +115,11 @@ impl Shared {
         }
     }
 
-    fn read(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
+    fn read(
+        &self,
+        range: impl RangeBounds<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
         let start = match range.start_bound() {
             Bound::Included(i) => *i,
             Bound::Excluded(i) => i.saturating_add(1),
@@ -132,18 +138,27 @@ impl Shared {
                 return Ok(Vec::new());
             }
             match view.tail.first() {
-                Some(first) if first <= start => return Ok(view.tail.read(start..=end - 1, max_bytes)),
+                Some(first) if first <= start => {
+                    return Ok(view.tail.read(start..=end - 1, max_bytes));
+                }
                 // Entries that are not in redb are in the tail. A size-limited read may stop before it.
                 Some(first) if first < end => {
-                    let after = if max_bytes == usize::MAX { view.tail.read(first..=end - 1, max_bytes) } else { Vec::new() };
+                    let after = if max_bytes == usize::MAX {
+                        view.tail.read(first..=end - 1, max_bytes)
+                    } else {
+                        Vec::new()
+                    };
                     (start..=first - 1, after)
                 }
                 _ => (start..=end - 1, Vec::new()),
             }
         };
         let db = self.db.read();
-        let db = db.as_ref().ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
-        let mut entries = tables::without_panic(|| tables::read(db, range, max_bytes)).inspect_err(|e| self.fatal.raise(chain(e)))?;
+        let db = db
+            .as_ref()
+            .ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
+        let mut entries = tables::without_panic(|| tables::read(db, range, max_bytes))
+            .inspect_err(|e| self.fatal.raise(chain(e)))?;
         entries.extend(after);
         Ok(entries)
     }
@@ -155,7 +170,12 @@ pub(crate) struct LogReader(Arc<Shared>);
 
 impl LogReader {
     /// Reads the unpurged entries of `from..=upto` in order: about `max_bytes` of them, and at least one.
-    pub(crate) fn read(&self, from: u64, upto: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
+    pub(crate) fn read(
+        &self,
+        from: u64,
+        upto: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
         self.0.read(from..=upto, max_bytes)
     }
 
@@ -231,10 +251,20 @@ impl LogStore {
         let opening = disk.clone();
         let (bytes, salt) = match io {
             IoMode::Threads => (journal::JOURNAL_SIZE, Runtime::thread_rng().next_u64()),
-            IoMode::Inline => (journal::JOURNAL_SIZE_INLINE, Runtime::thread_rng().next_u64()),
+            IoMode::Inline => (
+                journal::JOURNAL_SIZE_INLINE,
+                Runtime::thread_rng().next_u64(),
+            ),
         };
-        let (db, opened, journal) = io.run(move || tables::open(&*opening, node, bytes, salt)).await?;
-        let view = DurableView { vote: opened.vote, purged: opened.purged, last: opened.last, tail: Tail::default() };
+        let (db, opened, journal) = io
+            .run(move || tables::open(&*opening, node, bytes, salt))
+            .await?;
+        let view = DurableView {
+            vote: opened.vote,
+            purged: opened.purged,
+            last: opened.last,
+            tail: Tail::default(),
+        };
         let shared = Arc::new(Shared {
             db: RwLock::new(Some(db)),
             view: Mutex::new(view),
@@ -246,15 +276,34 @@ impl LogStore {
         });
         let (queue, waiting) = mpsc::channel(writer::QUEUE_CAPACITY);
         let writer = Writer::new(shared.clone(), disk, &opened, journal, forced);
-        let mut handle = WriterHandle { queue: queue.clone(), thread: None, task: None };
+        let mut handle = WriterHandle {
+            queue: queue.clone(),
+            thread: None,
+            task: None,
+        };
         match io {
             IoMode::Threads => {
-                let thread = std::thread::Builder::new().name("raft-log".to_owned()).spawn(move || writer.run_blocking(waiting));
-                handle.thread = Some(thread.map_err(|e| StoreError::io("start the writer thread of", tables::FILE, e))?);
+                let thread = std::thread::Builder::new()
+                    .name("raft-log".to_owned())
+                    .spawn(move || writer.run_blocking(waiting));
+                handle.thread =
+                    Some(thread.map_err(|e| {
+                        StoreError::io("start the writer thread of", tables::FILE, e)
+                    })?);
             }
             IoMode::Inline => handle.task = Some(Runtime::spawn(writer.run_inline(waiting))),
         }
-        Ok((Self { shared, queue, gate, committed: opened.committed, node, pipeline: None }, handle))
+        Ok((
+            Self {
+                shared,
+                queue,
+                gate,
+                committed: opened.committed,
+                node,
+                pipeline: None,
+            },
+            handle,
+        ))
     }
 
     #[cfg(test)]
@@ -265,7 +314,11 @@ impl LogStore {
     /// Returns a probe for whether openraft is currently waiting for this store.
     pub(crate) fn busy_probe(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let shared = Arc::downgrade(&self.shared);
-        move || shared.upgrade().is_some_and(|s| s.busy.load(Ordering::Relaxed) > 0)
+        move || {
+            shared
+                .upgrade()
+                .is_some_and(|s| s.busy.load(Ordering::Relaxed) > 0)
+        }
     }
 
     /// Returns the flush latency histogram.
@@ -312,7 +365,14 @@ impl LogStore {
     async fn perform(&self, op: impl FnOnce(Done) -> Op) -> Result<(), StoreError> {
         let _busy = BusyGuard::new(&self.shared.busy);
         let (done, response) = oneshot::channel();
-        let stopped = || StoreError::Stopped(self.shared.fatal.get().unwrap_or_else(|| "the log writer has stopped".to_owned()));
+        let stopped = || {
+            StoreError::Stopped(
+                self.shared
+                    .fatal
+                    .get()
+                    .unwrap_or_else(|| "the log writer has stopped".to_owned()),
+            )
+        };
         self.queue.send(op(done)).await.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())?
     }
@@ -342,11 +402,19 @@ impl RaftLogReader<Types> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(range, usize::MAX).map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        self.0
+            .read(range, usize::MAX)
+            .map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(start..end, READ_BYTES).map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        self.0
+            .read(start..end, READ_BYTES)
+            .map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 }
 
@@ -355,11 +423,19 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        LogReader(self.shared.clone()).try_get_log_entries(range).await
+        LogReader(self.shared.clone())
+            .try_get_log_entries(range)
+            .await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        LogReader(self.shared.clone()).limited_get_log_entries(start, end).await
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        LogReader(self.shared.clone())
+            .limited_get_log_entries(start, end)
+            .await
     }
 }
 
@@ -368,7 +444,10 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
         let (last_purged_log_id, last_log_id) = self.bounds();
-        Ok(LogState { last_purged_log_id, last_log_id })
+        Ok(LogState {
+            last_purged_log_id,
+            last_log_id,
+        })
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
@@ -379,7 +458,9 @@ impl RaftLogStorage<Types> for LogStore {
         let vote = *vote;
         let saved = self.perform(|done| Op::Vote(vote, done)).await;
         if saved.is_ok() {
-            emit_store_event(|| StoreEvent::Vote(vote.leader_id.term, vote.leader_id.node_id, vote.committed));
+            emit_store_event(|| {
+                StoreEvent::Vote(vote.leader_id.term, vote.leader_id.node_id, vote.committed)
+            });
         }
         saved.map_err(|e| storage_error(ErrorSubject::Vote, ErrorVerb::Write, &e))
     }
@@ -388,7 +469,10 @@ impl RaftLogStorage<Types> for LogStore {
         let mut vote = self.shared.view().vote;
         // G1. openraft reads the vote once, at startup. Resuming as leader without an election would serve reads from a
         // commit index that was never made durable.
-        if let Some(own) = vote.as_mut().filter(|v| v.leader_id.node_id == self.node && !is_injected("no-g1")) {
+        if let Some(own) = vote
+            .as_mut()
+            .filter(|v| v.leader_id.node_id == self.node && !is_injected("no-g1"))
+        {
             own.committed = false;
         }
         Ok(vote)
@@ -408,7 +492,11 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<Types>,
+    ) -> Result<(), StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -416,12 +504,18 @@ impl RaftLogStorage<Types> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         // openraft 0.9 waits for the callback before it continues, so waiting here costs nothing. It also means that
         // entries become readable and durable at the same moment.
-        let summaries: Option<Vec<EntrySummary>> = has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
+        let summaries: Option<Vec<EntrySummary>> =
+            has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
         let (vote, prev) = {
             let view = self.shared.view();
             (view.vote, view.last)
         };
-        if let (Some(pipeline), Some(vote)) = (self.pipeline.as_ref().filter(|pipeline| pipeline.should_send(vote, prev, &entries)), vote) {
+        if let (Some(pipeline), Some(vote)) = (
+            self.pipeline
+                .as_ref()
+                .filter(|pipeline| pipeline.should_send(vote, prev, &entries)),
+            vote,
+        ) {
             pipeline.send(vote, prev, self.committed, entries.clone());
             // Let the packets go out first. A follower has the longer path to its flush, and with few cores the local
             // writer would occupy the core that the follower needs to wake up on.

@@ -30,8 +30,14 @@ impl Tail {
     }
 
     fn shrink(&mut self) {
-        let full = |tail: &Self| tail.entries.len() > MAX_ENTRIES || (tail.bytes > MAX_BYTES && tail.entries.len() > 1);
-        let can_evict = |tail: &Self| tail.entries.front().is_some_and(|(e, _)| tail.pinned.is_none_or(|p| e.log_id.index < p));
+        let full = |tail: &Self| {
+            tail.entries.len() > MAX_ENTRIES || (tail.bytes > MAX_BYTES && tail.entries.len() > 1)
+        };
+        let can_evict = |tail: &Self| {
+            tail.entries
+                .front()
+                .is_some_and(|(e, _)| tail.pinned.is_none_or(|p| e.log_id.index < p))
+        };
         while full(self) && can_evict(self) {
             self.drop_first();
         }
@@ -46,7 +52,11 @@ impl Tail {
         match change {
             TailChange::Append(new) => {
                 for (entry, bytes) in new {
-                    if self.entries.back().is_some_and(|(last, _)| last.log_id.index + 1 != entry.log_id.index) {
+                    if self
+                        .entries
+                        .back()
+                        .is_some_and(|(last, _)| last.log_id.index + 1 != entry.log_id.index)
+                    {
                         self.entries.clear();
                         self.bytes = 0;
                     }
@@ -56,14 +66,22 @@ impl Tail {
                 self.shrink();
             }
             TailChange::Truncate(from) => {
-                while self.entries.back().is_some_and(|(e, _)| e.log_id.index >= from) {
+                while self
+                    .entries
+                    .back()
+                    .is_some_and(|(e, _)| e.log_id.index >= from)
+                {
                     if let Some((_, bytes)) = self.entries.pop_back() {
                         self.bytes -= bytes;
                     }
                 }
             }
             TailChange::Purge(upto) => {
-                while self.entries.front().is_some_and(|(e, _)| e.log_id.index <= upto) {
+                while self
+                    .entries
+                    .front()
+                    .is_some_and(|(e, _)| e.log_id.index <= upto)
+                {
                     self.drop_first();
                 }
             }
@@ -78,9 +96,15 @@ impl Tail {
 
     /// Reads the cached entries of `range`: about `max_bytes` of them, and at least one.
     pub(crate) fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Vec<Entry> {
-        let Some(first) = self.first() else { return Vec::new() };
+        let Some(first) = self.first() else {
+            return Vec::new();
+        };
         let skip = range.start().saturating_sub(first) as usize;
-        let cached = self.entries.iter().skip(skip).take_while(|(e, _)| e.log_id.index <= *range.end());
+        let cached = self
+            .entries
+            .iter()
+            .skip(skip)
+            .take_while(|(e, _)| e.log_id.index <= *range.end());
         let mut bytes = 0usize;
         let mut out = Vec::new();
         for (entry, size) in cached {

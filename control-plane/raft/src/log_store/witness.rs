@@ -43,9 +43,15 @@ impl Witness {
         self.file.read_at(0, &mut bytes)?;
         let number = |slot: &[u8]| -> Option<u64> {
             let length = usize::from(*slot.last()?);
-            decode::<GenerationV1>(Kind::Generation, 0, slot.get(..length)?).ok().map(|g| g.number)
+            decode::<GenerationV1>(Kind::Generation, 0, slot.get(..length)?)
+                .ok()
+                .map(|g| g.number)
         };
-        Ok(bytes.chunks(SLOT_LEN as usize).filter_map(number).max().unwrap_or(0))
+        Ok(bytes
+            .chunks(SLOT_LEN as usize)
+            .filter_map(number)
+            .max()
+            .unwrap_or(0))
     }
 
     /// Records that commit `number` was flushed.

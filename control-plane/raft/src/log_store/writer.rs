@@ -52,7 +52,11 @@ pub(crate) enum Op {
 impl Op {
     fn done(self) -> Done {
         match self {
-            Op::Vote(_, done) | Op::Append(_, done) | Op::Truncate(_, done) | Op::Purge(_, done) | Op::Stop(done) => done,
+            Op::Vote(_, done)
+            | Op::Append(_, done)
+            | Op::Truncate(_, done)
+            | Op::Purge(_, done)
+            | Op::Stop(done) => done,
         }
     }
 }
@@ -87,8 +91,14 @@ impl Writer {
         journal: Journal,
         forced: Option<usize>,
     ) -> Self {
-        let stale_from = opened.oldest.filter(|o| opened.purged.is_some_and(|p| *o <= p.index));
-        let witness = Witness::open(&*disk).map_err(|e| tracing::warn!(error = %e, "failed to open the witness file of the raft log")).ok();
+        let stale_from = opened
+            .oldest
+            .filter(|o| opened.purged.is_some_and(|p| *o <= p.index));
+        let witness = Witness::open(&*disk)
+            .map_err(
+                |e| tracing::warn!(error = %e, "failed to open the witness file of the raft log"),
+            )
+            .ok();
         let live = opened.entry_bytes;
         let generation = opened.generation;
         Self {
@@ -119,7 +129,9 @@ impl Writer {
                     if self.do_idle_work() {
                         continue;
                     }
-                    let Some(op) = queue.blocking_recv() else { break };
+                    let Some(op) = queue.blocking_recv() else {
+                        break;
+                    };
                     group.push(op);
                 }
             }
@@ -173,7 +185,10 @@ impl Writer {
     /// Runs one compaction step if needed. Returns whether it did.
     fn compact(&mut self) -> bool {
         // Delete purged entries first, so that they need not be copied.
-        if self.stale_from.is_some() || self.shared.fatal.get().is_some() || !self.shared.strict.load(Ordering::Relaxed) {
+        if self.stale_from.is_some()
+            || self.shared.fatal.get().is_some()
+            || !self.shared.strict.load(Ordering::Relaxed)
+        {
             return false;
         }
         let stepped = tables::without_panic(|| {
@@ -181,7 +196,9 @@ impl Writer {
             let purged = shared.view().purged.map(|p| p.index);
             let stepped = {
                 let db = shared.db.read();
-                let Some(db) = db.as_ref() else { return Ok(false) };
+                let Some(db) = db.as_ref() else {
+                    return Ok(false);
+                };
                 self.compactor.step(&*self.disk, db, self.live, purged)?
             };
             match stepped {
@@ -208,8 +225,11 @@ impl Writer {
             drop(old);
             return Ok(());
         }
-        let closing = std::thread::Builder::new().name("raft-log-close".to_owned()).spawn(move || drop(old));
-        self.closing = Some(closing.map_err(|e| StoreError::io("start the thread that closes", FILE, e))?);
+        let closing = std::thread::Builder::new()
+            .name("raft-log-close".to_owned())
+            .spawn(move || drop(old));
+        self.closing =
+            Some(closing.map_err(|e| StoreError::io("start the thread that closes", FILE, e))?);
         Ok(())
     }
 
@@ -227,7 +247,11 @@ impl Writer {
             Some(reason) => Err(StoreError::Stopped(reason)),
             None => tables::without_panic(|| self.commit(group)),
         };
-        let result = if is_injected("failed-flush-ignored") { Ok(()) } else { result };
+        let result = if is_injected("failed-flush-ignored") {
+            Ok(())
+        } else {
+            result
+        };
         if let Err(e) = &result
             && !matches!(e, StoreError::Stopped(_))
         {
@@ -246,7 +270,11 @@ impl Writer {
     /// Records the last flushed commit in the witness. This runs after the responses are sent, so no caller waits for
     /// it.
     fn update_witness(&mut self) {
-        if let Some(Err(e)) = self.witness.as_ref().map(|w| w.record_flush(self.generation)) {
+        if let Some(Err(e)) = self
+            .witness
+            .as_ref()
+            .map(|w| w.record_flush(self.generation))
+        {
             tracing::warn!(error = %e, "failed to write the witness file of the raft log; continuing without it");
             self.witness = None;
         }
@@ -257,7 +285,8 @@ impl Writer {
             return self.transact(group); // deletes purged entries
         }
         // At shutdown everything moves to redb, because older versions of Optimus do not read the journal.
-        let nothing_pending = self.journaled == JournalV1::default() && self.shared.committed().is_none();
+        let nothing_pending =
+            self.journaled == JournalV1::default() && self.shared.committed().is_none();
         if nothing_pending && matches!(group, [Op::Stop(_)]) {
             return Ok(());
         }
@@ -268,10 +297,16 @@ impl Writer {
     }
 
     /// Encodes a group as a journal record. Returns `None` if the group needs a transaction or does not fit.
-    fn journal_record(&self, group: &[Op]) -> Result<Option<(Vec<u8>, PendingChanges)>, StoreError> {
+    fn journal_record(
+        &self,
+        group: &[Op],
+    ) -> Result<Option<(Vec<u8>, PendingChanges)>, StoreError> {
         let mut changes = PendingChanges::new(&self.shared, self.live);
         changes.committed = *self.shared.committed();
-        let mut content = JournalV1 { committed: changes.committed.map(LogIdV1::from), ..JournalV1::default() };
+        let mut content = JournalV1 {
+            committed: changes.committed.map(LogIdV1::from),
+            ..JournalV1::default()
+        };
         for op in group {
             match op {
                 Op::Vote(vote, _) => {
@@ -283,7 +318,10 @@ impl Writer {
                     for entry in entries {
                         let record = encode(Kind::Entry, entry.log_id.index, &EntryV1::from(entry));
                         cached.push((entry.clone(), record.len()));
-                        content.entries.push(JournalEntryV1 { index: entry.log_id.index, record: Blob(record.into()) });
+                        content.entries.push(JournalEntryV1 {
+                            index: entry.log_id.index,
+                            record: Blob(record.into()),
+                        });
                         changes.last = Some(entry.log_id);
                     }
                     changes.tail.push(TailChange::Append(cached));
@@ -298,14 +336,21 @@ impl Writer {
     }
 
     /// Makes a group durable in the journal.
-    fn write_journal(&mut self, group: &[Op], record: &[u8], mut changes: PendingChanges) -> Result<(), StoreError> {
+    fn write_journal(
+        &mut self,
+        group: &[Op],
+        record: &[u8],
+        mut changes: PendingChanges,
+    ) -> Result<(), StoreError> {
         let fail = |e| StoreError::io("write and flush", JOURNAL, e);
         let started = self.io_started_at.take().unwrap_or_else(Now::now);
         let votes = group.iter().any(|op| matches!(op, Op::Vote(..)));
         self.journal.write(record).map_err(fail)?;
         before_flush(votes, false)?;
-        let skipped = (is_injected("ack-before-fsync") && group.iter().all(|op| matches!(op, Op::Append(..))))
-            || (is_injected("vote-without-fsync") && group.iter().all(|op| matches!(op, Op::Vote(..))));
+        let skipped = (is_injected("ack-before-fsync")
+            && group.iter().all(|op| matches!(op, Op::Append(..))))
+            || (is_injected("vote-without-fsync")
+                && group.iter().all(|op| matches!(op, Op::Vote(..))));
         if !skipped {
             self.journal.sync().map_err(fail)?;
         }
@@ -324,30 +369,48 @@ impl Writer {
     fn transact(&mut self, group: &[Op]) -> Result<(), StoreError> {
         // Entries that are purged before they reach redb are never written to it.
         if let [Op::Purge(upto, _), ..] = group {
-            self.journaled.entries.retain(|entry| entry.index > upto.index);
+            self.journaled
+                .entries
+                .retain(|entry| entry.index > upto.index);
         }
         let shared = self.shared.clone();
         let db = shared.db.read();
-        let db: &Database = db.as_ref().ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
-        let write = db.begin_write().map_err(|e| StoreError::redb("write", FILE, e))?;
+        let db: &Database = db
+            .as_ref()
+            .ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
+        let write = db
+            .begin_write()
+            .map_err(|e| StoreError::redb("write", FILE, e))?;
         let mut changes = PendingChanges::new(&shared, self.live);
         self.fill(&write, group, &mut changes)?;
-        let purges = changes.stale_from != self.stale_from || changes.purged != shared.view().purged;
+        let purges =
+            changes.stale_from != self.stale_from || changes.purged != shared.view().purged;
         let votes = group.iter().any(|op| matches!(op, Op::Vote(..)));
         before_flush(votes, purges)?;
         let started = self.io_started_at.take().unwrap_or_else(Now::now);
-        write.commit().map_err(|e| StoreError::redb("flush", FILE, e))?;
+        write
+            .commit()
+            .map_err(|e| StoreError::redb("flush", FILE, e))?;
         shared.flushes.record(Now::now() - started);
         after_flush(votes, purges);
-        if self.stale_from.is_some() && changes.stale_from.is_none() || changes.purged != shared.view().purged {
+        if self.stale_from.is_some() && changes.stale_from.is_none()
+            || changes.purged != shared.view().purged
+        {
             self.compactor.on_delete();
         }
         // Order matters: the journaled entries precede the group in the file.
-        let bytes = self.journaled.entries.iter().map(|e| e.record.0.len()).sum();
+        let bytes = self
+            .journaled
+            .entries
+            .iter()
+            .map(|e| e.record.0.len())
+            .sum();
         self.compactor.on_append(bytes);
         for change in &changes.tail {
             match change {
-                TailChange::Append(new) => self.compactor.on_append(new.iter().map(|(_, bytes)| bytes).sum()),
+                TailChange::Append(new) => self
+                    .compactor
+                    .on_append(new.iter().map(|(_, bytes)| bytes).sum()),
                 TailChange::Truncate(from) => self.compactor.on_truncate(*from),
                 TailChange::Purge(_) => {}
             }
@@ -371,61 +434,92 @@ impl Writer {
         view.vote = changes.vote;
         view.purged = changes.purged;
         view.last = changes.last;
-        view.tail.pin(self.journaled.entries.first().map(|e| e.index));
+        view.tail
+            .pin(self.journaled.entries.first().map(|e| e.index));
         for change in changes.tail {
             view.tail.apply(change);
         }
     }
 
-    fn fill(&self, write: &WriteTransaction, group: &[Op], changes: &mut PendingChanges) -> Result<(), StoreError> {
+    fn fill(
+        &self,
+        write: &WriteTransaction,
+        group: &[Op],
+        changes: &mut PendingChanges,
+    ) -> Result<(), StoreError> {
         let fail = |e: redb::Error| StoreError::redb("write", FILE, e);
         let mut log = write.open_table(LOG).map_err(|e| fail(e.into()))?;
         let mut meta = write.open_table(META).map_err(|e| fail(e.into()))?;
         changes.stale_from = self.stale_from;
         for entry in &self.journaled.entries {
-            let replaced = log.insert(entry.index, &*entry.record.0).map_err(|e| fail(e.into()))?;
-            changes.live = (changes.live + entry.record.0.len() as u64).saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
+            let replaced = log
+                .insert(entry.index, &*entry.record.0)
+                .map_err(|e| fail(e.into()))?;
+            changes.live = (changes.live + entry.record.0.len() as u64)
+                .saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
         }
         if let Some(vote) = &self.journaled.vote {
-            meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice()).map_err(|e| fail(e.into()))?;
+            meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice())
+                .map_err(|e| fail(e.into()))?;
         }
         for op in group {
             match op {
                 Op::Vote(vote, _) => {
                     let bytes = encode(Kind::Vote, 0, &VoteV1::from(*vote));
-                    meta.insert(VOTE, bytes.as_slice()).map_err(|e| fail(e.into()))?;
+                    meta.insert(VOTE, bytes.as_slice())
+                        .map_err(|e| fail(e.into()))?;
                     changes.vote = Some(*vote);
                 }
                 Op::Append(entries, _) => append(&mut log, entries, changes)?,
                 Op::Truncate(from, _) => truncate(&mut log, *from, changes)?,
                 Op::Purge(upto, _) if changes.purged.is_none_or(|p| p.index < upto.index) => {
                     let bytes = encode(Kind::PurgeMark, 0, &LogIdV1::from(*upto));
-                    meta.insert(PURGED, bytes.as_slice()).map_err(|e| fail(e.into()))?;
+                    meta.insert(PURGED, bytes.as_slice())
+                        .map_err(|e| fail(e.into()))?;
                     changes.purged = Some(*upto);
                     if changes.last.is_none_or(|last| last.index <= upto.index) {
                         changes.last = Some(*upto);
                     }
                     changes.tail.push(TailChange::Purge(upto.index));
-                    let first = log.first().map_err(|e| fail(e.into()))?.map(|(k, _)| k.value());
+                    let first = log
+                        .first()
+                        .map_err(|e| fail(e.into()))?
+                        .map(|(k, _)| k.value());
                     changes.stale_from = first.filter(|f| *f <= upto.index);
                 }
                 Op::Purge(..) | Op::Stop(_) => {}
             }
         }
         changes.committed = *self.shared.committed();
-        if let Some(committed) = changes.committed.map(LogIdV1::from).or(self.journaled.committed) {
+        if let Some(committed) = changes
+            .committed
+            .map(LogIdV1::from)
+            .or(self.journaled.committed)
+        {
             let bytes = encode(Kind::Committed, 0, &committed);
-            meta.insert(COMMITTED, bytes.as_slice()).map_err(|e| fail(e.into()))?;
+            meta.insert(COMMITTED, bytes.as_slice())
+                .map_err(|e| fail(e.into()))?;
         }
-        let generation = encode(Kind::Generation, 0, &GenerationV1 { number: self.generation + 1 });
-        meta.insert(GENERATION, generation.as_slice()).map_err(|e| fail(e.into()))?;
+        let generation = encode(
+            Kind::Generation,
+            0,
+            &GenerationV1 {
+                number: self.generation + 1,
+            },
+        );
+        meta.insert(GENERATION, generation.as_slice())
+            .map_err(|e| fail(e.into()))?;
         delete_stale(&mut log, changes)
     }
 }
 
 /// Failpoints that simulate a failed flush.
 fn before_flush(votes: bool, purges: bool) -> Result<(), StoreError> {
-    for (applies, point) in [(true, "log.before_sync"), (votes, "vote.before_sync"), (purges, "purge.before_sync")] {
+    for (applies, point) in [
+        (true, "log.before_sync"),
+        (votes, "vote.before_sync"),
+        (purges, "purge.before_sync"),
+    ] {
         if applies {
             failpoint::try_hit(point).map_err(|e| StoreError::io("flush", FILE, e))?;
         }
@@ -434,7 +528,11 @@ fn before_flush(votes: bool, purges: bool) -> Result<(), StoreError> {
 }
 
 fn after_flush(votes: bool, purges: bool) {
-    for (applies, point) in [(true, "log.after_sync"), (votes, "vote.after_sync"), (purges, "purge.after_sync")] {
+    for (applies, point) in [
+        (true, "log.after_sync"),
+        (votes, "vote.after_sync"),
+        (purges, "purge.after_sync"),
+    ] {
         if applies {
             failpoint::hit(point);
         }
@@ -444,7 +542,10 @@ fn after_flush(votes: bool, purges: bool) {
 /// Whether `entries` continue the log without a gap.
 fn is_contiguous(entries: &[Entry], changes: &PendingChanges) -> bool {
     let mut last = changes.last.map(|l| l.index);
-    entries.iter().all(|e| last.replace(e.log_id.index).is_none_or(|l| l.checked_add(1) == Some(e.log_id.index)))
+    entries.iter().all(|e| {
+        last.replace(e.log_id.index)
+            .is_none_or(|l| l.checked_add(1) == Some(e.log_id.index))
+    })
 }
 
 /// The changes that a group makes. They take effect only once the group is durable.
@@ -475,11 +576,25 @@ impl PendingChanges {
         let vote = view.vote;
         let purged = view.purged;
         let last = view.last;
-        Self { vote, purged, last, stale_from: None, live, tail: Vec::new(), committed: None, journaled: JournalV1::default(), strict }
+        Self {
+            vote,
+            purged,
+            last,
+            stale_from: None,
+            live,
+            tail: Vec::new(),
+            committed: None,
+            journaled: JournalV1::default(),
+            strict,
+        }
     }
 }
 
-fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &mut PendingChanges) -> Result<(), StoreError> {
+fn append(
+    log: &mut Table<'_, u64, &'static [u8]>,
+    entries: &[Entry],
+    changes: &mut PendingChanges,
+) -> Result<(), StoreError> {
     let mut cached = Vec::with_capacity(entries.len());
     for entry in entries {
         let index = entry.log_id.index;
@@ -489,12 +604,18 @@ fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &
             && index != last.index + 1
             && changes.strict
         {
-            let gap = Damage::Content(format!("refused to append entry {index} after {}", last.index));
+            let gap = Damage::Content(format!(
+                "refused to append entry {index} after {}",
+                last.index
+            ));
             return Err(StoreError::damaged(FILE, "log", index, gap));
         }
         let bytes = encode(Kind::Entry, index, &EntryV1::from(entry));
-        let replaced = log.insert(index, bytes.as_slice()).map_err(|e| StoreError::redb("append to", FILE, e))?;
-        changes.live = (changes.live + bytes.len() as u64).saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
+        let replaced = log
+            .insert(index, bytes.as_slice())
+            .map_err(|e| StoreError::redb("append to", FILE, e))?;
+        changes.live = (changes.live + bytes.len() as u64)
+            .saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
         if changes.last.is_none_or(|last| last.index < index) {
             changes.last = Some(entry.log_id);
         }
@@ -504,18 +625,32 @@ fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &
     Ok(())
 }
 
-fn truncate(log: &mut Table<'_, u64, &'static [u8]>, from: u64, changes: &mut PendingChanges) -> Result<(), StoreError> {
+fn truncate(
+    log: &mut Table<'_, u64, &'static [u8]>,
+    from: u64,
+    changes: &mut PendingChanges,
+) -> Result<(), StoreError> {
     let fail = |e: redb::Error| StoreError::redb("truncate", FILE, e);
     let from = from.max(changes.purged.map_or(0, |p| p.index + 1));
     let live = &mut changes.live;
-    log.retain_in(from.., |_, value| discount(live, value)).map_err(|e| fail(e.into()))?;
+    log.retain_in(from.., |_, value| discount(live, value))
+        .map_err(|e| fail(e.into()))?;
     changes.tail.push(TailChange::Truncate(from));
-    let last_kept = log.range(..from).map_err(|e| fail(e.into()))?.next_back().transpose().map_err(|e| fail(e.into()))?;
+    let last_kept = log
+        .range(..from)
+        .map_err(|e| fail(e.into()))?
+        .next_back()
+        .transpose()
+        .map_err(|e| fail(e.into()))?;
     changes.last = match last_kept {
         Some((key, value)) if changes.purged.is_none_or(|p| key.value() > p.index) => {
             let index = key.value();
             let entry = crate::type_config::decode_entry(index, value.value());
-            Some(entry.map_err(|d| StoreError::damaged(FILE, "log", index, d))?.log_id)
+            Some(
+                entry
+                    .map_err(|d| StoreError::damaged(FILE, "log", index, d))?
+                    .log_id,
+            )
         }
         _ => changes.purged,
     };
@@ -528,11 +663,17 @@ fn discount(live: &mut u64, value: &[u8]) -> bool {
     false
 }
 
-fn delete_stale(log: &mut Table<'_, u64, &'static [u8]>, changes: &mut PendingChanges) -> Result<(), StoreError> {
-    let (Some(from), Some(purged)) = (changes.stale_from, changes.purged) else { return Ok(()) };
+fn delete_stale(
+    log: &mut Table<'_, u64, &'static [u8]>,
+    changes: &mut PendingChanges,
+) -> Result<(), StoreError> {
+    let (Some(from), Some(purged)) = (changes.stale_from, changes.purged) else {
+        return Ok(());
+    };
     let upto = purged.index.min(from.saturating_add(PURGE_SLICE - 1));
     let live = &mut changes.live;
-    log.retain_in(from..=upto, |_, value| discount(live, value)).map_err(|e| StoreError::redb("purge", FILE, e))?;
+    log.retain_in(from..=upto, |_, value| discount(live, value))
+        .map_err(|e| StoreError::redb("purge", FILE, e))?;
     changes.stale_from = (upto < purged.index).then_some(upto + 1);
     Ok(())
 }

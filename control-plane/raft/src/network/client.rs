@@ -13,7 +13,9 @@ use openraft::{AsyncRuntime, BasicNode, OptionalSend};
 use parking_lot::Mutex;
 
 use super::wire::{Reply, Request};
-use super::{AppendPipeline, Peer, PeerError, PeerRpc, PeerTransport, SnapshotThrottle, check_append};
+use super::{
+    AppendPipeline, Peer, PeerError, PeerRpc, PeerTransport, SnapshotThrottle, check_append,
+};
 use crate::IoMode;
 use crate::clock::ElectionClock;
 use crate::fatal::FatalSignal as Signal;
@@ -60,7 +62,10 @@ struct Contact {
 
 impl Contacts {
     fn record_success(&self, peer: &Peer) {
-        let now = Contact { last_response: Some(Instant::now()), unreachable: false };
+        let now = Contact {
+            last_response: Some(Instant::now()),
+            unreachable: false,
+        };
         let before = self.0.lock().insert(peer.id, now);
         if before.is_some_and(|contact| contact.unreachable) {
             tracing::info!(peer = peer.id, address = %peer.addr, "server is responding again");
@@ -70,7 +75,11 @@ impl Contacts {
     fn record_failure(&self, peer: &Peer, error: &PeerError) {
         let mut contacts = self.0.lock();
         let contact = contacts.entry(peer.id).or_default();
-        if contact.unreachable || contact.last_response.is_some_and(|at| Instant::now() - at < UNREACHABLE_AFTER) {
+        if contact.unreachable
+            || contact
+                .last_response
+                .is_some_and(|at| Instant::now() - at < UNREACHABLE_AFTER)
+        {
             return;
         }
         contact.unreachable = true;
@@ -83,7 +92,10 @@ impl Contacts {
         let now = Instant::now();
         let contacts = self.0.lock();
         let age = |at: Instant| u64::try_from((now - at).as_millis()).unwrap_or(u64::MAX);
-        contacts.iter().filter_map(|(peer, contact)| Some((*peer, age(contact.last_response?)))).collect()
+        contacts
+            .iter()
+            .filter_map(|(peer, contact)| Some((*peer, age(contact.last_response?))))
+            .collect()
     }
 }
 
@@ -91,7 +103,10 @@ impl RaftNetworkFactory<Types> for PeerNetwork {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
-        let peer = Peer { id: target, addr: node.addr.clone() };
+        let peer = Peer {
+            id: target,
+            addr: node.addr.clone(),
+        };
         let transport = self.transport.clone();
         let pace = self.throttle.clone();
         let fatal = self.fatal.clone();
@@ -133,10 +148,17 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    pub(super) async fn call(&self, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> Result<bytes::Bytes, PeerError> {
+    pub(super) async fn call(
+        &self,
+        kind: PeerRpc,
+        body: bytes::Bytes,
+        ttl: Duration,
+    ) -> Result<bytes::Bytes, PeerError> {
         let call = self.transport.call(self.peer.clone(), kind, body, ttl);
         // Enforce the timeout here too, so that a transport that ignores it cannot delay replication.
-        let response = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+        let response = Runtime::timeout(ttl, call)
+            .await
+            .unwrap_or(Err(PeerError::Timeout));
         match &response {
             Ok(_) => self.contacts.record_success(&self.peer),
             Err(error) => self.contacts.record_failure(&self.peer, error),
@@ -151,39 +173,63 @@ fn unreachable(e: PeerError) -> CallError {
 }
 
 impl RaftNetwork<Types> for PeerClient {
-    async fn append_entries(&mut self, rpc: AppendRequest, _: RPCOption) -> Result<AppendEntriesResponse<u64>, CallError> {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendRequest,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, CallError> {
         // G3, the sender's side.
         if let Err(refusal) = check_append(&rpc) {
             tracing::warn!(peer = self.peer.id, %refusal, "a stale replication stream was stopped");
             return Err(unreachable(PeerError::Refused(refusal.to_string())));
         }
         // Only a commit notification may wait. Heartbeats and read confirmations, which use their own client, must not.
-        let is_commit_notice = self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.sent_commit;
+        let is_commit_notice =
+            self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.sent_commit;
         self.sends_entries |= !rpc.entries.is_empty();
         self.sent_commit = self.sent_commit.max(rpc.leader_commit);
-        let matching = (rpc.vote, rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id));
-        let response = match self.pipeline.try_respond(self.peer.id, &rpc, is_commit_notice).await {
+        let matching = (
+            rpc.vote,
+            rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id),
+        );
+        let response = match self
+            .pipeline
+            .try_respond(self.peer.id, &rpc, is_commit_notice)
+            .await
+        {
             Some(response) => {
                 self.contacts.record_success(&self.peer);
                 response
             }
             None => {
                 let body = Request::encode_append(self.peer.id, &rpc);
-                let response = self.call(PeerRpc::Append, body, self.clock.call_ttl()).await;
-                response.and_then(|b| Reply::decode_append(&b)).map_err(unreachable)?
+                let response = self
+                    .call(PeerRpc::Append, body, self.clock.call_ttl())
+                    .await;
+                response
+                    .and_then(|b| Reply::decode_append(&b))
+                    .map_err(unreachable)?
             }
         };
-        self.pipeline.on_append_response(&self.peer, matching, &response);
+        self.pipeline
+            .on_append_response(&self.peer, matching, &response);
         Ok(response)
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, CallError> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<u64>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<u64>, CallError> {
         let body = Request::encode_vote(self.peer.id, &rpc);
         let sent_at = Instant::now();
         let response = self.call(PeerRpc::Vote, body, self.clock.call_ttl()).await;
-        let response = response.and_then(|b| Reply::decode_vote(&b)).map_err(unreachable)?;
+        let response = response
+            .and_then(|b| Reply::decode_vote(&b))
+            .map_err(unreachable)?;
         // Record this before openraft sees the response, which may make this server the leader.
-        self.pipeline.on_vote_response(&self.peer, sent_at, &rpc, &response);
+        self.pipeline
+            .on_vote_response(&self.peer, sent_at, &rpc, &response);
         Ok(response)
     }
 
@@ -222,7 +268,13 @@ mod tests {
     struct CountingTransport(AtomicUsize);
 
     impl PeerTransport for CountingTransport {
-        fn call(&self, _: Peer, _: PeerRpc, _: bytes::Bytes, _: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
+        fn call(
+            &self,
+            _: Peer,
+            _: PeerRpc,
+            _: bytes::Bytes,
+            _: Duration,
+        ) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             Box::pin(async { Ok(Reply::encode_append(&AppendEntriesResponse::Success)) })
         }
@@ -250,16 +302,25 @@ mod tests {
         let request = |term, index| AppendRequest {
             vote: Vote::new_committed(5, 1),
             prev_log_id: None,
-            entries: vec![openraft::Entry { log_id: LogId::new(CommittedLeaderId::new(term, 1), index), payload: EntryPayload::Blank }],
+            entries: vec![openraft::Entry {
+                log_id: LogId::new(CommittedLeaderId::new(term, 1), index),
+                payload: EntryPayload::Blank,
+            }],
             leader_commit: None,
         };
         let option = || RPCOption::new(Duration::from_secs(1));
         for (term, index) in [(5, 3), (6, 0)] {
             let refused = client.append_entries(request(term, index), option()).await;
-            assert!(matches!(refused, Err(RPCError::Unreachable(_))), "{refused:?}");
+            assert!(
+                matches!(refused, Err(RPCError::Unreachable(_))),
+                "{refused:?}"
+            );
         }
         assert_eq!(transport.0.load(Ordering::Relaxed), 0);
-        client.append_entries(request(5, 0), option()).await.unwrap();
+        client
+            .append_entries(request(5, 0), option())
+            .await
+            .unwrap();
         assert_eq!(transport.0.load(Ordering::Relaxed), 1);
     }
 }

@@ -60,25 +60,41 @@ struct ProposeReplyV1 {
 }
 
 pub(crate) fn encode_propose(to: u64, groups: Vec<Vec<Blob>>) -> Bytes {
-    encode(Kind::Request, PeerRpc::Propose as u64, &ProposeV1 { to, hop: FIRST_HOP, groups }).into()
+    encode(
+        Kind::Request,
+        PeerRpc::Propose as u64,
+        &ProposeV1 {
+            to,
+            hop: FIRST_HOP,
+            groups,
+        },
+    )
+    .into()
 }
 
 /// Decodes the command groups of a request addressed to server `me`.
 pub(crate) fn decode_propose(me: u64, from: u64, body: &[u8]) -> Result<Vec<Vec<Blob>>, PeerError> {
     let kind = PeerRpc::Propose;
-    let r: ProposeV1 = decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
+    let r: ProposeV1 =
+        decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
     check_routing(kind, me, r.to, r.hop)?;
     Ok(r.groups)
 }
 
 pub(crate) fn encode_read_index(to: u64) -> Bytes {
-    encode(Kind::Request, PeerRpc::ReadIndex as u64, &ReadIndexV1 { to, hop: FIRST_HOP }).into()
+    encode(
+        Kind::Request,
+        PeerRpc::ReadIndex as u64,
+        &ReadIndexV1 { to, hop: FIRST_HOP },
+    )
+    .into()
 }
 
 /// Validates a request addressed to server `me`.
 pub(crate) fn decode_read_index(me: u64, from: u64, body: &[u8]) -> Result<(), PeerError> {
     let kind = PeerRpc::ReadIndex;
-    let r: ReadIndexV1 = decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
+    let r: ReadIndexV1 =
+        decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
     check_routing(kind, me, r.to, r.hop)
 }
 
@@ -88,21 +104,32 @@ fn damaged(kind: PeerRpc, from: u64, damage: &Damage) -> PeerError {
 
 fn check_routing(kind: PeerRpc, me: u64, to: u64, hop: u8) -> Result<(), PeerError> {
     if to != me {
-        return Err(PeerError::Refused(format!("{kind:?} request for server {to} reached server {me}")));
+        return Err(PeerError::Refused(format!(
+            "{kind:?} request for server {to} reached server {me}"
+        )));
     }
     if hop != FIRST_HOP {
-        return Err(PeerError::Refused(format!("{kind:?} request has gone through {hop} servers, at most {FIRST_HOP} is allowed")));
+        return Err(PeerError::Refused(format!(
+            "{kind:?} request has gone through {hop} servers, at most {FIRST_HOP} is allowed"
+        )));
     }
     Ok(())
 }
 
 pub(crate) fn encode_outcomes(groups: Vec<ForwardOutcome>) -> Bytes {
-    encode(Kind::Reply, PeerRpc::Propose as u64, &ProposeReplyV1 { groups }).into()
+    encode(
+        Kind::Reply,
+        PeerRpc::Propose as u64,
+        &ProposeReplyV1 { groups },
+    )
+    .into()
 }
 
 /// Returns `None` if the response is malformed. The request may still have been served.
 pub(crate) fn decode_outcomes(body: &[u8]) -> Option<Vec<ForwardOutcome>> {
-    decode::<ProposeReplyV1>(Kind::Reply, PeerRpc::Propose as u64, body).ok().map(|r| r.groups)
+    decode::<ProposeReplyV1>(Kind::Reply, PeerRpc::Propose as u64, body)
+        .ok()
+        .map(|r| r.groups)
 }
 
 pub(crate) fn encode_read_index_response(response: ReadIndexResponse) -> Bytes {
@@ -128,18 +155,33 @@ mod tests {
     #[test]
     fn requests_and_responses_round_trip() {
         let groups = vec![vec![blob(b"one"), blob(&[0, 255])], vec![blob(b"two")]];
-        assert_eq!(decode_propose(3, 1, &encode_propose(3, groups.clone())).unwrap(), groups);
+        assert_eq!(
+            decode_propose(3, 1, &encode_propose(3, groups.clone())).unwrap(),
+            groups
+        );
         decode_read_index(3, 1, &encode_read_index(3)).unwrap();
         let outcomes = vec![
-            ForwardOutcome::Done { index: 9, answers: vec![blob(b"a")] },
+            ForwardOutcome::Done {
+                index: 9,
+                answers: vec![blob(b"a")],
+            },
             ForwardOutcome::NotLeader { leader: Some(2) },
             ForwardOutcome::Overloaded,
             ForwardOutcome::Refused("no".to_owned()),
             ForwardOutcome::Unknown,
         ];
-        assert_eq!(decode_outcomes(&encode_outcomes(outcomes.clone())).unwrap(), outcomes);
-        for response in [ReadIndexResponse::Index(u64::MAX), ReadIndexResponse::NotLeader { leader: None }] {
-            assert_eq!(decode_read_index_response(&encode_read_index_response(response)), Some(response));
+        assert_eq!(
+            decode_outcomes(&encode_outcomes(outcomes.clone())).unwrap(),
+            outcomes
+        );
+        for response in [
+            ReadIndexResponse::Index(u64::MAX),
+            ReadIndexResponse::NotLeader { leader: None },
+        ] {
+            assert_eq!(
+                decode_read_index_response(&encode_read_index_response(response)),
+                Some(response)
+            );
         }
     }
 
@@ -148,9 +190,21 @@ mod tests {
         assert!(decode_propose(1, 2, &encode_propose(3, vec![])).is_err());
         assert!(decode_read_index(1, 2, &encode_read_index(3)).is_err());
         for hop in [0, 2, 255] {
-            let second = encode(Kind::Request, PeerRpc::Propose as u64, &ProposeV1 { to: 1, hop, groups: vec![] });
+            let second = encode(
+                Kind::Request,
+                PeerRpc::Propose as u64,
+                &ProposeV1 {
+                    to: 1,
+                    hop,
+                    groups: vec![],
+                },
+            );
             assert!(decode_propose(1, 2, &second).is_err(), "hop {hop}");
-            let second = encode(Kind::Request, PeerRpc::ReadIndex as u64, &ReadIndexV1 { to: 1, hop });
+            let second = encode(
+                Kind::Request,
+                PeerRpc::ReadIndex as u64,
+                &ReadIndexV1 { to: 1, hop },
+            );
             assert!(decode_read_index(1, 2, &second).is_err(), "hop {hop}");
         }
     }

@@ -19,7 +19,9 @@ pub enum InvalidAppend {
         found: u64,
     },
     /// An entry comes from a later leader than the sender.
-    #[error("entry {index} has term {entry_term}, which is newer than the sender's term {vote_term}")]
+    #[error(
+        "entry {index} has term {entry_term}, which is newer than the sender's term {vote_term}"
+    )]
     NewerThanVote {
         /// The entry's index.
         index: u64,
@@ -50,15 +52,26 @@ pub fn check_append(request: &AppendRequest) -> Result<(), InvalidAppend> {
         let id = entry.log_id;
         let expected = previous.map_or(0, |b| b.index + 1);
         if id.index != expected {
-            return Err(InvalidAppend::Hole { expected, found: id.index });
+            return Err(InvalidAppend::Hole {
+                expected,
+                found: id.index,
+            });
         }
         if id.leader_id > request.vote.leader_id {
             let entry_term = id.leader_id.term;
             let vote_term = request.vote.leader_id.term;
-            return Err(InvalidAppend::NewerThanVote { index: id.index, entry_term, vote_term });
+            return Err(InvalidAppend::NewerThanVote {
+                index: id.index,
+                entry_term,
+                vote_term,
+            });
         }
         if let Some(b) = previous.filter(|b| id.leader_id < b.leader_id) {
-            return Err(InvalidAppend::OlderThanBefore { index: id.index, entry_term: id.leader_id.term, before: b.leader_id.term });
+            return Err(InvalidAppend::OlderThanBefore {
+                index: id.index,
+                entry_term: id.leader_id.term,
+                before: b.leader_id.term,
+            });
         }
         previous = Some(id);
     }
@@ -78,34 +91,89 @@ mod tests {
     }
 
     fn request(prev: Option<LogId>, entries: &[(u64, u64)]) -> AppendRequest {
-        let entries = entries.iter().map(|&(t, i)| Entry { log_id: id(t, i), payload: EntryPayload::Blank }).collect();
-        AppendRequest { vote: Vote::new_committed(3, 1), prev_log_id: prev, entries, leader_commit: None }
+        let entries = entries
+            .iter()
+            .map(|&(t, i)| Entry {
+                log_id: id(t, i),
+                payload: EntryPayload::Blank,
+            })
+            .collect();
+        AppendRequest {
+            vote: Vote::new_committed(3, 1),
+            prev_log_id: prev,
+            entries,
+            leader_commit: None,
+        }
     }
 
     #[test]
     fn consecutive_entries_of_known_leaders_pass() {
         assert_eq!(check_append(&request(None, &[])), Ok(()));
-        assert_eq!(check_append(&request(None, &[(1, 0), (1, 1), (3, 2)])), Ok(()));
-        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 10), (3, 11)])), Ok(()));
+        assert_eq!(
+            check_append(&request(None, &[(1, 0), (1, 1), (3, 2)])),
+            Ok(())
+        );
+        assert_eq!(
+            check_append(&request(Some(id(2, 9)), &[(2, 10), (3, 11)])),
+            Ok(())
+        );
     }
 
     #[test]
     fn gap_is_rejected_at_any_position() {
-        assert_eq!(check_append(&request(None, &[(1, 1)])), Err(InvalidAppend::Hole { expected: 0, found: 1 }));
-        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 11)])), Err(InvalidAppend::Hole { expected: 10, found: 11 }));
-        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 9)])), Err(InvalidAppend::Hole { expected: 10, found: 9 }));
-        assert_eq!(check_append(&request(None, &[(1, 0), (1, 2)])), Err(InvalidAppend::Hole { expected: 1, found: 2 }));
+        assert_eq!(
+            check_append(&request(None, &[(1, 1)])),
+            Err(InvalidAppend::Hole {
+                expected: 0,
+                found: 1
+            })
+        );
+        assert_eq!(
+            check_append(&request(Some(id(2, 9)), &[(2, 11)])),
+            Err(InvalidAppend::Hole {
+                expected: 10,
+                found: 11
+            })
+        );
+        assert_eq!(
+            check_append(&request(Some(id(2, 9)), &[(2, 9)])),
+            Err(InvalidAppend::Hole {
+                expected: 10,
+                found: 9
+            })
+        );
+        assert_eq!(
+            check_append(&request(None, &[(1, 0), (1, 2)])),
+            Err(InvalidAppend::Hole {
+                expected: 1,
+                found: 2
+            })
+        );
     }
 
     #[test]
     fn an_entry_of_a_later_leader_is_refused() {
         let refused = check_append(&request(None, &[(3, 0), (4, 1)]));
-        assert_eq!(refused, Err(InvalidAppend::NewerThanVote { index: 1, entry_term: 4, vote_term: 3 }));
+        assert_eq!(
+            refused,
+            Err(InvalidAppend::NewerThanVote {
+                index: 1,
+                entry_term: 4,
+                vote_term: 3
+            })
+        );
     }
 
     #[test]
     fn entry_older_than_its_predecessor_is_rejected() {
         let refused = check_append(&request(Some(id(2, 9)), &[(1, 10)]));
-        assert_eq!(refused, Err(InvalidAppend::OlderThanBefore { index: 10, entry_term: 1, before: 2 }));
+        assert_eq!(
+            refused,
+            Err(InvalidAppend::OlderThanBefore {
+                index: 10,
+                entry_term: 1,
+                before: 2
+            })
+        );
     }
 }

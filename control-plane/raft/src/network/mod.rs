@@ -101,7 +101,13 @@ pub enum PeerError {
 pub trait PeerTransport: Send + Sync + Debug + 'static {
     /// Calls `to` and waits up to `ttl` for the response. The receiver passes the body to
     /// [`RaftNode::handle_peer_rpc`](crate::RaftNode::handle_peer_rpc).
-    fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>>;
+    fn call(
+        &self,
+        to: Peer,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
     /// The longest network round trip to a connected peer. Election timers scale with it.
     fn round_trip(&self) -> Duration {
@@ -112,7 +118,12 @@ pub trait PeerTransport: Send + Sync + Debug + 'static {
 /// Handles peer requests other than Raft's own; see [`RaftNode::set_handler`](crate::RaftNode::set_handler).
 pub trait PeerHandler: Send + Sync + 'static {
     /// Handles one request from server `from`, which the transport has authenticated.
-    fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>>;
+    fn handle(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 
 /// The transport of a server without peers. Every call fails.
@@ -120,7 +131,18 @@ pub trait PeerHandler: Send + Sync + 'static {
 pub struct NoPeers;
 
 impl PeerTransport for NoPeers {
-    fn call(&self, to: Peer, _: PeerRpc, _: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        Box::pin(async move { Err(PeerError::Unreachable(format!("this server has no transport to reach server {}", to.id))) })
+    fn call(
+        &self,
+        to: Peer,
+        _: PeerRpc,
+        _: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        Box::pin(async move {
+            Err(PeerError::Unreachable(format!(
+                "this server has no transport to reach server {}",
+                to.id
+            )))
+        })
     }
 }

@@ -64,10 +64,19 @@ struct FollowerState {
 impl FollowerState {
     /// Answers a request locally if the follower's vote showed that it holds the entries up to `last`, or a prefix of
     /// them.
-    fn local_response(&self, request: &AppendRequest, last: LogId, max_age: Duration) -> Option<AppendEntriesResponse<u64>> {
+    fn local_response(
+        &self,
+        request: &AppendRequest,
+        last: LogId,
+        max_age: Duration,
+    ) -> Option<AppendEntriesResponse<u64>> {
         // openraft treats the response as a current sign of life, so the vote must be recent.
-        let fresh = self.vote_requested_at.is_some_and(|sent_at| Instant::now() - sent_at <= max_age);
-        let matched = self.matching.filter(|_| fresh && self.vote == request.vote)?;
+        let fresh = self
+            .vote_requested_at
+            .is_some_and(|sent_at| Instant::now() - sent_at <= max_age);
+        let matched = self
+            .matching
+            .filter(|_| fresh && self.vote == request.vote)?;
         if last.index <= matched.index {
             return Some(AppendEntriesResponse::Success);
         }
@@ -96,36 +105,87 @@ pub(crate) struct AppendPipeline {
 }
 
 impl AppendPipeline {
-    pub(crate) fn new(id: u64, transport: Arc<dyn PeerTransport>, clock: Arc<ElectionClock>) -> Self {
-        Self { id, transport, clock, followers: Mutex::default() }
+    pub(crate) fn new(
+        id: u64,
+        transport: Arc<dyn PeerTransport>,
+        clock: Arc<ElectionClock>,
+    ) -> Self {
+        Self {
+            id,
+            transport,
+            clock,
+            followers: Mutex::default(),
+        }
     }
 
     /// Whether `entries` were created by this server as leader under the stored `vote`, and some follower is ready for
     /// them.
-    pub(crate) fn should_send(&self, vote: Option<Vote>, prev: Option<LogId>, entries: &[Entry]) -> bool {
-        let Some(vote) = vote.filter(|v| v.committed && v.leader_id.node_id == self.id) else { return false };
-        let own = |e: &Entry| e.log_id.leader_id.term == vote.leader_id.term && e.log_id.leader_id.node_id == self.id;
+    pub(crate) fn should_send(
+        &self,
+        vote: Option<Vote>,
+        prev: Option<LogId>,
+        entries: &[Entry],
+    ) -> bool {
+        let Some(vote) = vote.filter(|v| v.committed && v.leader_id.node_id == self.id) else {
+            return false;
+        };
+        let own = |e: &Entry| {
+            e.log_id.leader_id.term == vote.leader_id.term && e.log_id.leader_id.node_id == self.id
+        };
         !entries.is_empty()
             && entries.iter().all(own)
-            && self.followers.lock().values().any(|follower| follower.vote == vote && follower.matching == prev)
+            && self
+                .followers
+                .lock()
+                .values()
+                .any(|follower| follower.vote == vote && follower.matching == prev)
     }
 
     /// Sends `entries`, which follow `prev`, to every follower that has confirmed `prev` under `vote`.
-    pub(crate) fn send(&self, vote: Vote, prev: Option<LogId>, commit: Option<LogId>, entries: Vec<Entry>) {
-        let Some(last) = entries.last().map(|e| e.log_id) else { return };
-        let request = AppendRequest { vote, prev_log_id: prev, leader_commit: commit, entries };
+    pub(crate) fn send(
+        &self,
+        vote: Vote,
+        prev: Option<LogId>,
+        commit: Option<LogId>,
+        entries: Vec<Entry>,
+    ) {
+        let Some(last) = entries.last().map(|e| e.log_id) else {
+            return;
+        };
+        let request = AppendRequest {
+            vote,
+            prev_log_id: prev,
+            leader_commit: commit,
+            entries,
+        };
         if check_append(&request).is_err() {
             return; // openraft's own attempt will get the error
         }
         let ttl = self.clock.call_ttl();
-        for follower in self.followers.lock().values_mut().filter(|follower| follower.vote == vote && follower.matching == prev) {
+        for follower in self
+            .followers
+            .lock()
+            .values_mut()
+            .filter(|follower| follower.vote == vote && follower.matching == prev)
+        {
             let body = Request::encode_append(follower.peer.id, &request);
-            let call = self.transport.call(follower.peer.clone(), PeerRpc::Append, body, ttl);
+            let call = self
+                .transport
+                .call(follower.peer.clone(), PeerRpc::Append, body, ttl);
             let (accepted_tx, accepted_rx) = oneshot::channel();
-            follower.in_flight = Some(InflightAppend { sent_at: Instant::now(), vote, prev, last, commit, accepted: accepted_rx.shared() });
+            follower.in_flight = Some(InflightAppend {
+                sent_at: Instant::now(),
+                vote,
+                prev,
+                last,
+                commit,
+                accepted: accepted_rx.shared(),
+            });
             follower.sent.notify_waiters();
             Runtime::spawn(async move {
-                let response = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
+                let response = Runtime::timeout(ttl, call)
+                    .await
+                    .unwrap_or(Err(PeerError::Timeout));
                 let response = response.and_then(|body| Reply::decode_append(&body));
                 // The receiver is gone if openraft has moved on.
                 let _ = accepted_tx.send(matches!(response, Ok(AppendEntriesResponse::Success)));
@@ -136,7 +196,12 @@ impl AppendPipeline {
     /// Returns the response to `request` if it was already sent and accepted, or if the follower's vote showed that it
     /// holds the entries. `None` means that the caller must send it. A commit `notice` without entries first waits
     /// briefly for entries to piggyback on.
-    pub(crate) async fn try_respond(&self, peer: u64, request: &AppendRequest, notice: bool) -> Option<AppendEntriesResponse<u64>> {
+    pub(crate) async fn try_respond(
+        &self,
+        peer: u64,
+        request: &AppendRequest,
+        notice: bool,
+    ) -> Option<AppendEntriesResponse<u64>> {
         let inflight = match request.entries.last() {
             None if notice => self.piggyback(peer, request).await?,
             None => return None,
@@ -151,7 +216,9 @@ impl AppendPipeline {
                     }
                     follower.in_flight.clone()?
                 };
-                let same = inflight.vote == request.vote && inflight.prev == request.prev_log_id && inflight.last == last.log_id;
+                let same = inflight.vote == request.vote
+                    && inflight.prev == request.prev_log_id
+                    && inflight.last == last.log_id;
                 (same && Instant::now() - inflight.sent_at <= MAX_REUSE_AGE).then_some(inflight)?
             }
         };
@@ -160,11 +227,23 @@ impl AppendPipeline {
 
     /// Waits for entries that are sent after this empty request and that carry at least its commit index.
     async fn piggyback(&self, peer: u64, request: &AppendRequest) -> Option<InflightAppend> {
-        let confirmed = |follower: &&FollowerState| follower.vote == request.vote && follower.matching == request.prev_log_id;
-        let sent = self.followers.lock().get(&peer).filter(confirmed)?.sent.clone();
-        Runtime::timeout(PIGGYBACK_WAIT, sent.notified()).await.ok()?;
+        let confirmed = |follower: &&FollowerState| {
+            follower.vote == request.vote && follower.matching == request.prev_log_id
+        };
+        let sent = self
+            .followers
+            .lock()
+            .get(&peer)
+            .filter(confirmed)?
+            .sent
+            .clone();
+        Runtime::timeout(PIGGYBACK_WAIT, sent.notified())
+            .await
+            .ok()?;
         let inflight = self.followers.lock().get(&peer)?.in_flight.clone()?;
-        let covers = inflight.vote == request.vote && inflight.prev == request.prev_log_id && inflight.commit >= request.leader_commit;
+        let covers = inflight.vote == request.vote
+            && inflight.prev == request.prev_log_id
+            && inflight.commit >= request.leader_commit;
         covers.then_some(inflight)
     }
 
@@ -174,19 +253,34 @@ impl AppendPipeline {
     /// higher index. One leader's entries are contiguous, so the candidate holds that entry too, and both logs match up
     /// to it. The voter's log cannot change while the vote stands: appends under an earlier vote are refused, and after
     /// a later vote this server's appends are.
-    pub(crate) fn on_vote_response(&self, peer: &Peer, sent_at: Instant, request: &VoteRequest<u64>, response: &VoteResponse<u64>) {
-        let (Some(last), Some(voter_last)) = (request.last_log_id, response.last_log_id) else { return };
+    pub(crate) fn on_vote_response(
+        &self,
+        peer: &Peer,
+        sent_at: Instant,
+        request: &VoteRequest<u64>,
+        response: &VoteResponse<u64>,
+    ) {
+        let (Some(last), Some(voter_last)) = (request.last_log_id, response.last_log_id) else {
+            return;
+        };
         let granted = response.vote_granted && response.vote == request.vote;
         if !granted || voter_last.leader_id != last.leader_id || voter_last.index > last.index {
             return;
         }
         let vote = Vote::new_committed(request.vote.leader_id.term, request.vote.leader_id.node_id);
-        let new =
-            || FollowerState { peer: peer.clone(), vote, matching: None, vote_requested_at: None, in_flight: None, sent: Arc::default() };
+        let new = || FollowerState {
+            peer: peer.clone(),
+            vote,
+            matching: None,
+            vote_requested_at: None,
+            in_flight: None,
+            sent: Arc::default(),
+        };
         let mut states = self.followers.lock();
         let follower = states.entry(peer.id).or_insert_with(new);
         // Ignore a late response if more is already known.
-        if follower.vote > vote || (follower.vote == vote && follower.matching >= Some(voter_last)) {
+        if follower.vote > vote || (follower.vote == vote && follower.matching >= Some(voter_last))
+        {
             return;
         }
         follower.vote = vote;
@@ -196,7 +290,12 @@ impl AppendPipeline {
     }
 
     /// Records the position that `peer` has confirmed under the request's vote.
-    pub(crate) fn on_append_response(&self, peer: &Peer, request: (Vote, Option<LogId>), response: &AppendEntriesResponse<u64>) {
+    pub(crate) fn on_append_response(
+        &self,
+        peer: &Peer,
+        request: (Vote, Option<LogId>),
+        response: &AppendEntriesResponse<u64>,
+    ) {
         let mut states = self.followers.lock();
         let (vote, matching) = request;
         match (states.get_mut(&peer.id), response) {
@@ -210,8 +309,14 @@ impl AppendPipeline {
                 }
             }
             (None, AppendEntriesResponse::Success) => {
-                let new =
-                    FollowerState { peer: peer.clone(), vote, matching, vote_requested_at: None, in_flight: None, sent: Arc::default() };
+                let new = FollowerState {
+                    peer: peer.clone(),
+                    vote,
+                    matching,
+                    vote_requested_at: None,
+                    in_flight: None,
+                    sent: Arc::default(),
+                };
                 states.insert(peer.id, new);
             }
             // This response was generated locally; see `FollowerState::local_response`.
@@ -238,7 +343,13 @@ mod tests {
     struct Follower(AtomicUsize);
 
     impl PeerTransport for Follower {
-        fn call(&self, _: Peer, _: PeerRpc, _: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        fn call(
+            &self,
+            _: Peer,
+            _: PeerRpc,
+            _: Bytes,
+            _: Duration,
+        ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             Box::pin(async { Ok(Reply::encode_append(&AppendEntriesResponse::Success)) })
         }
@@ -251,48 +362,100 @@ mod tests {
     }
 
     fn entries(from: u64, upto: u64) -> Vec<Entry> {
-        (from..=upto).map(|index| Entry { log_id: id(index), payload: EntryPayload::Blank }).collect()
+        (from..=upto)
+            .map(|index| Entry {
+                log_id: id(index),
+                payload: EntryPayload::Blank,
+            })
+            .collect()
     }
 
     fn append(from: u64, upto: u64) -> AppendRequest {
         let vote = Vote::new_committed(4, 1);
-        AppendRequest { vote, prev_log_id: Some(id(from - 1)), entries: entries(from, upto), leader_commit: None }
+        AppendRequest {
+            vote,
+            prev_log_id: Some(id(from - 1)),
+            entries: entries(from, upto),
+            leader_commit: None,
+        }
     }
 
     /// Server 1's pipeline after server 3 has responded to its vote request.
     fn after_a_vote(granted: bool, voter_last: LogId) -> (AppendPipeline, Arc<Follower>) {
         let transport = Arc::new(Follower::default());
-        let pipeline = AppendPipeline::new(1, transport.clone(), Arc::new(ElectionClock::new(&Tuning::fast(), Arc::default())));
+        let pipeline = AppendPipeline::new(
+            1,
+            transport.clone(),
+            Arc::new(ElectionClock::new(&Tuning::fast(), Arc::default())),
+        );
         let request = VoteRequest::new(Vote::new(4, 1), Some(id(20)));
-        let response = VoteResponse { vote: Vote::new(4, 1), vote_granted: granted, last_log_id: Some(voter_last) };
-        pipeline.on_vote_response(&Peer { id: 3, addr: String::new() }, Instant::now(), &request, &response);
+        let response = VoteResponse {
+            vote: Vote::new(4, 1),
+            vote_granted: granted,
+            last_log_id: Some(voter_last),
+        };
+        pipeline.on_vote_response(
+            &Peer {
+                id: 3,
+                addr: String::new(),
+            },
+            Instant::now(),
+            &request,
+            &response,
+        );
         (pipeline, transport)
     }
 
     #[tokio::test(start_paused = true)]
     async fn voter_is_sent_only_missing_entries() {
         let (pipeline, transport) = after_a_vote(true, id(20));
-        assert_eq!(pipeline.try_respond(3, &append(5, 12), false).await, Some(AppendEntriesResponse::Success));
-        assert_eq!(pipeline.try_respond(3, &append(13, 20), false).await, Some(AppendEntriesResponse::Success));
-        assert_eq!(pipeline.try_respond(3, &append(13, 21), false).await, Some(AppendEntriesResponse::PartialSuccess(Some(id(20)))));
-        assert_eq!(pipeline.try_respond(3, &append(21, 21), false).await, None, "an entry that the voter lacks must be sent");
+        assert_eq!(
+            pipeline.try_respond(3, &append(5, 12), false).await,
+            Some(AppendEntriesResponse::Success)
+        );
+        assert_eq!(
+            pipeline.try_respond(3, &append(13, 20), false).await,
+            Some(AppendEntriesResponse::Success)
+        );
+        assert_eq!(
+            pipeline.try_respond(3, &append(13, 21), false).await,
+            Some(AppendEntriesResponse::PartialSuccess(Some(id(20))))
+        );
+        assert_eq!(
+            pipeline.try_respond(3, &append(21, 21), false).await,
+            None,
+            "an entry that the voter lacks must be sent"
+        );
 
         // The new leader's first entry is sent too, while the leader writes it.
         let vote = Vote::new_committed(4, 1);
         assert!(pipeline.should_send(Some(vote), Some(id(20)), &entries(21, 21)));
         pipeline.send(vote, Some(id(20)), None, entries(21, 21));
-        assert_eq!(pipeline.try_respond(3, &append(21, 21), false).await, Some(AppendEntriesResponse::Success));
+        assert_eq!(
+            pipeline.try_respond(3, &append(21, 21), false).await,
+            Some(AppendEntriesResponse::Success)
+        );
         assert_eq!(transport.0.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_voter_that_is_behind_is_sent_the_rest() {
         let (pipeline, _) = after_a_vote(true, id(15));
-        assert_eq!(pipeline.try_respond(3, &append(5, 12), false).await, Some(AppendEntriesResponse::Success));
-        assert_eq!(pipeline.try_respond(3, &append(13, 20), false).await, Some(AppendEntriesResponse::PartialSuccess(Some(id(15)))));
+        assert_eq!(
+            pipeline.try_respond(3, &append(5, 12), false).await,
+            Some(AppendEntriesResponse::Success)
+        );
+        assert_eq!(
+            pipeline.try_respond(3, &append(13, 20), false).await,
+            Some(AppendEntriesResponse::PartialSuccess(Some(id(15))))
+        );
         assert_eq!(pipeline.try_respond(3, &append(16, 20), false).await, None);
         assert!(
-            !pipeline.should_send(Some(Vote::new_committed(4, 1)), Some(id(20)), &entries(21, 21)),
+            !pipeline.should_send(
+                Some(Vote::new_committed(4, 1)),
+                Some(id(20)),
+                &entries(21, 21)
+            ),
             "an entry must not be sent to a voter that lacks its predecessor"
         );
     }
@@ -303,11 +466,18 @@ mod tests {
         let other = LogId::new(CommittedLeaderId::new(2, 3), 20);
         for (granted, held) in [(false, id(20)), (true, other)] {
             let (pipeline, _) = after_a_vote(granted, held);
-            assert_eq!(pipeline.try_respond(3, &append(5, 12), false).await, None, "{granted} {held}");
+            assert_eq!(
+                pipeline.try_respond(3, &append(5, 12), false).await,
+                None,
+                "{granted} {held}"
+            );
         }
         // The position does not carry over to another term.
         let (pipeline, _) = after_a_vote(true, id(20));
-        let later = AppendRequest { vote: Vote::new_committed(5, 1), ..append(5, 12) };
+        let later = AppendRequest {
+            vote: Vote::new_committed(5, 1),
+            ..append(5, 12)
+        };
         assert_eq!(pipeline.try_respond(3, &later, false).await, None);
     }
 }

@@ -40,7 +40,10 @@ pub(crate) struct SnapshotThrottle {
 
 impl SnapshotThrottle {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), next_send_at: Mutex::new(None) }
+        Self {
+            bytes_per_second: bytes_per_second.max(1),
+            next_send_at: Mutex::new(None),
+        }
     }
 
     /// Waits until `bytes` more may be sent.
@@ -59,29 +62,66 @@ impl SnapshotThrottle {
 impl PeerClient {
     /// Sends a snapshot until the peer has installed it, and returns the peer's vote. A vote above `vote` means that
     /// this server has been deposed.
-    pub(super) async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<Types>) -> Result<Vote, PeerError> {
+    pub(super) async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot<Types>,
+    ) -> Result<Vote, PeerError> {
         let Some(open_snapshot) = snapshot.snapshot.0 else {
-            return Err(PeerError::Refused("the snapshot to send has no file".to_owned()));
+            return Err(PeerError::Refused(
+                "the snapshot to send has no file".to_owned(),
+            ));
         };
         // Verify first, so that local corruption is not blamed on the peer, which would refuse the file forever.
         let file = open_snapshot.clone();
-        self.io.run(move || file.verify()).await.map_err(|e| self.on_store_error(&e))?;
+        self.io
+            .run(move || file.verify())
+            .await
+            .map_err(|e| self.on_store_error(&e))?;
         let head = open_snapshot.head();
-        let key = SnapshotKey { id: head.id.clone(), last: head.last.map(Into::into), hash: head.hash, total: open_snapshot.file_len() };
+        let key = SnapshotKey {
+            id: head.id.clone(),
+            last: head.last.map(Into::into),
+            hash: head.hash,
+            total: open_snapshot.file_len(),
+        };
 
         let mut at = 0;
         let mut failures = 0;
         let mut last_progress = Moment::now();
         loop {
             // Send only the header first, because the peer may already have most of the file.
-            let limit = if at == 0 { open_snapshot.header_len().min(CHUNK_SIZE as u64) as usize } else { CHUNK_SIZE };
+            let limit = if at == 0 {
+                open_snapshot.header_len().min(CHUNK_SIZE as u64) as usize
+            } else {
+                CHUNK_SIZE
+            };
             let file = open_snapshot.clone();
-            let bytes = self.io.run(move || file.read(at, limit)).await.map_err(|e| self.on_store_error(&e))?;
+            let bytes = self
+                .io
+                .run(move || file.read(at, limit))
+                .await
+                .map_err(|e| self.on_store_error(&e))?;
             self.throttle.acquire(bytes.len()).await;
             let is_last = at + bytes.len() as u64 == key.total;
-            let ttl = if is_last { self.snapshot_ttl } else { self.snapshot_ttl.min(CHUNK_TIMEOUT) };
-            let body = Request::encode_snapshot(self.peer.id, vote, &SnapshotChunk { key: key.clone(), offset: at, bytes });
-            let response = self.call(PeerRpc::Snapshot, body, ttl).await.and_then(|b| Reply::decode_snapshot(&b));
+            let ttl = if is_last {
+                self.snapshot_ttl
+            } else {
+                self.snapshot_ttl.min(CHUNK_TIMEOUT)
+            };
+            let body = Request::encode_snapshot(
+                self.peer.id,
+                vote,
+                &SnapshotChunk {
+                    key: key.clone(),
+                    offset: at,
+                    bytes,
+                },
+            );
+            let response = self
+                .call(PeerRpc::Snapshot, body, ttl)
+                .await
+                .and_then(|b| Reply::decode_snapshot(&b));
             match response {
                 Ok(progress) if progress.done || progress.vote > vote => return Ok(progress.vote),
                 Ok(progress) if progress.next_offset > key.total => {
@@ -134,7 +174,11 @@ mod tests {
         for _ in 0..11 {
             throttle.acquire(100).await;
         }
-        assert_eq!((Moment::now() - started).as_millis(), 1000, "the first chunk must be sent without delay");
+        assert_eq!(
+            (Moment::now() - started).as_millis(),
+            1000,
+            "the first chunk must be sent without delay"
+        );
         Runtime::sleep(Duration::from_secs(60)).await;
         let started = Moment::now();
         for _ in 0..11 {

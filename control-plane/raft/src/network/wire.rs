@@ -94,11 +94,26 @@ impl Request {
         let entries = r.entries.iter().map(EntryV1::from).collect();
         let prev = r.prev_log_id.map(Into::into);
         let commit = r.leader_commit.map(Into::into);
-        encode(Kind::Request, PeerRpc::Append as u64, &AppendV1 { to, vote: r.vote.into(), prev, entries, commit }).into()
+        encode(
+            Kind::Request,
+            PeerRpc::Append as u64,
+            &AppendV1 {
+                to,
+                vote: r.vote.into(),
+                prev,
+                entries,
+                commit,
+            },
+        )
+        .into()
     }
 
     pub(crate) fn encode_vote(to: u64, r: &VoteRequest<u64>) -> Bytes {
-        let request = VoteRequestV1 { to, vote: r.vote.into(), last: r.last_log_id.map(Into::into) };
+        let request = VoteRequestV1 {
+            to,
+            vote: r.vote.into(),
+            last: r.last_log_id.map(Into::into),
+        };
         encode(Kind::Request, PeerRpc::Vote as u64, &request).into()
     }
 
@@ -107,13 +122,28 @@ impl Request {
         let id = key.id.clone();
         let last = key.last.map(Into::into);
         let bytes = Blob(bytes.clone());
-        let chunk = SnapshotPartV1 { to, vote: vote.into(), id, last, hash: key.hash, total: key.total, offset: *offset, bytes };
+        let chunk = SnapshotPartV1 {
+            to,
+            vote: vote.into(),
+            id,
+            last,
+            hash: key.hash,
+            total: key.total,
+            offset: *offset,
+            bytes,
+        };
         encode(Kind::Request, PeerRpc::Snapshot as u64, &chunk).into()
     }
 
     /// Decodes a request meant for server `me`, sent by the authenticated server `from`.
-    pub(crate) fn decode(me: u64, from: u64, kind: PeerRpc, body: &[u8]) -> Result<Self, PeerError> {
-        let damaged = |d: Damage| PeerError::Refused(format!("{kind:?} request from server {from}: {d}"));
+    pub(crate) fn decode(
+        me: u64,
+        from: u64,
+        kind: PeerRpc,
+        body: &[u8],
+    ) -> Result<Self, PeerError> {
+        let damaged =
+            |d: Damage| PeerError::Refused(format!("{kind:?} request from server {from}: {d}"));
         let position = kind as u64;
         let (to, vote, request) = match kind {
             PeerRpc::Append => {
@@ -128,25 +158,56 @@ impl Request {
             }
             PeerRpc::Vote => {
                 let r: VoteRequestV1 = decode(Kind::Request, position, body).map_err(damaged)?;
-                (r.to, r.vote, Self::Vote(VoteRequest::new(r.vote.into(), r.last.map(Into::into))))
+                (
+                    r.to,
+                    r.vote,
+                    Self::Vote(VoteRequest::new(r.vote.into(), r.last.map(Into::into))),
+                )
             }
             PeerRpc::Snapshot => {
                 let r: SnapshotPartV1 = decode(Kind::Request, position, body).map_err(damaged)?;
                 if !r.vote.committed {
-                    return Err(PeerError::Refused(format!("server {from} sent a snapshot but is not the leader")));
+                    return Err(PeerError::Refused(format!(
+                        "server {from} sent a snapshot but is not the leader"
+                    )));
                 }
-                let key = SnapshotKey { id: r.id, last: r.last.map(Into::into), hash: r.hash, total: r.total };
-                let chunk = SnapshotChunk { key, offset: r.offset, bytes: r.bytes.0 };
-                (r.to, r.vote, Self::Snapshot { vote: r.vote.into(), part: chunk })
+                let key = SnapshotKey {
+                    id: r.id,
+                    last: r.last.map(Into::into),
+                    hash: r.hash,
+                    total: r.total,
+                };
+                let chunk = SnapshotChunk {
+                    key,
+                    offset: r.offset,
+                    bytes: r.bytes.0,
+                };
+                (
+                    r.to,
+                    r.vote,
+                    Self::Snapshot {
+                        vote: r.vote.into(),
+                        part: chunk,
+                    },
+                )
             }
-            other => return Err(PeerError::Refused(format!("{other:?} requests are not supported yet"))),
+            other => {
+                return Err(PeerError::Refused(format!(
+                    "{other:?} requests are not supported yet"
+                )));
+            }
         };
         if to != me {
-            return Err(PeerError::Refused(format!("{kind:?} request for server {to} reached server {me}")));
+            return Err(PeerError::Refused(format!(
+                "{kind:?} request for server {to} reached server {me}"
+            )));
         }
         // All three requests must come from the candidate or leader that the vote names. Anything else is a forgery.
         if vote.node != from {
-            return Err(PeerError::Refused(format!("server {from} sent a {kind:?} request that claims to be from server {}", vote.node)));
+            return Err(PeerError::Refused(format!(
+                "server {from} sent a {kind:?} request that claims to be from server {}",
+                vote.node
+            )));
         }
         Ok(request)
     }
@@ -184,7 +245,9 @@ impl Reply {
     pub(crate) fn encode_append(r: &AppendEntriesResponse<u64>) -> Bytes {
         let reply = match r {
             AppendEntriesResponse::Success => AppendReplyV1::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => AppendReplyV1::Partial(upto.map(Into::into)),
+            AppendEntriesResponse::PartialSuccess(upto) => {
+                AppendReplyV1::Partial(upto.map(Into::into))
+            }
             AppendEntriesResponse::Conflict => AppendReplyV1::Conflict,
             AppendEntriesResponse::HigherVote(vote) => AppendReplyV1::HigherVote((*vote).into()),
         };
@@ -192,32 +255,53 @@ impl Reply {
     }
 
     pub(crate) fn decode_append(body: &[u8]) -> Result<AppendEntriesResponse<u64>, PeerError> {
-        Ok(match decode(Kind::Reply, PeerRpc::Append as u64, body).map_err(bad_reply)? {
-            AppendReplyV1::Success => AppendEntriesResponse::Success,
-            AppendReplyV1::Partial(upto) => AppendEntriesResponse::PartialSuccess(upto.map(Into::into)),
-            AppendReplyV1::Conflict => AppendEntriesResponse::Conflict,
-            AppendReplyV1::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-        })
+        Ok(
+            match decode(Kind::Reply, PeerRpc::Append as u64, body).map_err(bad_reply)? {
+                AppendReplyV1::Success => AppendEntriesResponse::Success,
+                AppendReplyV1::Partial(upto) => {
+                    AppendEntriesResponse::PartialSuccess(upto.map(Into::into))
+                }
+                AppendReplyV1::Conflict => AppendEntriesResponse::Conflict,
+                AppendReplyV1::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            },
+        )
     }
 
     pub(crate) fn encode_vote(r: &VoteResponse<u64>) -> Bytes {
-        let reply = VoteReplyV1 { vote: r.vote.into(), granted: r.vote_granted, last: r.last_log_id.map(Into::into) };
+        let reply = VoteReplyV1 {
+            vote: r.vote.into(),
+            granted: r.vote_granted,
+            last: r.last_log_id.map(Into::into),
+        };
         encode(Kind::Reply, PeerRpc::Vote as u64, &reply).into()
     }
 
     pub(crate) fn decode_vote(body: &[u8]) -> Result<VoteResponse<u64>, PeerError> {
         let r: VoteReplyV1 = decode(Kind::Reply, PeerRpc::Vote as u64, body).map_err(bad_reply)?;
-        Ok(VoteResponse { vote: r.vote.into(), vote_granted: r.granted, last_log_id: r.last.map(Into::into) })
+        Ok(VoteResponse {
+            vote: r.vote.into(),
+            vote_granted: r.granted,
+            last_log_id: r.last.map(Into::into),
+        })
     }
 
     pub(crate) fn encode_snapshot(p: &SnapshotProgress) -> Bytes {
-        let reply = SnapshotReplyV1 { vote: p.vote.into(), next_offset: p.next_offset, done: p.done };
+        let reply = SnapshotReplyV1 {
+            vote: p.vote.into(),
+            next_offset: p.next_offset,
+            done: p.done,
+        };
         encode(Kind::Reply, PeerRpc::Snapshot as u64, &reply).into()
     }
 
     pub(crate) fn decode_snapshot(body: &[u8]) -> Result<SnapshotProgress, PeerError> {
-        let r: SnapshotReplyV1 = decode(Kind::Reply, PeerRpc::Snapshot as u64, body).map_err(bad_reply)?;
-        Ok(SnapshotProgress { vote: r.vote.into(), next_offset: r.next_offset, done: r.done })
+        let r: SnapshotReplyV1 =
+            decode(Kind::Reply, PeerRpc::Snapshot as u64, body).map_err(bad_reply)?;
+        Ok(SnapshotProgress {
+            vote: r.vote.into(),
+            next_offset: r.next_offset,
+            done: r.done,
+        })
     }
 }
 
@@ -237,13 +321,22 @@ mod tests {
 
     fn sample() -> AppendRequest {
         let id = |i| LogId::new(CommittedLeaderId::new(4, 2), i);
-        let batch = Batch(std::sync::Arc::new(vec![Blob(Bytes::from_static(b"one")), Blob(Bytes::from_static(&[0, 255]))]));
+        let batch = Batch(std::sync::Arc::new(vec![
+            Blob(Bytes::from_static(b"one")),
+            Blob(Bytes::from_static(&[0, 255])),
+        ]));
         AppendRequest {
             vote: Vote::new_committed(4, 2),
             prev_log_id: Some(id(6)),
             entries: vec![
-                Entry { log_id: id(7), payload: EntryPayload::Normal(batch) },
-                Entry { log_id: id(8), payload: EntryPayload::Blank },
+                Entry {
+                    log_id: id(7),
+                    payload: EntryPayload::Normal(batch),
+                },
+                Entry {
+                    log_id: id(8),
+                    payload: EntryPayload::Blank,
+                },
             ],
             leader_commit: Some(id(6)),
         }
@@ -252,7 +345,10 @@ mod tests {
     #[test]
     fn append_request_round_trips() {
         let body = Request::encode_append(1, &sample());
-        let Request::Append(decoded) = Request::decode(1, 2, PeerRpc::Append, &body).unwrap() else { panic!("expected an append request") };
+        let Request::Append(decoded) = Request::decode(1, 2, PeerRpc::Append, &body).unwrap()
+        else {
+            panic!("expected an append request")
+        };
         assert_eq!(decoded.entries, sample().entries);
         assert_eq!(
             (decoded.vote, decoded.prev_log_id, decoded.leader_commit),
@@ -263,17 +359,35 @@ mod tests {
     #[test]
     fn misaddressed_or_forged_request_is_rejected() {
         let body = Request::encode_append(1, &sample());
-        assert!(Request::decode(3, 2, PeerRpc::Append, &body).is_err(), "a request for another server must be rejected");
-        assert!(Request::decode(1, 3, PeerRpc::Append, &body).is_err(), "a request with another server's vote must be rejected");
-        assert!(Request::decode(1, 2, PeerRpc::Vote, &body).is_err(), "a request of the wrong kind must be rejected");
+        assert!(
+            Request::decode(3, 2, PeerRpc::Append, &body).is_err(),
+            "a request for another server must be rejected"
+        );
+        assert!(
+            Request::decode(1, 3, PeerRpc::Append, &body).is_err(),
+            "a request with another server's vote must be rejected"
+        );
+        assert!(
+            Request::decode(1, 2, PeerRpc::Vote, &body).is_err(),
+            "a request of the wrong kind must be rejected"
+        );
     }
 
     #[test]
     fn append_responses_round_trip() {
         use AppendEntriesResponse::*;
         let id = LogId::new(CommittedLeaderId::new(4, 2), 9);
-        for reply in [Success, PartialSuccess(None), PartialSuccess(Some(id)), Conflict, HigherVote(Vote::new(7, 3))] {
-            assert_eq!(Reply::decode_append(&Reply::encode_append(&reply)).unwrap(), reply);
+        for reply in [
+            Success,
+            PartialSuccess(None),
+            PartialSuccess(Some(id)),
+            Conflict,
+            HigherVote(Vote::new(7, 3)),
+        ] {
+            assert_eq!(
+                Reply::decode_append(&Reply::encode_append(&reply)).unwrap(),
+                reply
+            );
         }
     }
 

@@ -81,14 +81,21 @@ enum Failure {
 
 fn disk_failure(operation: &'static str, e: std::io::Error) -> Failure {
     match e.kind() {
-        std::io::ErrorKind::StorageFull => Failure::Refused(format!("no space left on the disk to {operation} {RECEIVING}")),
+        std::io::ErrorKind::StorageFull => Failure::Refused(format!(
+            "no space left on the disk to {operation} {RECEIVING}"
+        )),
         _ => Failure::Disk(StoreError::io(operation, RECEIVING, e)),
     }
 }
 
 impl SnapshotReceiver {
     pub(crate) fn new(disk: Arc<dyn Disk>, fatal: FatalSignal, io: IoMode) -> Self {
-        Self { disk, state: Mutex::new(State::Idle), fatal, io }
+        Self {
+            disk,
+            state: Mutex::new(State::Idle),
+            fatal,
+            io,
+        }
     }
 
     /// Accepts one chunk sent under `vote`, and installs the snapshot after the last one.
@@ -96,11 +103,25 @@ impl SnapshotReceiver {
     /// # Errors
     /// [`PeerError::Refused`] if the chunk is invalid or the content fails verification. [`PeerError::Stopped`] if this
     /// server's disk or Raft node has failed.
-    pub(crate) async fn receive_chunk(self: &Arc<Self>, raft: &Raft, vote: Vote, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
-        let stopped = |e: openraft::error::Fatal<u64>| PeerError::Stopped(self.fatal.get().unwrap_or_else(|| e.to_string()));
-        let own_vote = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
+    pub(crate) async fn receive_chunk(
+        self: &Arc<Self>,
+        raft: &Raft,
+        vote: Vote,
+        chunk: SnapshotChunk,
+    ) -> Result<Bytes, PeerError> {
+        let stopped = |e: openraft::error::Fatal<u64>| {
+            PeerError::Stopped(self.fatal.get().unwrap_or_else(|| e.to_string()))
+        };
+        let own_vote = raft
+            .with_raft_state(|state| *state.vote_ref())
+            .await
+            .map_err(stopped)?;
         if own_vote > vote {
-            return Ok(Reply::encode_snapshot(&SnapshotProgress { vote: own_vote, next_offset: 0, done: false }));
+            return Ok(Reply::encode_snapshot(&SnapshotProgress {
+                vote: own_vote,
+                next_offset: 0,
+                done: false,
+            }));
         }
         let this = self.clone();
         let key = chunk.key.clone();
@@ -115,14 +136,33 @@ impl SnapshotReceiver {
             }
         };
         let response = match outcome {
-            Outcome::NextOffset(offset) => SnapshotProgress { vote, next_offset: offset, done: false },
-            Outcome::Done => SnapshotProgress { vote, next_offset: key.total, done: true },
+            Outcome::NextOffset(offset) => SnapshotProgress {
+                vote,
+                next_offset: offset,
+                done: false,
+            },
+            Outcome::Done => SnapshotProgress {
+                vote,
+                next_offset: key.total,
+                done: true,
+            },
             Outcome::Complete(received_snapshot) => {
                 // Use a separate task, so that a cancelled caller cannot leave the installation half done.
-                let task = Runtime::spawn(self.clone().install(raft.clone(), vote, key.clone(), *received_snapshot));
-                let own_vote = task.await.map_err(|e| PeerError::Stopped(format!("snapshot installation did not finish: {e}")))?;
+                let task = Runtime::spawn(self.clone().install(
+                    raft.clone(),
+                    vote,
+                    key.clone(),
+                    *received_snapshot,
+                ));
+                let own_vote = task.await.map_err(|e| {
+                    PeerError::Stopped(format!("snapshot installation did not finish: {e}"))
+                })?;
                 let own_vote = own_vote.map_err(stopped)?;
-                SnapshotProgress { vote: own_vote, next_offset: key.total, done: own_vote <= vote }
+                SnapshotProgress {
+                    vote: own_vote,
+                    next_offset: key.total,
+                    done: own_vote <= vote,
+                }
             }
         };
         Ok(Reply::encode_snapshot(&response))
@@ -135,7 +175,10 @@ impl SnapshotReceiver {
         key: SnapshotKey,
         received_snapshot: OpenSnapshot,
     ) -> Result<Vote, openraft::error::Fatal<u64>> {
-        let snapshot = Snapshot { meta: received_snapshot.meta(), snapshot: Box::new(SnapshotFile(Some(Arc::new(received_snapshot)))) };
+        let snapshot = Snapshot {
+            meta: received_snapshot.meta(),
+            snapshot: Box::new(SnapshotFile(Some(Arc::new(received_snapshot)))),
+        };
         let installed = raft.install_full_snapshot(vote, snapshot).await;
         let next = match &installed {
             Ok(response) if response.vote <= vote => State::Done(key),
@@ -157,7 +200,13 @@ impl SnapshotReceiver {
     }
 
     fn remove(&self) -> Result<(), StoreError> {
-        match self.disk.exists(RECEIVING).and_then(|is_present| if is_present { self.disk.remove(RECEIVING) } else { Ok(()) }) {
+        match self.disk.exists(RECEIVING).and_then(|is_present| {
+            if is_present {
+                self.disk.remove(RECEIVING)
+            } else {
+                Ok(())
+            }
+        }) {
             Ok(()) => Ok(()),
             Err(e) => Err(StoreError::io("remove", RECEIVING, e)),
         }
@@ -201,13 +250,23 @@ impl SnapshotReceiver {
         let mut state = self.state.lock();
         match &mut *state {
             State::Done(key) if *key == chunk.key => return Ok(Outcome::Done),
-            State::Finishing(key) if *key == chunk.key => return Ok(Outcome::NextOffset(chunk.key.total)),
+            State::Finishing(key) if *key == chunk.key => {
+                return Ok(Outcome::NextOffset(chunk.key.total));
+            }
             State::Finishing(key) => {
-                return Err(Failure::Refused(format!("snapshot {} is being installed", key.id)));
+                return Err(Failure::Refused(format!(
+                    "snapshot {} is being installed",
+                    key.id
+                )));
             }
             State::Receiving(incoming) if incoming.key == chunk.key => incoming.vote = vote,
-            State::Receiving(incoming) if is_newer((incoming.vote, incoming.key.last), (vote, chunk.key.last)) => {
-                return Err(Failure::Refused(format!("the newer snapshot {} is being received", incoming.key.id)));
+            State::Receiving(incoming)
+                if is_newer((incoming.vote, incoming.key.last), (vote, chunk.key.last)) =>
+            {
+                return Err(Failure::Refused(format!(
+                    "the newer snapshot {} is being received",
+                    incoming.key.id
+                )));
             }
             _ if chunk.offset != 0 => return Ok(Outcome::NextOffset(0)),
             _ => {
@@ -215,7 +274,9 @@ impl SnapshotReceiver {
                 *state = State::Receiving(self.begin(vote, &chunk.key)?);
             }
         }
-        let State::Receiving(incoming) = &mut *state else { return Ok(Outcome::NextOffset(0)) };
+        let State::Receiving(incoming) = &mut *state else {
+            return Ok(Outcome::NextOffset(0));
+        };
         incoming.idle_secs = 0;
         let written = incoming.write(chunk);
         let at = incoming.received;
@@ -244,30 +305,52 @@ impl SnapshotReceiver {
 
     #[cfg(test)]
     pub(crate) fn installed_for_test(&self) {
-        self.reset(State::Idle).expect("removing an existing file from the simulated disk succeeds");
+        self.reset(State::Idle)
+            .expect("removing an existing file from the simulated disk succeeds");
     }
 
     fn begin(&self, vote: Vote, key: &SnapshotKey) -> Result<Incoming, Failure> {
         if key.total <= HEADER_LEN as u64 || key.total > MAX_TOTAL {
-            return Err(Failure::Refused(format!("invalid snapshot size of {} bytes; the limit is {MAX_TOTAL}", key.total)));
+            return Err(Failure::Refused(format!(
+                "invalid snapshot size of {} bytes; the limit is {MAX_TOTAL}",
+                key.total
+            )));
         }
-        let file = self.disk.open(RECEIVING).map_err(|e| disk_failure("create", e))?;
+        let file = self
+            .disk
+            .open(RECEIVING)
+            .map_err(|e| disk_failure("create", e))?;
         file.set_len(0).map_err(|e| disk_failure("empty", e))?;
-        Ok(Incoming { key: key.clone(), vote, file, received: 0, unflushed: 0, idle_secs: 0 })
+        Ok(Incoming {
+            key: key.clone(),
+            vote,
+            file,
+            received: 0,
+            unflushed: 0,
+            idle_secs: 0,
+        })
     }
 
     /// Flushes the file and compares it with what was announced.
     fn check(&self, incoming: &Incoming) -> Result<OpenSnapshot, Failure> {
-        incoming.file.sync_data().map_err(|e| Failure::Disk(StoreError::io("flush", RECEIVING, e)))?;
+        incoming
+            .file
+            .sync_data()
+            .map_err(|e| Failure::Disk(StoreError::io("flush", RECEIVING, e)))?;
         let key = &incoming.key;
         let refused = |e: StoreError| match e {
-            StoreError::Damaged { reason, .. } => Failure::Refused(format!("received snapshot {} is corrupt: {reason}", key.id)),
+            StoreError::Damaged { reason, .. } => {
+                Failure::Refused(format!("received snapshot {} is corrupt: {reason}", key.id))
+            }
             e => Failure::Disk(e),
         };
         let received_snapshot = OpenSnapshot::open(&*self.disk, RECEIVING).map_err(refused)?;
         let head = received_snapshot.head();
         if head.id != key.id || head.hash != key.hash || head.last.map(LogId::from) != key.last {
-            return Err(Failure::Refused(format!("expected snapshot {}, received {}", key.id, head.id)));
+            return Err(Failure::Refused(format!(
+                "expected snapshot {}, received {}",
+                key.id, head.id
+            )));
         }
         received_snapshot.verify().map_err(refused)?;
         Ok(received_snapshot)
@@ -283,16 +366,23 @@ impl Incoming {
     fn write(&mut self, chunk: &SnapshotChunk) -> Result<(), Failure> {
         let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
         if end > self.key.total || chunk.bytes.len() > CHUNK_SIZE {
-            return Err(Failure::Refused(format!("invalid chunk ending at byte {end} of a snapshot of {} bytes", self.key.total)));
+            return Err(Failure::Refused(format!(
+                "invalid chunk ending at byte {end} of a snapshot of {} bytes",
+                self.key.total
+            )));
         }
         if chunk.offset != self.received || chunk.bytes.is_empty() {
             return Ok(());
         }
-        self.file.write_at(self.received, &chunk.bytes).map_err(|e| disk_failure("write", e))?;
+        self.file
+            .write_at(self.received, &chunk.bytes)
+            .map_err(|e| disk_failure("write", e))?;
         self.received = end;
         self.unflushed += chunk.bytes.len() as u64;
         if self.unflushed >= FLUSH_EVERY {
-            self.file.sync_data().map_err(|e| Failure::Disk(StoreError::io("flush", RECEIVING, e)))?;
+            self.file
+                .sync_data()
+                .map_err(|e| Failure::Disk(StoreError::io("flush", RECEIVING, e)))?;
             self.unflushed = 0;
         }
         Ok(())

@@ -17,7 +17,13 @@ const LEADERLESS_MAX: Duration = Duration::from_millis(3_300);
 async fn timed_requests(cluster: &Cluster, id: u64, seq: u64) -> [Result<(), String>; 3] {
     let node = cluster.node(id);
     let began = Clock::now();
-    let timed = |limit: Duration, what: &str| assert!(began.elapsed() <= limit, "{what} at server {id} took {:?}", began.elapsed());
+    let timed = |limit: Duration, what: &str| {
+        assert!(
+            began.elapsed() <= limit,
+            "{what} at server {id} took {:?}",
+            began.elapsed()
+        )
+    };
     let safe = async {
         let result = node.propose(add_once(id, seq, "safe", 1)).await;
         timed(WRITE_MAX, "a repeatable write");
@@ -41,12 +47,20 @@ async fn requests_succeed_after_the_leader_is_killed() {
     let (mut cluster, leader, others) = cluster_with_leader().await;
     cluster.kill(leader).await;
     let began = Clock::now();
-    let (a, b) = tokio::join!(timed_requests(&cluster, others[0], 1), timed_requests(&cluster, others[1], 1));
+    let (a, b) = tokio::join!(
+        timed_requests(&cluster, others[0], 1),
+        timed_requests(&cluster, others[1], 1)
+    );
     // Nothing could be sent to the dead leader, so even the non-idempotent write is retried.
     assert!(a.iter().chain(&b).all(Result::is_ok), "{a:?} {b:?}");
     println!("all served {:?} after the leader was lost", began.elapsed());
     assert!(began.elapsed() < LEADERLESS_MAX, "{:?}", began.elapsed());
-    assert_eq!(cluster.published_value(others[0], "safe").max(cluster.published_value(others[1], "safe")), Some(2));
+    assert_eq!(
+        cluster
+            .published_value(others[0], "safe")
+            .max(cluster.published_value(others[1], "safe")),
+        Some(2)
+    );
     cluster.stop().await;
 }
 
@@ -54,17 +68,31 @@ async fn requests_succeed_after_the_leader_is_killed() {
 async fn requests_move_from_a_frozen_leader_to_the_next() {
     let (cluster, leader, others) = cluster_with_leader().await;
     cluster.network.freeze(leader);
-    let (a, b) = tokio::join!(timed_requests(&cluster, others[0], 1), timed_requests(&cluster, others[1], 1));
+    let (a, b) = tokio::join!(
+        timed_requests(&cluster, others[0], 1),
+        timed_requests(&cluster, others[1], 1)
+    );
     for [safe, plain, read] in [a, b] {
         assert_eq!((safe, read), (Ok(()), Ok(())));
         // The write was sent and its outcome is unknown, unless the next leader had already been elected.
-        assert!(plain.is_ok() || plain == Err(ProposeError::Unknown.to_string()), "{plain:?}");
+        assert!(
+            plain.is_ok() || plain == Err(ProposeError::Unknown.to_string()),
+            "{plain:?}"
+        );
     }
     // The frozen leader finds itself without a quorum and returns errors.
     let [safe, plain, read] = timed_requests(&cluster, leader, 1).await;
     assert!(safe.is_err() && plain.is_err() && read.is_err());
     cluster.network.heal();
-    eventually("one leader", || cluster.nodes.values().filter(|(n, _)| n.status().role == Role::Leader).count() == 1).await;
+    eventually("one leader", || {
+        cluster
+            .nodes
+            .values()
+            .filter(|(n, _)| n.status().role == Role::Leader)
+            .count()
+            == 1
+    })
+    .await;
     cluster.stop().await;
 }
 
@@ -83,8 +111,14 @@ async fn isolated_server_responds_in_time() {
         assert!(began.elapsed() <= LEADERLESS_MAX, "{:?}", began.elapsed());
     }
     let refused = cluster.node(lost).propose(add("plain", 1)).await;
-    assert!(matches!(refused, Err(ProposeError::NoLeader { .. })), "nothing was sent: {refused:?}");
-    assert!(matches!(cluster.node(lost).linearizable().await, Err(ReadError::NoLeader { .. })));
+    assert!(
+        matches!(refused, Err(ProposeError::NoLeader { .. })),
+        "nothing was sent: {refused:?}"
+    );
+    assert!(matches!(
+        cluster.node(lost).linearizable().await,
+        Err(ReadError::NoLeader { .. })
+    ));
     cluster.network.heal();
     let read = with_timeout(async { while cluster.node(lost).linearizable().await.is_err() {} });
     read.await;
@@ -110,16 +144,26 @@ async fn one_way_partitions_leave_no_request_hanging() {
         }
         let mut acknowledged = 0;
         for seq in 0..4 {
-            let (a, b, c) =
-                tokio::join!(timed_requests(&cluster, leader, seq), timed_requests(&cluster, x, seq), timed_requests(&cluster, y, seq));
+            let (a, b, c) = tokio::join!(
+                timed_requests(&cluster, leader, seq),
+                timed_requests(&cluster, x, seq),
+                timed_requests(&cluster, y, seq)
+            );
             acknowledged += [a, b, c].iter().filter(|[safe, ..]| safe.is_ok()).count();
         }
         cluster.network.heal();
         with_timeout(async { while cluster.node(x).linearizable().await.is_err() {} }).await;
         let state = cluster.converged().await;
         let safe = state.values.get("safe").copied().unwrap_or(0);
-        assert!(safe >= acknowledged as u64, "case {case}: {acknowledged} acknowledged, {safe} applied");
-        assert_eq!(safe, state.answered.len() as u64, "case {case}: each write must be applied once");
+        assert!(
+            safe >= acknowledged as u64,
+            "case {case}: {acknowledged} acknowledged, {safe} applied"
+        );
+        assert_eq!(
+            safe,
+            state.answered.len() as u64,
+            "case {case}: each write must be applied once"
+        );
         cluster.stop().await;
     }
 }
@@ -132,7 +176,15 @@ async fn requests_fail_in_time_without_a_quorum() {
     let results = timed_requests(&cluster, leader, 1).await;
     assert!(results.iter().all(Result::is_err), "{results:?}");
     cluster.start(others[0]).await;
-    with_timeout(async { while cluster.node(others[0]).propose(add_once(9, 9, "again", 1)).await.is_err() {} }).await;
+    with_timeout(async {
+        while cluster
+            .node(others[0])
+            .propose(add_once(9, 9, "again", 1))
+            .await
+            .is_err()
+        {}
+    })
+    .await;
     cluster.kill(leader).await;
     let results = timed_requests(&cluster, others[0], 2).await;
     assert!(results.iter().all(Result::is_err), "{results:?}");

@@ -40,18 +40,37 @@ async fn client(cluster: &Cluster, id: u64, choices: &[u64]) {
     for seq in 1..=WRITES {
         let server = loop {
             let server = next();
-            match cluster.node(server).propose(add_once(id, seq, &key, 1)).await {
+            match cluster
+                .node(server)
+                .propose(add_once(id, seq, &key, 1))
+                .await
+            {
                 Ok((_, response)) => {
-                    assert_eq!(response, Answer { before: (seq > 1).then(|| seq - 1), after: seq }, "client {id}, write {seq}");
+                    assert_eq!(
+                        response,
+                        Answer {
+                            before: (seq > 1).then(|| seq - 1),
+                            after: seq
+                        },
+                        "client {id}, write {seq}"
+                    );
                     break server;
                 }
                 Err(_) => continue,
             }
         };
-        assert_eq!(cluster.published_value(server, &key), Some(seq), "server {server} must show the write that it acknowledged");
+        assert_eq!(
+            cluster.published_value(server, &key),
+            Some(seq),
+            "server {server} must show the write that it acknowledged"
+        );
         let reader = next();
         if cluster.node(reader).linearizable().await.is_ok() {
-            assert_eq!(cluster.published_value(reader, &key), Some(seq), "a linearizable read on server {reader} must show the write");
+            assert_eq!(
+                cluster.published_value(reader, &key),
+                Some(seq),
+                "a linearizable read on server {reader} must show the write"
+            );
         }
         tokio::time::sleep(Duration::from_millis(next() * 20)).await;
     }
@@ -78,12 +97,22 @@ async fn run(faults: Vec<Fault>, choices: Vec<u64>) -> u64 {
     };
     let clients = (1..=CLIENTS).map(|id| client(&cluster, id, &choices[id as usize..]));
     let ends = async { tokio::join!(inject_faults, futures_util::future::join_all(clients)) };
-    tokio::time::timeout(Duration::from_secs(300), ends).await.expect("within 300 s of the cluster's time");
+    tokio::time::timeout(Duration::from_secs(300), ends)
+        .await
+        .expect("within 300 s of the cluster's time");
     let state = cluster.converged().await;
     for id in 1..=CLIENTS {
-        assert_eq!(state.values.get(&format!("c{id}")), Some(&WRITES), "client {id}");
+        assert_eq!(
+            state.values.get(&format!("c{id}")),
+            Some(&WRITES),
+            "client {id}"
+        );
     }
-    assert_eq!(state.history.len() as u64, CLIENTS * WRITES, "every write must be applied exactly once");
+    assert_eq!(
+        state.history.len() as u64,
+        CLIENTS * WRITES,
+        "every write must be applied exactly once"
+    );
     let retries = (1..=3).map(|id| cluster.node(id).traffic().retries).sum();
     cluster.stop().await;
     retries
@@ -91,12 +120,22 @@ async fn run(faults: Vec<Fault>, choices: Vec<u64>) -> u64 {
 
 #[test]
 fn acknowledged_writes_apply_once_and_are_read_back() {
-    let mut runner =
-        proptest::test_runner::TestRunner::new(ProptestConfig { cases: 24, max_shrink_iters: 40, ..ProptestConfig::default() });
+    let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig {
+        cases: 24,
+        max_shrink_iters: 40,
+        ..ProptestConfig::default()
+    });
     let retries = std::cell::Cell::new(0);
-    let script = (proptest::collection::vec(fault(), 5..14), proptest::collection::vec(1..=3_u64, 40..60));
+    let script = (
+        proptest::collection::vec(fault(), 5..14),
+        proptest::collection::vec(1..=3_u64, 40..60),
+    );
     let outcome = runner.run(&script, |(faults, choices)| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build()
+            .unwrap();
         retries.set(retries.get() + runtime.block_on(run(faults, choices)));
         Ok(())
     });

@@ -77,19 +77,28 @@ impl Machine for Kv {
             Command::AddOnce { client, seq, .. } => Some((*client, *seq)),
             _ => None,
         };
-        if let Some((_, response)) = self.state.answered.iter().find(|(id, _)| Some(*id) == request) {
+        if let Some((_, response)) = self
+            .state
+            .answered
+            .iter()
+            .find(|(id, _)| Some(*id) == request)
+        {
             return response.clone();
         }
         self.state.history.push((index, format!("{command:?}")));
         let (key, after): (String, Box<dyn Fn(u64) -> u64>) = match command {
             Command::Set { key, value } => (key, Box::new(move |_| value)),
-            Command::Add { key, by } | Command::AddOnce { key, by, .. } => (key, Box::new(move |old| old + by)),
+            Command::Add { key, by } | Command::AddOnce { key, by, .. } => {
+                (key, Box::new(move |old| old + by))
+            }
         };
         let before = self.state.values.get(&key).copied();
         let after = after(before.unwrap_or(0));
         self.state.values.insert(key, after);
         let response = Answer { before, after };
-        self.state.answered.extend(request.map(|id| (id, response.clone())));
+        self.state
+            .answered
+            .extend(request.map(|id| (id, response.clone())));
         response
     }
 
@@ -104,7 +113,10 @@ impl Machine for Kv {
     }
 
     fn version_error(&self) -> Option<String> {
-        self.state.values.contains_key("newer").then(|| "this state is for a later version".to_owned())
+        self.state
+            .values
+            .contains_key("newer")
+            .then(|| "this state is for a later version".to_owned())
     }
 
     fn published(&mut self, index: u64) {
@@ -116,15 +128,26 @@ type PublishedKv = Arc<Mutex<(u64, State)>>;
 type Node = RaftNode<Kv>;
 
 fn set(key: &str, value: u64) -> Command {
-    Command::Set { key: key.to_owned(), value }
+    Command::Set {
+        key: key.to_owned(),
+        value,
+    }
 }
 
 fn add(key: &str, by: u64) -> Command {
-    Command::Add { key: key.to_owned(), by }
+    Command::Add {
+        key: key.to_owned(),
+        by,
+    }
 }
 
 fn add_once(client: u64, seq: u64, key: &str, by: u64) -> Command {
-    Command::AddOnce { client, seq, key: key.to_owned(), by }
+    Command::AddOnce {
+        client,
+        seq,
+        key: key.to_owned(),
+        by,
+    }
 }
 
 async fn start(
@@ -135,7 +158,14 @@ async fn start(
 ) -> Result<(Node, PublishedKv), crate::StartError> {
     let machine = Kv::default();
     let published = machine.published.clone();
-    let node = RaftNode::start(RaftConfig { node_id, disk: Arc::new(disk), machine, tuning, network }).await?;
+    let node = RaftNode::start(RaftConfig {
+        node_id,
+        disk: Arc::new(disk),
+        machine,
+        tuning,
+        network,
+    })
+    .await?;
     Ok((node, published))
 }
 
@@ -150,5 +180,7 @@ async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
 
 /// Awaits a future with a 20-second timeout.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(20), future).await.expect("within 20 s")
+    tokio::time::timeout(Duration::from_secs(20), future)
+        .await
+        .expect("within 20 s")
 }

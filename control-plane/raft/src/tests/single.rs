@@ -11,10 +11,14 @@ use super::*;
 use crate::fatal::FatalSignal;
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::StateMachine;
-use crate::{IoMode, MAX_BATCH_COMMANDS, NoPeers, ProposeError, Role, SalvageError, StartError, salvage};
+use crate::{
+    IoMode, MAX_BATCH_COMMANDS, NoPeers, ProposeError, Role, SalvageError, StartError, salvage,
+};
 
 async fn start_single(disk: impl Disk) -> (Node, PublishedKv) {
-    start(1, disk, Tuning::default(), Arc::new(NoPeers)).await.unwrap()
+    start(1, disk, Tuning::default(), Arc::new(NoPeers))
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -24,9 +28,30 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     node.initialize_single("here:1").await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
-    assert_eq!(node.propose(set("a", 1)).await.unwrap().1, Answer { before: None, after: 1 });
-    let (index, responses) = node.propose_many(vec![add("a", 2), add("a", 3)]).await.unwrap();
-    assert_eq!(responses, [Answer { before: Some(1), after: 3 }, Answer { before: Some(3), after: 6 }]);
+    assert_eq!(
+        node.propose(set("a", 1)).await.unwrap().1,
+        Answer {
+            before: None,
+            after: 1
+        }
+    );
+    let (index, responses) = node
+        .propose_many(vec![add("a", 2), add("a", 3)])
+        .await
+        .unwrap();
+    assert_eq!(
+        responses,
+        [
+            Answer {
+                before: Some(1),
+                after: 3
+            },
+            Answer {
+                before: Some(3),
+                after: 6
+            }
+        ]
+    );
     assert_eq!(node.linearizable().await.unwrap(), index);
     let before = published.lock().clone();
     assert_eq!(before.0, index);
@@ -42,7 +67,14 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
         ..Tuning::default()
     };
     let started = Instant::now();
-    let (node, published) = start(1, HostDisk::open(dir.path()).unwrap(), slow, Arc::new(NoPeers)).await.unwrap();
+    let (node, published) = start(
+        1,
+        HostDisk::open(dir.path()).unwrap(),
+        slow,
+        Arc::new(NoPeers),
+    )
+    .await
+    .unwrap();
     let opened = started.elapsed();
     eventually("leads", || *node.is_leader().borrow()).await;
     println!("start {opened:?}, leader after {:?}", started.elapsed());
@@ -50,14 +82,20 @@ async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     let after = published.lock().1.clone();
     assert_eq!(after, before.1, "a replay gives the same state");
     let status = node.status();
-    assert_eq!((status.role, status.leader, status.voters, status.fatal), (Role::Leader, Some(1), vec![1], None));
+    assert_eq!(
+        (status.role, status.leader, status.voters, status.fatal),
+        (Role::Leader, Some(1), vec![1], None)
+    );
     node.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_server_without_a_cluster_refuses_and_names_no_leader() {
     let (node, _) = start_single(MemDisk::new()).await;
-    assert_eq!(node.propose(set("a", 1)).await, Err(ProposeError::NoLeader { leader: None }));
+    assert_eq!(
+        node.propose(set("a", 1)).await,
+        Err(ProposeError::NoLeader { leader: None })
+    );
     node.shutdown().await;
 }
 
@@ -65,7 +103,10 @@ async fn a_server_without_a_cluster_refuses_and_names_no_leader() {
 async fn sole_voter_knows_its_state_is_up_to_date() {
     let disk = MemDisk::new();
     let (node, published) = start_single(disk.clone()).await;
-    assert!(!node.is_up_to_date(), "a server without a cluster must not be up to date");
+    assert!(
+        !node.is_up_to_date(),
+        "a server without a cluster must not be up to date"
+    );
     node.initialize_single("here:1").await.unwrap();
     eventually("the server is up to date", || node.is_up_to_date()).await;
     for _ in 0..20 {
@@ -75,11 +116,21 @@ async fn sole_voter_knows_its_state_is_up_to_date() {
     // After a power cut, the disk has no commit mark for the last write.
     disk.crash(Crash::LoseAll);
     node.shutdown().await;
-    assert!(!node.is_up_to_date(), "a stopped server must not be up to date");
+    assert!(
+        !node.is_up_to_date(),
+        "a stopped server must not be up to date"
+    );
 
     let (node, published) = start_single(disk).await;
-    eventually("the restarted server is up to date", || node.is_up_to_date()).await;
-    assert_eq!(published.lock().1.values["n"], 20, "the whole log must be applied before the server is up to date");
+    eventually("the restarted server is up to date", || {
+        node.is_up_to_date()
+    })
+    .await;
+    assert_eq!(
+        published.lock().1.values["n"],
+        20,
+        "the whole log must be applied before the server is up to date"
+    );
     node.shutdown().await;
 }
 
@@ -95,9 +146,18 @@ async fn concurrent_proposers_share_entries_and_get_their_own_responses() {
         let node = node.clone();
         tasks.spawn(async move {
             for n in 0..20u64 {
-                let (_, response) = node.propose(add(&format!("c{client}"), n + 1)).await.unwrap();
+                let (_, response) = node
+                    .propose(add(&format!("c{client}"), n + 1))
+                    .await
+                    .unwrap();
                 let before = (n > 0).then(|| n * (n + 1) / 2);
-                assert_eq!(response, Answer { before, after: (n + 1) * (n + 2) / 2 });
+                assert_eq!(
+                    response,
+                    Answer {
+                        before,
+                        after: (n + 1) * (n + 2) / 2
+                    }
+                );
             }
         });
     }
@@ -106,43 +166,79 @@ async fn concurrent_proposers_share_entries_and_get_their_own_responses() {
     }
     let took = started.elapsed();
     let state = published.lock().1.clone();
-    println!("1280 durable commands of 64 proposers in {took:?}, {} entries", node.status().last_log.unwrap());
+    println!(
+        "1280 durable commands of 64 proposers in {took:?}, {} entries",
+        node.status().last_log.unwrap()
+    );
     assert_eq!(state.history.len(), 64 * 20);
     assert!((0..64).all(|c| state.values[&format!("c{c}")] == 210));
     let entries = node.status().last_log.unwrap();
-    assert!(entries < 64 * 20 / 2, "1280 commands took {entries} entries");
+    assert!(
+        entries < 64 * 20 / 2,
+        "1280 commands took {entries} entries"
+    );
     node.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_full_queue_and_a_too_large_proposal_are_refused() {
-    let tuning = Tuning { queue: 2, ..Tuning::default() };
-    let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
+    let tuning = Tuning {
+        queue: 2,
+        ..Tuning::default()
+    };
+    let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers))
+        .await
+        .unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
-    let refused = node.propose_many(vec![set("a", 1); MAX_BATCH_COMMANDS + 1]).await;
-    assert!(matches!(refused, Err(ProposeError::TooLarge { commands: 513, .. })), "{refused:?}");
+    let refused = node
+        .propose_many(vec![set("a", 1); MAX_BATCH_COMMANDS + 1])
+        .await;
+    assert!(
+        matches!(refused, Err(ProposeError::TooLarge { commands: 513, .. })),
+        "{refused:?}"
+    );
     let refused = node.propose(set(&"x".repeat(2 << 20), 1)).await;
-    assert!(matches!(refused, Err(ProposeError::TooLarge { commands: 1, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(ProposeError::TooLarge { commands: 1, .. })),
+        "{refused:?}"
+    );
     assert_eq!(node.propose_many(Vec::new()).await.unwrap().1, []);
 
     // On a single thread, nothing drains the queue until all have proposed: two fit, and the rest are refused
     // immediately.
     let a = set("a", 1);
     let b = set("b", 1);
-    let all = futures_util::future::join_all((0..10).map(|n| node.propose(if n % 2 == 0 { a.clone() } else { b.clone() }))).await;
+    let all = futures_util::future::join_all(
+        (0..10).map(|n| node.propose(if n % 2 == 0 { a.clone() } else { b.clone() })),
+    )
+    .await;
     assert_eq!(all.iter().filter(|r| r.is_ok()).count(), 2);
-    assert_eq!(all.iter().filter(|r| **r == Err(ProposeError::Overloaded)).count(), 8);
+    assert_eq!(
+        all.iter()
+            .filter(|r| **r == Err(ProposeError::Overloaded))
+            .count(),
+        8
+    );
     node.shutdown().await;
 }
 
 #[tokio::test]
 async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
-    let tuning = Tuning { snapshot_every: 50, keep_logs: 10, ..Tuning::default() };
+    let tuning = Tuning {
+        snapshot_every: 50,
+        keep_logs: 10,
+        ..Tuning::default()
+    };
     for io in [IoMode::Threads, IoMode::Inline] {
         let disk = MemDisk::new();
-        let tuning = Tuning { io, ..tuning.clone() };
-        let (node, published) = start(1, disk.clone(), tuning.clone(), Arc::new(NoPeers)).await.unwrap();
+        let tuning = Tuning {
+            io,
+            ..tuning.clone()
+        };
+        let (node, published) = start(1, disk.clone(), tuning.clone(), Arc::new(NoPeers))
+            .await
+            .unwrap();
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
         for n in 0..200 {
@@ -153,7 +249,10 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
         drop(node);
         disk.crash(Crash::LoseAll);
         let (node, published) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
-        assert!(published.lock().0 > 100, "restored from a snapshot before the log is read");
+        assert!(
+            published.lock().0 > 100,
+            "restored from a snapshot before the log is read"
+        );
         eventually("leads", || *node.is_leader().borrow()).await;
         node.linearizable().await.unwrap();
         assert_eq!(published.lock().1, before);
@@ -170,11 +269,21 @@ async fn failed_flush_stops_the_node_with_its_reason() {
     node.propose(set("a", 1)).await.unwrap();
     disk.fail_sync(1);
     let failed = node.propose(set("a", 2)).await;
-    assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("simulated sync failure")), "{failed:?}");
-    assert!(with_timeout(node.fatal()).await.contains("simulated sync failure"));
+    assert!(
+        matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("simulated sync failure")),
+        "{failed:?}"
+    );
+    assert!(
+        with_timeout(node.fatal())
+            .await
+            .contains("simulated sync failure")
+    );
     assert!(node.status().fatal.is_some());
     eventually("stops leading", || !*node.is_leader().borrow()).await;
-    assert!(matches!(node.propose(set("a", 3)).await, Err(ProposeError::Fatal(_))));
+    assert!(matches!(
+        node.propose(set("a", 3)).await,
+        Err(ProposeError::Fatal(_))
+    ));
     node.shutdown().await;
 
     disk.crash(Crash::LoseAll);
@@ -217,8 +326,13 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
     let (index, _) = node.propose(add("a", 1)).await.unwrap();
     node.shutdown().await;
 
-    let config =
-        RaftConfig { node_id: 1, disk: Arc::new(disk), machine: OlderMachine, tuning: Tuning::default(), network: Arc::new(NoPeers) };
+    let config = RaftConfig {
+        node_id: 1,
+        disk: Arc::new(disk),
+        machine: OlderMachine,
+        tuning: Tuning::default(),
+        network: Arc::new(NoPeers),
+    };
     let reason = match RaftNode::start(config).await {
         Err(StartError::Raft(reason)) => reason,
         Err(other) => panic!("{other}"),
@@ -229,7 +343,9 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
         }
     };
     assert!(
-        reason.contains("failed to decode command") && reason.contains(&format!("of log entry {index}:")) && reason.contains("Add"),
+        reason.contains("failed to decode command")
+            && reason.contains(&format!("of log entry {index}:"))
+            && reason.contains("Add"),
         "{reason}"
     );
 }
@@ -242,11 +358,17 @@ async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     let failed = with_timeout(node.propose(set("newer", 1))).await;
-    assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("a later version")), "{failed:?}");
+    assert!(
+        matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("a later version")),
+        "{failed:?}"
+    );
     assert!(with_timeout(node.fatal()).await.contains("a later version"));
     assert!(!published.lock().1.values.contains_key("newer"));
     node.shutdown().await;
-    assert!(matches!(salvage(Arc::new(disk), Kv::default()), Err(SalvageError::Outgrown(_))));
+    assert!(matches!(
+        salvage(Arc::new(disk), Kv::default()),
+        Err(SalvageError::Outgrown(_))
+    ));
 }
 
 /// A state machine that panics in the operation named by `at`.
@@ -262,7 +384,13 @@ impl Machine for PanickingMachine {
     }
     fn snapshot(&self) -> Capture {
         let fails = self.at == "snapshot";
-        Box::new(move || if fails { panic!("cannot write a snapshot") } else { Vec::new() })
+        Box::new(move || {
+            if fails {
+                panic!("cannot write a snapshot")
+            } else {
+                Vec::new()
+            }
+        })
     }
     fn restore(&mut self, _: &[u8]) -> Result<(), String> {
         assert!(self.at != "restore", "cannot restore");
@@ -277,7 +405,11 @@ async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
     for io in [IoMode::Threads, IoMode::Inline] {
         for at in ["apply", "snapshot"] {
             let disk = MemDisk::new();
-            let tuning = Tuning { io, request_timeout: Duration::from_secs(600), ..Tuning::default() };
+            let tuning = Tuning {
+                io,
+                request_timeout: Duration::from_secs(600),
+                ..Tuning::default()
+            };
             let config = |at| RaftConfig {
                 node_id: 1,
                 disk: Arc::new(disk.clone()),
@@ -290,16 +422,26 @@ async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
             eventually("leads", || *node.is_leader().borrow()).await;
             node.propose("fine".to_owned()).await.unwrap();
             if at == "apply" {
-                let all = futures_util::future::join_all((0..3).map(|_| node.propose(at.to_owned())));
+                let all =
+                    futures_util::future::join_all((0..3).map(|_| node.propose(at.to_owned())));
                 for answer in with_timeout(all).await {
-                    assert!(matches!(&answer, Err(ProposeError::Fatal(r)) if r.contains("cannot apply apply")), "{answer:?}");
+                    assert!(
+                        matches!(&answer, Err(ProposeError::Fatal(r)) if r.contains("cannot apply apply")),
+                        "{answer:?}"
+                    );
                 }
             } else {
                 node.trigger_snapshot().await.unwrap();
             }
             let reason = with_timeout(node.fatal()).await;
-            assert!(reason.contains("panicked") && reason.contains("cannot"), "{reason}");
-            assert!(matches!(with_timeout(node.propose("later".to_owned())).await, Err(ProposeError::Fatal(_))));
+            assert!(
+                reason.contains("panicked") && reason.contains("cannot"),
+                "{reason}"
+            );
+            assert!(matches!(
+                with_timeout(node.propose("later".to_owned())).await,
+                Err(ProposeError::Fatal(_))
+            ));
             with_timeout(node.shutdown()).await;
 
             // A binary without the bug can open the store again.
@@ -308,10 +450,16 @@ async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
             eventually("leads", || *node.is_leader().borrow()).await;
             node.propose("fine".to_owned()).await.unwrap();
             node.trigger_snapshot().await.unwrap();
-            eventually("the snapshot is taken", || node.status().snapshot == node.status().applied).await;
+            eventually("the snapshot is taken", || {
+                node.status().snapshot == node.status().applied
+            })
+            .await;
             node.shutdown().await;
             let e = RaftNode::start(config("restore")).await.err().unwrap();
-            assert!(matches!(&e, StartError::Restore { reason, .. } if reason.contains("cannot restore")), "{e}");
+            assert!(
+                matches!(&e, StartError::Restore { reason, .. } if reason.contains("cannot restore")),
+                "{e}"
+            );
         }
     }
 }
@@ -319,8 +467,13 @@ async fn state_machine_panic_stops_the_server_and_fails_every_proposal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn dead_or_hung_core_stops_the_server() {
     for hangs in [false, true] {
-        let tuning = Tuning { request_timeout: Duration::from_secs(600), ..Tuning::default() };
-        let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
+        let tuning = Tuning {
+            request_timeout: Duration::from_secs(600),
+            ..Tuning::default()
+        };
+        let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers))
+            .await
+            .unwrap();
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
         let (release, held) = std::sync::mpsc::channel::<()>();
@@ -342,10 +495,23 @@ async fn dead_or_hung_core_stops_the_server() {
         with_timeout(proposing.1).await.unwrap();
         let reason = with_timeout(node.fatal()).await;
         let answer = with_timeout(waiting).await.unwrap();
-        assert!(matches!(answer, Err(ProposeError::Fatal(_) | ProposeError::NoLeader { .. })), "{answer:?}");
-        let expected = if hangs { "has not responded for 5 s" } else { "a bug in the core|panicked|has stopped|exited unexpectedly" };
+        assert!(
+            matches!(
+                answer,
+                Err(ProposeError::Fatal(_) | ProposeError::NoLeader { .. })
+            ),
+            "{answer:?}"
+        );
+        let expected = if hangs {
+            "has not responded for 5 s"
+        } else {
+            "a bug in the core|panicked|has stopped|exited unexpectedly"
+        };
         assert!(expected.split('|').any(|e| reason.contains(e)), "{reason}");
-        assert!(matches!(with_timeout(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
+        assert!(matches!(
+            with_timeout(node.propose(set("a", 1))).await,
+            Err(ProposeError::Fatal(_))
+        ));
         // Shutdown must finish while the core hangs, because no replacement starts until this process exits.
         with_timeout(node.shutdown()).await;
         drop(release);
@@ -389,7 +555,11 @@ impl Disk for SlowDisk {
     fn open(&self, name: &str) -> std::io::Result<Box<dyn optimus_common::disk::DiskFile>> {
         let file = self.disk.open(name)?;
         // Only snapshots are slow. The log flushes normally.
-        Ok(if name.starts_with("snapshot") { Box::new(SlowFile(file, self.gate.clone())) } else { file })
+        Ok(if name.starts_with("snapshot") {
+            Box::new(SlowFile(file, self.gate.clone()))
+        } else {
+            file
+        })
     }
     fn exists(&self, name: &str) -> std::io::Result<bool> {
         self.disk.exists(name)
@@ -411,8 +581,15 @@ impl Disk for SlowDisk {
 #[tokio::test]
 async fn writes_continue_while_a_snapshot_is_written() {
     let held: FlushGate = Arc::new((parking_lot::Mutex::new(true), parking_lot::Condvar::new()));
-    let disk = SlowDisk { disk: MemDisk::new(), gate: held.clone() };
-    let tuning = Tuning { snapshot_every: 50, keep_logs: 5, ..Tuning::default() };
+    let disk = SlowDisk {
+        disk: MemDisk::new(),
+        gate: held.clone(),
+    };
+    let tuning = Tuning {
+        snapshot_every: 50,
+        keep_logs: 5,
+        ..Tuning::default()
+    };
     let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
@@ -420,7 +597,11 @@ async fn writes_continue_while_a_snapshot_is_written() {
         with_timeout(node.propose(add("n", n))).await.unwrap();
     }
     let status = node.status();
-    assert_eq!((status.snapshot, status.purged), (None, None), "the snapshot is not durable, so nothing is purged");
+    assert_eq!(
+        (status.snapshot, status.purged),
+        (None, None),
+        "the snapshot is not durable, so nothing is purged"
+    );
     *held.0.lock() = false;
     held.1.notify_all();
     eventually("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
@@ -436,8 +617,14 @@ async fn writes_continue_while_a_snapshot_is_written() {
 #[tokio::test]
 async fn a_log_purged_beyond_its_snapshots_is_refused() {
     let disk = MemDisk::new();
-    let tuning = Tuning { snapshot_every: 20, keep_logs: 1, ..Tuning::default() };
-    let (node, _) = start(1, disk.clone(), tuning, Arc::new(NoPeers)).await.unwrap();
+    let tuning = Tuning {
+        snapshot_every: 20,
+        keep_logs: 1,
+        ..Tuning::default()
+    };
+    let (node, _) = start(1, disk.clone(), tuning, Arc::new(NoPeers))
+        .await
+        .unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     for n in 0..30 {
@@ -448,8 +635,13 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
     for name in disk.list().unwrap().iter().filter(|n| n.ends_with(".snap")) {
         disk.remove(name).unwrap();
     }
-    let Err(e) = start(1, disk, Tuning::default(), Arc::new(NoPeers)).await else { panic!("the server must not start") };
-    assert!(matches!(e, StartError::SnapshotMissing { snapshot: 0, .. }), "{e}");
+    let Err(e) = start(1, disk, Tuning::default(), Arc::new(NoPeers)).await else {
+        panic!("the server must not start")
+    };
+    assert!(
+        matches!(e, StartError::SnapshotMissing { snapshot: 0, .. }),
+        "{e}"
+    );
 }
 
 /// This must hold even with no later entry, whose apply would publish the state as a side effect.
@@ -461,7 +653,10 @@ async fn a_restored_state_is_shown_to_readers() {
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     node.trigger_snapshot().await.unwrap();
-    eventually("the snapshot is taken", || node.status().snapshot == node.status().applied).await;
+    eventually("the snapshot is taken", || {
+        node.status().snapshot == node.status().applied
+    })
+    .await;
     node.shutdown().await;
     let expected = published.lock().clone();
 
@@ -470,14 +665,31 @@ async fn a_restored_state_is_shown_to_readers() {
     let applied = tokio::sync::watch::Sender::new(0);
     let published = machine.published.clone();
     let index = applied.subscribe();
-    StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
+    StateMachine::new(
+        machine,
+        newest,
+        Arc::new(snapshots),
+        applied,
+        FatalSignal::new(),
+        IoMode::Inline,
+    )
+    .unwrap();
     assert_eq!(*published.lock(), expected);
     assert_eq!(*index.borrow(), expected.0);
 }
 
 #[tokio::test]
 async fn timers_that_contradict_each_other_are_refused() {
-    let tuning = Tuning { heartbeat: Duration::from_millis(600), ..Tuning::default() };
-    let Err(e) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await else { panic!("the server must not start") };
-    assert!(e.to_string().contains("`heartbeat` 600ms must be at most half"), "{e}");
+    let tuning = Tuning {
+        heartbeat: Duration::from_millis(600),
+        ..Tuning::default()
+    };
+    let Err(e) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await else {
+        panic!("the server must not start")
+    };
+    assert!(
+        e.to_string()
+            .contains("`heartbeat` 600ms must be at most half"),
+        "{e}"
+    );
 }

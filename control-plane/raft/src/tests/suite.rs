@@ -32,16 +32,37 @@ impl StoreBuilder<Types, LogStore, StateMachine<Kv>, Guard> for OnDisk {
     async fn build(&self) -> Result<(Guard, LogStore, StateMachine<Kv>), StorageError<u64>> {
         let dir = self.real.then(|| tempfile::tempdir().unwrap());
         let (disk, io): (Arc<dyn Disk>, _) = match &dir {
-            Some(dir) => (Arc::new(HostDisk::open(dir.path()).unwrap()), IoMode::Threads),
+            Some(dir) => (
+                Arc::new(HostDisk::open(dir.path()).unwrap()),
+                IoMode::Threads,
+            ),
             None => (Arc::new(MemDisk::new()), IoMode::Inline),
         };
         let fatal = FatalSignal::new();
         let (gate, open) = watch::channel(Some(u64::MAX));
         let (snapshots, newest) = SnapshotStore::open(disk.clone()).unwrap();
-        let (log, writer) = LogStore::open(disk, 99, open, fatal.clone(), io).await.unwrap();
+        let (log, writer) = LogStore::open(disk, 99, open, fatal.clone(), io)
+            .await
+            .unwrap();
         log.accept_any_order();
-        let machine = StateMachine::new(Kv::default(), newest, Arc::new(snapshots), watch::Sender::new(0), fatal, io).unwrap();
-        Ok((Guard { _gate: gate, _writer: writer, _dir: dir }, log, machine))
+        let machine = StateMachine::new(
+            Kv::default(),
+            newest,
+            Arc::new(snapshots),
+            watch::Sender::new(0),
+            fatal,
+            io,
+        )
+        .unwrap();
+        Ok((
+            Guard {
+                _gate: gate,
+                _writer: writer,
+                _dir: dir,
+            },
+            log,
+            machine,
+        ))
     }
 }
 

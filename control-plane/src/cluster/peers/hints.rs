@@ -43,7 +43,13 @@ impl AddressHints {
     /// Returns the distinct addresses to try for `server`, other than `registered`.
     pub(super) fn candidates(&self, server: u64, registered: &str) -> Vec<String> {
         let hints = self.0.lock();
-        let mut all: Vec<String> = hints.announced.get(&server).into_iter().chain(&hints.configured).cloned().collect();
+        let mut all: Vec<String> = hints
+            .announced
+            .get(&server)
+            .into_iter()
+            .chain(&hints.configured)
+            .cloned()
+            .collect();
         all.retain(|address| address != registered);
         all.sort();
         all.dedup();

@@ -99,7 +99,13 @@ enum DialFailure {
 }
 
 impl Link {
-    pub fn new(peer: &Peer, endpoint: Endpoint, config: quinn::ClientConfig, hints: Arc<AddressHints>, env: Env) -> Arc<Self> {
+    pub fn new(
+        peer: &Peer,
+        endpoint: Endpoint,
+        config: quinn::ClientConfig,
+        hints: Arc<AddressHints>,
+        env: Env,
+    ) -> Arc<Self> {
         Arc::new(Link {
             id: peer.id,
             endpoint,
@@ -118,14 +124,25 @@ impl Link {
     }
 
     /// Makes one call. `ttl` includes the wait for a connection.
-    pub async fn call(&self, address: &str, kind: PeerRpc, body: Bytes, ttl: Duration) -> Result<Bytes, PeerError> {
+    pub async fn call(
+        &self,
+        address: &str,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: Duration,
+    ) -> Result<Bytes, PeerError> {
         let limit = wire::body_max(kind);
         if body.len() > limit {
-            return Err(PeerError::Refused(format!("{kind:?} request of {} bytes is longer than {limit}", body.len())));
+            return Err(PeerError::Refused(format!(
+                "{kind:?} request of {} bytes is longer than {limit}",
+                body.len()
+            )));
         }
         let deadline = Instant::now() + ttl;
         self.record_call(address);
-        timeout_at(deadline, self.call_with_retry(kind, body)).await.unwrap_or(Err(PeerError::Timeout))
+        timeout_at(deadline, self.call_with_retry(kind, body))
+            .await
+            .unwrap_or(Err(PeerError::Timeout))
     }
 
     async fn call_with_retry(&self, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
@@ -133,7 +150,11 @@ impl Link {
         let mut may_retry = matches!(kind, PeerRpc::Append | PeerRpc::Vote | PeerRpc::ReadIndex);
         loop {
             let live = self.wait_for_connection().await?;
-            let mut waiting = CallGuard { link: self, live: &live, answered: false };
+            let mut waiting = CallGuard {
+                link: self,
+                live: &live,
+                answered: false,
+            };
             let outcome = wire::exchange(&live.connection, &live.pool, kind, body.clone()).await;
             waiting.answered = true;
             drop(waiting);
@@ -148,12 +169,17 @@ impl Link {
                 }
                 Err(StreamError::Lost(error)) => {
                     self.discard(&live);
-                    return Err(PeerError::Unreachable(transport::describe_connection_error(&error)));
+                    return Err(PeerError::Unreachable(
+                        transport::describe_connection_error(&error),
+                    ));
                 }
-                Err(fault @ StreamError::Abandoned) => return Err(PeerError::Unreachable(fault.to_string())),
+                Err(fault @ StreamError::Abandoned) => {
+                    return Err(PeerError::Unreachable(fault.to_string()));
+                }
                 Err(StreamError::Violation(what)) => {
                     tracing::warn!(peer = self.id, error = what, "peer violated the protocol");
-                    live.connection.close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
+                    live.connection
+                        .close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
                     self.discard(&live);
                     return Err(PeerError::Unreachable(what));
                 }
@@ -169,8 +195,14 @@ impl Link {
         let mut state = self.state.subscribe();
         let refusals = state.borrow().refusals;
         self.wake.notify_one();
-        match state.wait_for(|s| s.live.is_some() || s.refusals != refusals).await {
-            Ok(s) => s.live.clone().ok_or_else(|| PeerError::NotSent(s.reason.clone())),
+        match state
+            .wait_for(|s| s.live.is_some() || s.refusals != refusals)
+            .await
+        {
+            Ok(s) => s
+                .live
+                .clone()
+                .ok_or_else(|| PeerError::NotSent(s.reason.clone())),
             Err(_) => Err(PeerError::NotSent("this server is stopping".to_owned())),
         }
     }
@@ -189,11 +221,20 @@ impl Link {
 
     /// Returns QUIC's round-trip estimate, if there is a connection.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.state.borrow().live.as_ref().map(|live| live.connection.rtt())
+        self.state
+            .borrow()
+            .live
+            .as_ref()
+            .map(|live| live.connection.rtt())
     }
 
     fn is_in_use(&self) -> bool {
-        self.created_at.elapsed().saturating_sub(Duration::from_millis(self.last_call.load(Ordering::Relaxed))) < IDLE_AFTER
+        self.created_at
+            .elapsed()
+            .saturating_sub(Duration::from_millis(
+                self.last_call.load(Ordering::Relaxed),
+            ))
+            < IDLE_AFTER
     }
 
     fn mark_stale(&self) {
@@ -209,7 +250,10 @@ impl Link {
     /// Takes a broken connection out of use.
     fn discard(&self, broken: &Arc<LiveConnection>) {
         let forgotten = self.state.send_if_modified(|state| {
-            let same = state.live.as_ref().is_some_and(|live| Arc::ptr_eq(live, broken));
+            let same = state
+                .live
+                .as_ref()
+                .is_some_and(|live| Arc::ptr_eq(live, broken));
             if same {
                 state.live = None;
             }
@@ -228,7 +272,9 @@ impl Link {
         let now = Instant::now();
         let mut silence = self.silence.lock();
         match *silence {
-            Some((since, connection_id, packets_then)) if connection_id == id && packets_then == packets => {
+            Some((since, connection_id, packets_then))
+                if connection_id == id && packets_then == packets =>
+            {
                 if now - since >= SILENCE_THRESHOLD.max(live.connection.rtt() * 2) {
                     drop(silence);
                     self.mark_stale();
@@ -246,7 +292,10 @@ impl Link {
         }
         self.state.send_modify(|state| {
             if let Some(live) = state.live.take() {
-                live.connection.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
+                live.connection.close(
+                    VarInt::from_u32(close::GOING_AWAY),
+                    b"the server is stopping",
+                );
             }
             state.refusals += 1;
             "this server is stopping".clone_into(&mut state.reason);
@@ -284,12 +333,20 @@ impl Link {
     fn publish(&self, connection: Connection) {
         tracing::debug!(peer = self.id, address = %connection.remote_address(), "connected to a peer");
         self.stale.store(false, Ordering::Release);
-        let fresh = Arc::new(LiveConnection { connection, answered: AtomicBool::new(false), pool: wire::StreamPool::default() });
+        let fresh = Arc::new(LiveConnection {
+            connection,
+            answered: AtomicBool::new(false),
+            pool: wire::StreamPool::default(),
+        });
         let mut old = None;
-        self.state.send_modify(|state| old = state.live.replace(fresh));
+        self.state
+            .send_modify(|state| old = state.live.replace(fresh));
         if let Some(old) = old {
             // Calls waiting on the old connection fail now, and idempotent ones are retried on the new one.
-            old.connection.close(VarInt::from_u32(close::REPLACED), b"replaced by a newer connection");
+            old.connection.close(
+                VarInt::from_u32(close::REPLACED),
+                b"replaced by a newer connection",
+            );
         }
     }
 
@@ -310,7 +367,12 @@ impl Link {
         if refusals == 1 {
             tracing::warn!(peer = self.id, address = %self.address(), reason, "peer refused the connection; retrying");
         } else {
-            tracing::debug!(peer = self.id, reason, refusals, "peer refused the connection");
+            tracing::debug!(
+                peer = self.id,
+                reason,
+                refusals,
+                "peer refused the connection"
+            );
         }
         self.state.send_modify(|state| {
             state.refusals += 1;
@@ -327,7 +389,12 @@ impl Link {
     async fn dial(&self, refusals: &mut u32) -> Option<Connection> {
         let mut attempts = FuturesUnordered::new();
         let mut started = 0;
-        let mut next = Instant::now() + if *refusals == 0 { Duration::ZERO } else { self.backoff(*refusals) };
+        let mut next = Instant::now()
+            + if *refusals == 0 {
+                Duration::ZERO
+            } else {
+                self.backoff(*refusals)
+            };
         loop {
             tokio::select! {
                 biased;
@@ -364,7 +431,12 @@ impl Link {
             let candidates = self.hints.candidates(self.id, &self.address());
             let mut attempts = FuturesUnordered::new();
             for address in &candidates {
-                attempts.push(dial(&self.endpoint, self.config.clone(), address, ATTEMPT_TIMEOUT));
+                attempts.push(dial(
+                    &self.endpoint,
+                    self.config.clone(),
+                    address,
+                    ATTEMPT_TIMEOUT,
+                ));
             }
             while let Some(result) = attempts.next().await {
                 if let Ok(connection) = result {
@@ -387,21 +459,39 @@ impl Link {
     async fn attempt(&self, number: usize) -> Result<Connection, DialFailure> {
         let connect = async {
             let address = self.address();
-            let target = self.resolve(&address, number).await.map_err(DialFailure::Refused)?;
-            let connecting = self.endpoint.connect_with(self.config.clone(), target, SERVER_NAME);
-            connecting.map_err(|e| DialFailure::Refused(format!("{address}: {e}")))?.await.map_err(|e| match e {
-                ConnectionError::TimedOut => DialFailure::Silent,
-                other => DialFailure::Refused(format!("{address}: {}", transport::describe_connection_error(&other))),
-            })
+            let target = self
+                .resolve(&address, number)
+                .await
+                .map_err(DialFailure::Refused)?;
+            let connecting = self
+                .endpoint
+                .connect_with(self.config.clone(), target, SERVER_NAME);
+            connecting
+                .map_err(|e| DialFailure::Refused(format!("{address}: {e}")))?
+                .await
+                .map_err(|e| match e {
+                    ConnectionError::TimedOut => DialFailure::Silent,
+                    other => DialFailure::Refused(format!(
+                        "{address}: {}",
+                        transport::describe_connection_error(&other)
+                    )),
+                })
         };
-        timeout(ATTEMPT_TIMEOUT, connect).await.unwrap_or(Err(DialFailure::Silent))
+        timeout(ATTEMPT_TIMEOUT, connect)
+            .await
+            .unwrap_or(Err(DialFailure::Silent))
     }
 
     /// Resolves the address for attempt `number`, rotating through the addresses of the name.
     async fn resolve(&self, address: &str, number: usize) -> Result<SocketAddr, String> {
         let all_families = self.endpoint.local_addr().is_ok_and(|a| a.is_ipv6());
-        let found = resolve(address).await.map_err(|e| format!("{address}: {e}"))?;
-        let usable: Vec<_> = found.into_iter().filter(|a| all_families || a.is_ipv4()).collect();
+        let found = resolve(address)
+            .await
+            .map_err(|e| format!("{address}: {e}"))?;
+        let usable: Vec<_> = found
+            .into_iter()
+            .filter(|a| all_families || a.is_ipv4())
+            .collect();
         match usable.len() {
             0 => Err(format!("{address}: no address this server can reach")),
             n => Ok(usable[number % n]),

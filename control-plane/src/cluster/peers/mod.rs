@@ -91,7 +91,15 @@ impl QuicPeers {
         let links = Mutex::default();
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
-        Arc::new(QuicPeers { settings, endpoint, hints: Arc::default(), runtime: Handle::current(), links, tasks, stop })
+        Arc::new(QuicPeers {
+            settings,
+            endpoint,
+            hints: Arc::default(),
+            runtime: Handle::current(),
+            links,
+            tasks,
+            stop,
+        })
     }
 
     /// Returns the addresses at which peers are looked for if they do not respond at their registered ones.
@@ -122,23 +130,51 @@ impl QuicPeers {
             member
         });
         if links.len() >= LINKS_MAX {
-            return unreachable(format!("the limit of {LINKS_MAX} peer connections has been reached"));
+            return unreachable(format!(
+                "the limit of {LINKS_MAX} peer connections has been reached"
+            ));
         }
         let config = match self.client_config(peer.id) {
             Ok(config) => config,
-            Err(error) => return unreachable(optimus_host::telemetry::ErrorChain(&error).to_string()),
+            Err(error) => {
+                return unreachable(optimus_host::telemetry::ErrorChain(&error).to_string());
+            }
         };
-        let link = Link::new(peer, self.endpoint.clone(), config, self.hints.clone(), self.settings.env.clone());
+        let link = Link::new(
+            peer,
+            self.endpoint.clone(),
+            config,
+            self.hints.clone(),
+            self.settings.env.clone(),
+        );
         let stop = self.stop.child_token();
-        self.tasks.spawn_on(link.clone().run(stop.clone()), &self.runtime);
+        self.tasks
+            .spawn_on(link.clone().run(stop.clone()), &self.runtime);
         links.insert(peer.id, (link.clone(), stop));
         Ok(link)
     }
 
     fn client_config(&self, server: u64) -> Result<quinn::ClientConfig, LinkError> {
-        let PeerSettings { cluster, server: _, roots, certificate, pins, env } = &self.settings;
-        let expected = ExpectedServer { cluster: *cluster, server };
-        let tls = tls::peer_client(roots, expected, certificate.clone(), pins.clone(), ALPN_RAFT, &env.clock)?;
+        let PeerSettings {
+            cluster,
+            server: _,
+            roots,
+            certificate,
+            pins,
+            env,
+        } = &self.settings;
+        let expected = ExpectedServer {
+            cluster: *cluster,
+            server,
+        };
+        let tls = tls::peer_client(
+            roots,
+            expected,
+            certificate.clone(),
+            pins.clone(),
+            ALPN_RAFT,
+            &env.clock,
+        )?;
         Ok(transport::peer_config(tls)?)
     }
 
@@ -160,13 +196,22 @@ impl QuicPeers {
     /// Like [`close`](Self::close), but also closes the UDP socket. Do not use with a shared endpoint.
     pub async fn close_endpoint(&self) {
         self.close().await;
-        self.endpoint.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
+        self.endpoint.close(
+            VarInt::from_u32(close::GOING_AWAY),
+            b"the server is stopping",
+        );
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await; // on timeout, the peers notice later
     }
 }
 
 impl PeerTransport for QuicPeers {
-    fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn call(
+        &self,
+        to: Peer,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         match self.link(&to) {
             Ok(link) => Box::pin(async move { link.call(&to.addr, kind, body, ttl).await }),
             Err(error) => Box::pin(std::future::ready(Err(error))),
@@ -174,6 +219,10 @@ impl PeerTransport for QuicPeers {
     }
 
     fn round_trip(&self) -> Duration {
-        self.links().values().filter_map(|(link, _)| link.round_trip()).max().unwrap_or_default()
+        self.links()
+            .values()
+            .filter_map(|(link, _)| link.round_trip())
+            .max()
+            .unwrap_or_default()
     }
 }

@@ -66,7 +66,11 @@ impl fmt::Debug for PeerServer {
 
 impl PeerServer {
     /// `handler` handles the requests, on the caller's runtime. `peers`, if given, is notified when a peer connects.
-    pub fn new(settings: &PeerSettings, handler: Arc<dyn PeerHandler>, peers: Option<Arc<QuicPeers>>) -> Self {
+    pub fn new(
+        settings: &PeerSettings,
+        handler: Arc<dyn PeerHandler>,
+        peers: Option<Arc<QuicPeers>>,
+    ) -> Self {
         PeerServer(Arc::new(Shared {
             cluster: settings.cluster,
             server: settings.server,
@@ -82,10 +86,15 @@ impl PeerServer {
     /// Closes all peer connections and waits up to `timeout` for accepted requests to finish. Returns whether they did.
     pub async fn close(&self, timeout_after: Duration) -> bool {
         for connection in self.0.connections().values().flatten() {
-            connection.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
+            connection.close(
+                VarInt::from_u32(close::GOING_AWAY),
+                b"the server is stopping",
+            );
         }
         self.0.tasks.close();
-        tokio::time::timeout(timeout_after, self.0.tasks.wait()).await.is_ok()
+        tokio::time::timeout(timeout_after, self.0.tasks.wait())
+            .await
+            .is_ok()
     }
 }
 
@@ -117,26 +126,36 @@ impl Shared {
 
     /// Returns the id of the server at the other end. The handshake has already verified its certificate.
     fn identify(&self, connection: &Connection) -> Result<u64, String> {
-        let chain = connection.peer_identity().and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let chain = connection
+            .peer_identity()
+            .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
             return Err("servers must present a certificate".to_owned());
         };
         let identity = PeerIdentity::from_certificate(certificate).map_err(|e| e.to_string())?;
         if identity.cluster != self.cluster {
-            return Err(format!("the certificate belongs to cluster {}, but this is cluster {}", identity.cluster, self.cluster));
+            return Err(format!(
+                "the certificate belongs to cluster {}, but this is cluster {}",
+                identity.cluster, self.cluster
+            ));
         }
         match identity.role {
-            Role::Server(number) if number == self.server => Err(format!("the certificate has this server's own ID ({number})")),
+            Role::Server(number) if number == self.server => Err(format!(
+                "the certificate has this server's own ID ({number})"
+            )),
             Role::Server(number) => self.check_member(number).map(|()| number),
-            role @ Role::Agent(_) => Err(format!("the certificate belongs to {role}, not to a server")),
+            role @ Role::Agent(_) => Err(format!(
+                "the certificate belongs to {role}, not to a server"
+            )),
         }
     }
 
     fn check_member(&self, number: u64) -> Result<(), String> {
-        self.pins
-            .server_key(number)
-            .map(drop)
-            .ok_or_else(|| format!("server {number} is not a member of this cluster: it was removed, or never joined"))
+        self.pins.server_key(number).map(drop).ok_or_else(|| {
+            format!(
+                "server {number} is not a member of this cluster: it was removed, or never joined"
+            )
+        })
     }
 
     async fn serve(self: Arc<Self>, connection: Connection) {
@@ -158,7 +177,9 @@ impl Shared {
         let permits = Arc::new(Semaphore::new(PEER_STREAMS as usize));
         let large_body_budget = Arc::new(Semaphore::new(LARGE_BODY_BUDGET_KIB));
         loop {
-            let Ok(permit) = permits.clone().acquire_owned().await else { return };
+            let Ok(permit) = permits.clone().acquire_owned().await else {
+                return;
+            };
             let streams = match connection.accept_bi().await {
                 Ok(streams) => streams,
                 Err(error) => {
@@ -193,8 +214,9 @@ impl Shared {
         (mut send, mut receive): (SendStream, RecvStream),
         large_body_budget: &Arc<Semaphore>,
     ) -> Result<(), StreamError> {
-        let first_chunk =
-            tokio::time::timeout(BODY_TIMEOUT, wire::read_first_chunk(&mut receive)).await.unwrap_or(Err(StreamError::Abandoned))?;
+        let first_chunk = tokio::time::timeout(BODY_TIMEOUT, wire::read_first_chunk(&mut receive))
+            .await
+            .unwrap_or(Err(StreamError::Abandoned))?;
         let mut first_chunk = first_chunk.ok_or_else(wire::truncated_error)?;
         loop {
             if let Err(reason) = self.check_member(from) {
@@ -205,15 +227,26 @@ impl Shared {
                 let (number, length, rest) = wire::read_head(&mut receive, first_chunk).await?;
                 let kind = PeerRpc::try_from(number);
                 // An unknown request kind gets an error response, unless it is too large.
-                let limit = kind.as_ref().map_or(SNAPSHOT_CHUNK_MAX, |kind| wire::body_max(*kind));
+                let limit = kind
+                    .as_ref()
+                    .map_or(SNAPSHOT_CHUNK_MAX, |kind| wire::body_max(*kind));
                 if length > limit {
-                    return Err(StreamError::Violation(format!("request {number} of {length} bytes is longer than {limit}")));
+                    return Err(StreamError::Violation(format!(
+                        "request {number} of {length} bytes is longer than {limit}"
+                    )));
                 }
                 let reservation = match length {
                     0..=LARGE_BODY => None,
                     _ => {
-                        let kib = u32::try_from(length.div_ceil(1024)).map_err(|e| StreamError::Violation(e.to_string()))?;
-                        Some(large_body_budget.clone().acquire_many_owned(kib).await.map_err(|_| StreamError::Abandoned)?)
+                        let kib = u32::try_from(length.div_ceil(1024))
+                            .map_err(|e| StreamError::Violation(e.to_string()))?;
+                        Some(
+                            large_body_budget
+                                .clone()
+                                .acquire_many_owned(kib)
+                                .await
+                                .map_err(|_| StreamError::Abandoned)?,
+                        )
                     }
                 };
                 let body = wire::read_body(&mut receive, length, rest).await?;
@@ -225,7 +258,9 @@ impl Shared {
             };
             let kind = match kind {
                 Ok(kind) => kind,
-                Err(unknown) => return wire::reply(&mut send, PeerRpc::Append, Err(unknown), true).await,
+                Err(unknown) => {
+                    return wire::reply(&mut send, PeerRpc::Append, Err(unknown), true).await;
+                }
             };
             let response = self.handler.handle(from, kind, body).await;
             drop(reservation);
@@ -235,7 +270,9 @@ impl Shared {
                 return Ok(());
             }
             // A pooled stream may stay idle indefinitely.
-            let Some(next) = wire::read_first_chunk(&mut receive).await? else { return Ok(()) };
+            let Some(next) = wire::read_first_chunk(&mut receive).await? else {
+                return Ok(());
+            };
             first_chunk = next;
         }
     }
@@ -262,18 +299,26 @@ impl ConnectionGuard {
             if peer_connections.len() >= CONNECTIONS_MAX
                 && let Some(oldest) = peer_connections.pop_front()
             {
-                oldest.close(VarInt::from_u32(close::REPLACED), b"replaced by a newer connection");
+                oldest.close(
+                    VarInt::from_u32(close::REPLACED),
+                    b"replaced by a newer connection",
+                );
             }
             peer_connections.push_back(connection.clone());
         }
-        ConnectionGuard { shared, from, connection }
+        ConnectionGuard {
+            shared,
+            from,
+            connection,
+        }
     }
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         // Close explicitly, because idle streams would otherwise keep the connection and its port alive.
-        self.connection.close(VarInt::from_u32(close::GOING_AWAY), b"no longer served");
+        self.connection
+            .close(VarInt::from_u32(close::GOING_AWAY), b"no longer served");
         let mut connections = self.shared.connections();
         if let Some(peer_connections) = connections.get_mut(&self.from) {
             peer_connections.retain(|c| c.stable_id() != self.connection.stable_id());

@@ -68,7 +68,9 @@ impl From<ReadError> for StreamError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::ConnectionLost(e) => StreamError::Lost(e),
-            ReadError::Reset(_) | ReadError::ClosedStream | ReadError::ZeroRttRejected => StreamError::Abandoned,
+            ReadError::Reset(_) | ReadError::ClosedStream | ReadError::ZeroRttRejected => {
+                StreamError::Abandoned
+            }
             ReadError::IllegalOrderedRead => StreamError::Violation(error.to_string()),
         }
     }
@@ -78,7 +80,9 @@ impl From<WriteError> for StreamError {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::ConnectionLost(e) => StreamError::Lost(e),
-            WriteError::Stopped(_) | WriteError::ClosedStream | WriteError::ZeroRttRejected => StreamError::Abandoned,
+            WriteError::Stopped(_) | WriteError::ClosedStream | WriteError::ZeroRttRejected => {
+                StreamError::Abandoned
+            }
         }
     }
 }
@@ -146,34 +150,61 @@ async fn call_on_stream(
     last: bool,
 ) -> Result<Result<Bytes, PeerError>, StreamError> {
     write(send, kind, kind as u8, body, last).await?;
-    let first_chunk = read_first_chunk(receive).await?.ok_or(StreamError::Abandoned)?;
+    let first_chunk = read_first_chunk(receive)
+        .await?
+        .ok_or(StreamError::Abandoned)?;
     let (status, length, rest) = read_head(receive, first_chunk).await?;
     if length > BODY_MAX {
-        return Err(StreamError::Violation(format!("response of {length} bytes exceeds the limit of {BODY_MAX}")));
+        return Err(StreamError::Violation(format!(
+            "response of {length} bytes exceeds the limit of {BODY_MAX}"
+        )));
     }
     let body = read_body(receive, length, rest).await?;
     if last {
         has_ended(receive)?;
     }
-    let reason = || String::from_utf8_lossy(&body).chars().filter(|c| !c.is_control()).take(REASON_MAX).collect::<String>();
+    let reason = || {
+        String::from_utf8_lossy(&body)
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(REASON_MAX)
+            .collect::<String>()
+    };
     Ok(match status {
         0 => Ok(body),
         1 => Err(PeerError::Refused(reason())),
         2 => Err(PeerError::Stopped(reason())),
         3 => Err(PeerError::Unreachable(reason())),
         4 => Err(PeerError::Timeout),
-        other => return Err(StreamError::Violation(format!("unknown response status {other}"))),
+        other => {
+            return Err(StreamError::Violation(format!(
+                "unknown response status {other}"
+            )));
+        }
     })
 }
 
 /// Sends the response to a request of `kind`, and finishes the stream if it is the `last`.
-pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, response: Result<Bytes, PeerError>, last: bool) -> Result<(), StreamError> {
+pub(super) async fn reply(
+    send: &mut SendStream,
+    kind: PeerRpc,
+    response: Result<Bytes, PeerError>,
+    last: bool,
+) -> Result<(), StreamError> {
     let (status, body) = match response {
-        Ok(body) if body.len() > BODY_MAX => (1, Bytes::from(format!("response of {} bytes exceeds the limit of {BODY_MAX}", body.len()))),
+        Ok(body) if body.len() > BODY_MAX => (
+            1,
+            Bytes::from(format!(
+                "response of {} bytes exceeds the limit of {BODY_MAX}",
+                body.len()
+            )),
+        ),
         Ok(body) => (0, body),
         Err(PeerError::Refused(reason)) => (1, truncate_reason(reason)),
         Err(PeerError::Stopped(reason)) => (2, truncate_reason(reason)),
-        Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => (3, truncate_reason(reason)),
+        Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => {
+            (3, truncate_reason(reason))
+        }
         Err(PeerError::Timeout) => (4, Bytes::new()),
     };
     write(send, kind, status, body, last).await
@@ -197,15 +228,29 @@ impl Drop for ResetOnDrop<'_> {
     }
 }
 
-async fn write(send: &mut SendStream, kind: PeerRpc, first: u8, body: Bytes, last: bool) -> Result<(), StreamError> {
+async fn write(
+    send: &mut SendStream,
+    kind: PeerRpc,
+    first: u8,
+    body: Bytes,
+    last: bool,
+) -> Result<(), StreamError> {
     let mut sending = ResetOnDrop(Some(send));
-    let Some(stream) = &mut sending.0 else { return Err(StreamError::Abandoned) };
+    let Some(stream) = &mut sending.0 else {
+        return Err(StreamError::Abandoned);
+    };
     let priority = priority(kind);
     if priority != 0 {
-        stream.set_priority(priority).map_err(|_| StreamError::Abandoned)?;
+        stream
+            .set_priority(priority)
+            .map_err(|_| StreamError::Abandoned)?;
     }
-    let length =
-        u32::try_from(body.len()).map_err(|_| StreamError::Violation(format!("a body of {} bytes is too large to send", body.len())))?;
+    let length = u32::try_from(body.len()).map_err(|_| {
+        StreamError::Violation(format!(
+            "a body of {} bytes is too large to send",
+            body.len()
+        ))
+    })?;
     let mut head = [0u8; HEADER_LEN];
     head[0] = first;
     head[1..].copy_from_slice(&length.to_le_bytes());
@@ -228,18 +273,29 @@ pub(super) fn truncated_error() -> StreamError {
 }
 
 /// Reads the first bytes of the next message, or returns `None` at the end of the stream.
-pub(super) async fn read_first_chunk(receive: &mut RecvStream) -> Result<Option<Bytes>, StreamError> {
-    Ok(receive.read_chunk(usize::MAX, true).await?.map(|chunk| chunk.bytes))
+pub(super) async fn read_first_chunk(
+    receive: &mut RecvStream,
+) -> Result<Option<Bytes>, StreamError> {
+    Ok(receive
+        .read_chunk(usize::MAX, true)
+        .await?
+        .map(|chunk| chunk.bytes))
 }
 
 /// Reads the header of the message that starts with `chunk`. Returns the first byte, the length and any body bytes
 /// already read.
-pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Result<(u8, usize, Bytes), StreamError> {
+pub(super) async fn read_head(
+    receive: &mut RecvStream,
+    mut chunk: Bytes,
+) -> Result<(u8, usize, Bytes), StreamError> {
     if chunk.len() < HEADER_LEN {
         let mut head = BytesMut::with_capacity(HEADER_LEN);
         head.extend_from_slice(&chunk);
         while head.len() < HEADER_LEN {
-            let more = receive.read_chunk(HEADER_LEN - head.len(), true).await?.ok_or_else(truncated_error)?;
+            let more = receive
+                .read_chunk(HEADER_LEN - head.len(), true)
+                .await?
+                .ok_or_else(truncated_error)?;
             head.extend_from_slice(&more.bytes);
         }
         chunk = head.freeze();
@@ -249,8 +305,13 @@ pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Res
 }
 
 /// Reads the body. A body that arrived in one chunk is not copied.
-pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Bytes) -> Result<Bytes, StreamError> {
-    let too_much = || StreamError::Violation(format!("received more than the declared {length} bytes"));
+pub(super) async fn read_body(
+    receive: &mut RecvStream,
+    length: usize,
+    rest: Bytes,
+) -> Result<Bytes, StreamError> {
+    let too_much =
+        || StreamError::Violation(format!("received more than the declared {length} bytes"));
     if rest.len() > length {
         return Err(too_much());
     }
@@ -261,7 +322,10 @@ pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Byt
     body.extend_from_slice(&rest);
     drop(rest);
     while body.len() < length {
-        let chunk = receive.read_chunk(length - body.len(), true).await?.ok_or_else(truncated_error)?;
+        let chunk = receive
+            .read_chunk(length - body.len(), true)
+            .await?
+            .ok_or_else(truncated_error)?;
         body.extend_from_slice(&chunk.bytes);
     }
     Ok(body.freeze())
@@ -270,7 +334,9 @@ pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Byt
 /// Checks without waiting whether the stream has ended. Any data after the body is a protocol violation.
 pub(super) fn has_ended(receive: &mut RecvStream) -> Result<bool, StreamError> {
     match receive.read_chunk(1, true).now_or_never() {
-        Some(Ok(Some(_))) => Err(StreamError::Violation("received more data than declared".to_owned())),
+        Some(Ok(Some(_))) => Err(StreamError::Violation(
+            "received more data than declared".to_owned(),
+        )),
         Some(Ok(None) | Err(_)) => Ok(true),
         None => Ok(false),
     }

@@ -100,7 +100,10 @@ pub struct Leases<L = Connection> {
 
 /// Whether this server is the leader and a quorum has recently confirmed it.
 fn is_confirmed_leader(status: &ConsensusStatus) -> bool {
-    status.is_leader && status.leader_age.is_none_or(|age| age <= LEADER_CONTACT_TIMEOUT)
+    status.is_leader
+        && status
+            .leader_age
+            .is_none_or(|age| age <= LEADER_CONTACT_TIMEOUT)
 }
 
 impl<L: AgentConnection> Leases<L> {
@@ -130,10 +133,15 @@ impl<L: AgentConnection> Leases<L> {
     pub fn serving_since(&self, now: Duration, status: &ConsensusStatus) -> Option<Duration> {
         let mut serving_state = self.serving.lock();
         // Without a transport to the leader, it is enough to know that there is one.
-        if is_confirmed_leader(status) || (self.peers.get().is_none() && status.leader.is_some() && !status.is_leader) {
+        if is_confirmed_leader(status)
+            || (self.peers.get().is_none() && status.leader.is_some() && !status.is_leader)
+        {
             serving_state.contact = serving_state.contact.max(Some(now));
         }
-        if serving_state.contact.is_some_and(|at| now.saturating_sub(at) <= LEADER_CONTACT_TIMEOUT) {
+        if serving_state
+            .contact
+            .is_some_and(|at| now.saturating_sub(at) <= LEADER_CONTACT_TIMEOUT)
+        {
             serving_state.serving_since = serving_state.serving_since.or(Some(now));
         } else {
             serving_state.serving_since = None;
@@ -174,7 +182,12 @@ impl<L: AgentConnection> Leases<L> {
 }
 
 fn other_members(status: &ConsensusStatus) -> BTreeSet<u64> {
-    status.members.keys().copied().filter(|id| *id != status.server).collect()
+    status
+        .members
+        .keys()
+        .copied()
+        .filter(|id| *id != status.server)
+        .collect()
 }
 
 /// Closes sessions when this server loses contact with the leader. On the leader, declares nodes with expired leases
@@ -191,7 +204,10 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
         }
         let now = clock.monotonic();
         if now.saturating_sub(last) > CHECK_INTERVAL + SUSPEND_THRESHOLD {
-            tracing::warn!(for_ms = (now - last).as_millis() as u64, "this server was suspended; giving nodes time to reconnect");
+            tracing::warn!(
+                for_ms = (now - last).as_millis() as u64,
+                "this server was suspended; giving nodes time to reconnect"
+            );
             leases.reset_after_suspend(now);
         }
         last = now;
@@ -227,7 +243,8 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
                 let others = other_members(&status);
                 table.prune(now, &others, |node| state.nodes.contains_key(&node));
                 let up = state.nodes.values().filter(|n| n.up).map(|n| n.id);
-                let verdict = table.find_expired(now, up, &others, &|node| leases.sessions.last_heard(node));
+                let verdict =
+                    table.find_expired(now, up, &others, &|node| leases.sessions.last_heard(node));
                 // Deadlines only move later, except while servers are still sending their first reports.
                 next_check = verdict.next_check.min(now + 2 * CHECK_INTERVAL);
                 verdict.down
@@ -256,11 +273,17 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
 
 /// Returns the nodes that went from down to up. The cost is proportional to the difference between the states.
 fn newly_up<'a>(before: &'a State, now: &'a State) -> impl Iterator<Item = NodeId> + 'a {
-    before.nodes.diff(&now.nodes).filter_map(|change| match change {
-        DiffItem::Add(_, node) if node.up => Some(node.id),
-        DiffItem::Update { old: (_, old), new: (_, new) } if new.up && !old.up => Some(new.id),
-        _ => None,
-    })
+    before
+        .nodes
+        .diff(&now.nodes)
+        .filter_map(|change| match change {
+            DiffItem::Add(_, node) if node.up => Some(node.id),
+            DiffItem::Update {
+                old: (_, old),
+                new: (_, new),
+            } if new.up && !old.up => Some(new.id),
+            _ => None,
+        })
 }
 
 /// Reports this server's sessions and their heartbeats to the leader.
@@ -309,7 +332,10 @@ pub async fn report_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
                 if let LeaseResponse::Accepted { replaced, .. } = &response {
                     let now = clock.monotonic();
                     for &(node, age) in replaced {
-                        leases.sessions.close_if_older(node, now.saturating_sub(Duration::from_millis(age.into())));
+                        leases.sessions.close_if_older(
+                            node,
+                            now.saturating_sub(Duration::from_millis(age.into())),
+                        );
                     }
                 }
                 match response {
@@ -342,41 +368,67 @@ async fn leader_changed(store: &Store, leader: Option<u64>) {
 struct ReportHandler<L>(Weak<Leases<L>>);
 
 impl<L: AgentConnection> PeerHandler for ReportHandler<L> {
-    fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn handle(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let response = match self.0.upgrade() {
             Some(leases) => handle_report(&leases, from, kind, &body),
             None => Err(PeerError::Stopped("the gateway has stopped".to_owned())),
         };
-        Box::pin(std::future::ready(response.map(|response| response.encode().into())))
+        Box::pin(std::future::ready(
+            response.map(|response| response.encode().into()),
+        ))
     }
 }
 
-fn handle_report<L: AgentConnection>(leases: &Leases<L>, from: u64, kind: PeerRpc, body: &[u8]) -> Result<LeaseResponse, PeerError> {
+fn handle_report<L: AgentConnection>(
+    leases: &Leases<L>,
+    from: u64,
+    kind: PeerRpc,
+    body: &[u8],
+) -> Result<LeaseResponse, PeerError> {
     if kind != PeerRpc::Leases {
-        return Err(PeerError::Refused(format!("expected a lease request, found {kind:?}")));
+        return Err(PeerError::Refused(format!(
+            "expected a lease request, found {kind:?}"
+        )));
     }
-    let report = LeaseReport::decode(body).map_err(|e| PeerError::Refused(format!("failed to decode a lease report: {e}")))?;
+    let report = LeaseReport::decode(body)
+        .map_err(|e| PeerError::Refused(format!("failed to decode a lease report: {e}")))?;
     if report.server != from {
-        return Err(PeerError::Refused(format!("server {from} sent a lease report that claims to be from server {}", report.server)));
+        return Err(PeerError::Refused(format!(
+            "server {from} sent a lease report that claims to be from server {}",
+            report.server
+        )));
     }
     let status = leases.store.status();
     if !is_confirmed_leader(&status) {
         return Ok(LeaseResponse::NotLeading);
     }
     if !status.members.contains_key(&from) {
-        return Err(PeerError::Refused(format!("server {from} is not a member of this cluster")));
+        return Err(PeerError::Refused(format!(
+            "server {from} is not a member of this cluster"
+        )));
     }
     let now = leases.store.env.clock.monotonic();
-    let Some(serving_since) = leases.serving_since(now, &status) else { return Ok(LeaseResponse::NotLeading) };
+    let Some(serving_since) = leases.serving_since(now, &status) else {
+        return Ok(LeaseResponse::NotLeading);
+    };
     let joined: Vec<NodeId> = match &report.content {
-        ReportContent::Full { nodes: joined, .. } | ReportContent::Changes { joined, .. } => joined.iter().map(|(node, _)| *node).collect(),
+        ReportContent::Full { nodes: joined, .. } | ReportContent::Changes { joined, .. } => {
+            joined.iter().map(|(node, _)| *node).collect()
+        }
     };
     let mut table_guard = leases.table.lock();
     let table = table_guard.get_or_insert_with(|| LeaseTable::new(now, serving_since));
     let response = table.apply_report(now, report);
     if matches!(response, LeaseResponse::Accepted { .. }) {
         for node in joined {
-            let Some(local_start) = leases.sessions.started_at(node) else { continue };
+            let Some(local_start) = leases.sessions.started_at(node) else {
+                continue;
+            };
             // Close the local session if it is the older one. Otherwise the next response tells the other server to
             // close its session.
             if let Some(newer) = table.session_began(None, node, local_start) {

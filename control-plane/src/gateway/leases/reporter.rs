@@ -40,20 +40,35 @@ pub struct Reporter {
 impl Reporter {
     /// `incarnation` must be random, so that a restarted server is not mistaken for its previous run.
     pub fn new(server: u64, incarnation: u64) -> Self {
-        Reporter { server, incarnation, seq: 0, version: 0, acked: None, in_flight: None }
+        Reporter {
+            server,
+            incarnation,
+            seq: 0,
+            version: 0,
+            acked: None,
+            in_flight: None,
+        }
     }
 
     /// Builds the next report. `contacts` lists every node that is connected or was heard recently. `serving_since` is
     /// when this server started accepting sessions; earlier contacts are omitted, because the server has not listened
     /// continuously since then.
-    pub fn report(&mut self, now: Duration, serving_since: Duration, contacts: &BTreeMap<NodeId, NodeContact>) -> LeaseReport {
-        let age = |at: Duration| u32::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u32::MAX);
+    pub fn report(
+        &mut self,
+        now: Duration,
+        serving_since: Duration,
+        contacts: &BTreeMap<NodeId, NodeContact>,
+    ) -> LeaseReport {
+        let age =
+            |at: Duration| u32::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u32::MAX);
         let mut nodes = BTreeMap::new();
         let mut silent = Vec::new();
         let mut within = 0;
         let mut hash = 0;
         for (&node, contact) in contacts {
-            let Some(began) = contact.session_start else { continue };
+            let Some(began) = contact.session_start else {
+                continue;
+            };
             nodes.insert(node, began);
             hash ^= hash_of(node);
             let age = age(contact.last_heard);
@@ -64,21 +79,30 @@ impl Reporter {
             }
         }
         let last_contact = |node: &NodeId| {
-            let contact = contacts.get(node).filter(|h| h.session_start.is_none() && h.last_heard >= serving_since)?;
+            let contact = contacts
+                .get(node)
+                .filter(|h| h.session_start.is_none() && h.last_heard >= serving_since)?;
             Some((*node, age(contact.last_heard)))
         };
         let content = match &self.acked {
             None => ReportContent::Full {
-                nodes: nodes.iter().map(|(&node, &began)| (node, age(began))).collect(),
+                nodes: nodes
+                    .iter()
+                    .map(|(&node, &began)| (node, age(began)))
+                    .collect(),
                 left: contacts.keys().filter_map(last_contact).collect(),
             },
             Some(acked) => {
-                let joined = nodes.iter().filter(|(node, began)| acked.nodes.get(*node) != Some(*began));
+                let joined = nodes
+                    .iter()
+                    .filter(|(node, began)| acked.nodes.get(*node) != Some(*began));
                 // A node that was not heard recently is reported with the maximum age.
                 let gone = acked.nodes.keys().filter(|node| !nodes.contains_key(*node));
                 let gone = gone.map(|node| last_contact(node).unwrap_or((*node, u32::MAX)));
                 // Nodes that connected and disconnected since the acknowledged report.
-                let transient = contacts.iter().filter(|(node, h)| h.last_heard >= acked.at && !acked.nodes.contains_key(*node));
+                let transient = contacts.iter().filter(|(node, h)| {
+                    h.last_heard >= acked.at && !acked.nodes.contains_key(*node)
+                });
                 let transient = transient.filter_map(|(node, _)| last_contact(node));
                 ReportContent::Changes {
                     base: acked.version,
@@ -94,15 +118,26 @@ impl Reporter {
         if changed {
             self.version += 1; // even if the report is lost, so that a version never identifies two sets
         }
-        let version = if changed { self.version } else { self.acked.as_ref().map_or(self.version, |acked| acked.version) };
+        let version = if changed {
+            self.version
+        } else {
+            self.acked
+                .as_ref()
+                .map_or(self.version, |acked| acked.version)
+        };
         self.seq += 1;
         let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-        self.in_flight = Some(AckedSet { version, nodes, at: now });
+        self.in_flight = Some(AckedSet {
+            version,
+            nodes,
+            at: now,
+        });
         LeaseReport {
             server: self.server,
             incarnation: self.incarnation,
             seq: self.seq,
-            serving: u64::try_from(now.saturating_sub(serving_since).as_millis()).unwrap_or(u64::MAX),
+            serving: u64::try_from(now.saturating_sub(serving_since).as_millis())
+                .unwrap_or(u64::MAX),
             version,
             count,
             hash,

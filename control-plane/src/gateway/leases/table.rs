@@ -75,15 +75,34 @@ pub struct ExpiryCheck {
 
 impl LeaseTable {
     pub fn new(since: Duration, own_serving_since: Duration) -> Self {
-        LeaseTable { since, own_serving_since: own_serving_since.min(since), servers: BTreeMap::new(), last_contact: BTreeMap::new() }
+        LeaseTable {
+            since,
+            own_serving_since: own_serving_since.min(since),
+            servers: BTreeMap::new(),
+            last_contact: BTreeMap::new(),
+        }
     }
 
     /// Applies a report. No time derived from it can be in the future.
     pub fn apply_report(&mut self, now: Duration, report: LeaseReport) -> LeaseResponse {
-        let LeaseReport { server, incarnation, seq, serving, version, count, hash, within, silent, content } = report;
+        let LeaseReport {
+            server,
+            incarnation,
+            seq,
+            serving,
+            version,
+            count,
+            hash,
+            within,
+            silent,
+            content,
+        } = report;
         let at = |age: u32| now.saturating_sub(Duration::from_millis(age.into()));
         let stored = self.servers.get_mut(&server);
-        if stored.as_ref().is_some_and(|k| k.incarnation == incarnation && seq <= k.seq) {
+        if stored
+            .as_ref()
+            .is_some_and(|k| k.incarnation == incarnation && seq <= k.seq)
+        {
             return LeaseResponse::SendFull; // superseded by a later report; a sender that is still waiting starts over
         }
         let mut joined = Vec::new();
@@ -95,7 +114,10 @@ impl LeaseTable {
                 for (node, age) in left {
                     record_contact(&mut self.last_contact, node, at(age));
                 }
-                let nodes: BTreeMap<NodeId, Duration> = nodes.into_iter().map(|(node, age)| (node, at(age))).collect();
+                let nodes: BTreeMap<NodeId, Duration> = nodes
+                    .into_iter()
+                    .map(|(node, age)| (node, at(age)))
+                    .collect();
                 joined.extend(nodes.iter().map(|(&node, &began)| (node, began)));
                 let digest = nodes.keys().fold(0, |hash, &node| hash ^ hash_of(node));
                 let serving_since = now.saturating_sub(Duration::from_millis(serving));
@@ -113,8 +135,14 @@ impl LeaseTable {
                 };
                 self.servers.insert(server, reported);
             }
-            ReportContent::Changes { base, joined: new, left } => {
-                let Some(stored) = stored.filter(|k| k.incarnation == incarnation && k.version == base) else {
+            ReportContent::Changes {
+                base,
+                joined: new,
+                left,
+            } => {
+                let Some(stored) =
+                    stored.filter(|k| k.incarnation == incarnation && k.version == base)
+                else {
                     return LeaseResponse::SendFull;
                 };
                 for (node, age) in new {
@@ -129,11 +157,17 @@ impl LeaseTable {
                         stored.hash ^= hash_of(node);
                     }
                     stored.replaced.remove(&node);
-                    record_contact(&mut self.last_contact, node, at(age).max(reported.unwrap_or_default()));
+                    record_contact(
+                        &mut self.last_contact,
+                        node,
+                        at(age).max(reported.unwrap_or_default()),
+                    );
                 }
             }
         }
-        let Some(stored) = self.servers.get_mut(&server) else { return LeaseResponse::SendFull };
+        let Some(stored) = self.servers.get_mut(&server) else {
+            return LeaseResponse::SendFull;
+        };
         if stored.hash != hash || stored.nodes.len() != count as usize {
             // The stored set for this server is out of sync. Its nodes keep their last contact times.
             stored.version = u64::MAX;
@@ -142,31 +176,51 @@ impl LeaseTable {
         stored.seq = seq;
         stored.version = version;
         stored.serving_since = now.saturating_sub(Duration::from_millis(serving));
-        stored.silent = silent.into_iter().map(|(node, age)| (node, at(age))).collect();
+        stored.silent = silent
+            .into_iter()
+            .map(|(node, age)| (node, at(age)))
+            .collect();
         stored.all_heard = at(within);
         stored.last_report = now;
         let replaced = std::mem::take(&mut stored.replaced);
         for (node, began) in joined {
             self.session_began(Some(server), node, began);
         }
-        let age = |began: Duration| u32::try_from(now.saturating_sub(began).as_millis()).unwrap_or(u32::MAX);
-        LeaseResponse::Accepted { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
+        let age = |began: Duration| {
+            u32::try_from(now.saturating_sub(began).as_millis()).unwrap_or(u32::MAX)
+        };
+        LeaseResponse::Accepted {
+            version,
+            replaced: replaced
+                .into_iter()
+                .map(|(node, began)| (node, age(began)))
+                .collect(),
+        }
     }
 
     /// Records that a session began on server `at` (`None` for this server). If a node has two sessions, the older one
     /// must end, as it would on a single server; other servers are told in their next response. Returns the start of a
     /// newer session elsewhere, if there is one.
-    pub fn session_began(&mut self, at: Option<u64>, node: NodeId, began: Duration) -> Option<Duration> {
+    pub fn session_began(
+        &mut self,
+        at: Option<u64>,
+        node: NodeId,
+        began: Duration,
+    ) -> Option<Duration> {
         let mut newer = None;
         for (&server, reported) in &mut self.servers {
-            let Some(&other_began) = reported.nodes.get(&node).filter(|_| Some(server) != at) else { continue };
+            let Some(&other_began) = reported.nodes.get(&node).filter(|_| Some(server) != at)
+            else {
+                continue;
+            };
             if other_began < began {
                 reported.replaced.insert(node, began);
             } else {
                 newer = newer.max(Some(other_began));
             }
         }
-        if let (Some(reported), Some(newer)) = (at.and_then(|at| self.servers.get_mut(&at)), newer) {
+        if let (Some(reported), Some(newer)) = (at.and_then(|at| self.servers.get_mut(&at)), newer)
+        {
             reported.replaced.insert(node, newer);
         }
         newer
@@ -174,17 +228,33 @@ impl LeaseTable {
 
     /// Returns the other server that reports a session with `node`.
     pub fn holder(&self, node: NodeId) -> Option<u64> {
-        let holding = self.servers.iter().filter_map(|(&id, s)| Some((*s.nodes.get(&node)?, id)));
+        let holding = self
+            .servers
+            .iter()
+            .filter_map(|(&id, s)| Some((*s.nodes.get(&node)?, id)));
         holding.max().map(|(_, id)| id)
     }
 
     /// Moves the last contact times of a server's nodes into `last_contact`. `vanished` means that the server stopped,
     /// so its nodes must find another.
-    fn retire_report(&mut self, reported: ServerReport, now: Duration, vanished: impl Fn(&ServerReport) -> bool) {
-        let extra = if vanished(&reported) { (reported.last_report + RECONNECT_GRACE).min(now) } else { Duration::ZERO };
+    fn retire_report(
+        &mut self,
+        reported: ServerReport,
+        now: Duration,
+        vanished: impl Fn(&ServerReport) -> bool,
+    ) {
+        let extra = if vanished(&reported) {
+            (reported.last_report + RECONNECT_GRACE).min(now)
+        } else {
+            Duration::ZERO
+        };
         for &node in reported.nodes.keys() {
             let silent = reported.silent.get(&node).copied();
-            record_contact(&mut self.last_contact, node, silent.unwrap_or_else(|| reported.all_heard.max(extra)));
+            record_contact(
+                &mut self.last_contact,
+                node,
+                silent.unwrap_or_else(|| reported.all_heard.max(extra)),
+            );
         }
     }
 
@@ -194,8 +264,18 @@ impl LeaseTable {
     }
 
     /// Forgets servers that left the cluster and nodes that were removed.
-    pub fn prune(&mut self, now: Duration, members: &BTreeSet<u64>, is_node: impl Fn(NodeId) -> bool) {
-        let gone: Vec<u64> = self.servers.keys().filter(|id| !members.contains(id)).copied().collect();
+    pub fn prune(
+        &mut self,
+        now: Duration,
+        members: &BTreeSet<u64>,
+        is_node: impl Fn(NodeId) -> bool,
+    ) {
+        let gone: Vec<u64> = self
+            .servers
+            .keys()
+            .filter(|id| !members.contains(id))
+            .copied()
+            .collect();
         for id in gone {
             if let Some(reported) = self.servers.remove(&id) {
                 self.retire_report(reported, now, |_| true);
@@ -215,20 +295,47 @@ impl LeaseTable {
     ) -> ExpiryCheck {
         // A server that started serving shortly before this leadership began may have held any node's session until it
         // stopped. That includes this server.
-        let was_serving = |server: u64| self.servers.get(&server).is_some_and(|s| s.serving_since + LEASE <= self.since);
-        let complete = self.own_serving_since + LEASE <= self.since && others.iter().all(|&server| was_serving(server));
-        let cluster_since = self.servers.values().map(|s| s.serving_since).fold(self.own_serving_since, Duration::min);
+        let was_serving = |server: u64| {
+            self.servers
+                .get(&server)
+                .is_some_and(|s| s.serving_since + LEASE <= self.since)
+        };
+        let complete = self.own_serving_since + LEASE <= self.since
+            && others.iter().all(|&server| was_serving(server));
+        let cluster_since = self
+            .servers
+            .values()
+            .map(|s| s.serving_since)
+            .fold(self.own_serving_since, Duration::min);
         let unheard_deadline = (self.since + LEASE).max(cluster_since + GRACE);
-        let own_from = self.own_serving_since.max(self.since.saturating_sub(RECENT_WINDOW));
-        let mut verdict = ExpiryCheck { down: Vec::new(), next_check: now + LEASE };
+        let own_from = self
+            .own_serving_since
+            .max(self.since.saturating_sub(RECENT_WINDOW));
+        let mut verdict = ExpiryCheck {
+            down: Vec::new(),
+            next_check: now + LEASE,
+        };
         for node in up {
-            let mut heard = self.last_contact.get(&node).copied().max(own(node).filter(|at| *at >= own_from));
+            let mut heard = self
+                .last_contact
+                .get(&node)
+                .copied()
+                .max(own(node).filter(|at| *at >= own_from));
             let mut reconnect_deadline = Duration::ZERO;
-            for server in self.servers.values().filter(|_| !is_injected("followers-unheard")) {
-                let Some(at) = server.last_heard(node) else { continue };
+            for server in self
+                .servers
+                .values()
+                .filter(|_| !is_injected("followers-unheard"))
+            {
+                let Some(at) = server.last_heard(node) else {
+                    continue;
+                };
                 heard = heard.max(Some(at));
-                if now.saturating_sub(server.last_report) > SERVER_SILENCE_THRESHOLD && !server.silent.contains_key(&node) {
-                    reconnect_deadline = reconnect_deadline.max(server.last_report + LEASE + RECONNECT_GRACE);
+                if now.saturating_sub(server.last_report) > SERVER_SILENCE_THRESHOLD
+                    && !server.silent.contains_key(&node)
+                {
+                    reconnect_deadline =
+                        reconnect_deadline.max(server.last_report + LEASE + RECONNECT_GRACE);
                 }
             }
             let deadline = match heard {

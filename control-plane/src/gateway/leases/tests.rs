@@ -37,23 +37,47 @@ struct Server {
 impl Server {
     fn new(id: u64, serving_since: Duration) -> Self {
         let incarnation = serving_since.as_millis() as u64;
-        Server { id, serving_since, contacts: BTreeMap::new(), reporter: Reporter::new(id, incarnation) }
+        Server {
+            id,
+            serving_since,
+            contacts: BTreeMap::new(),
+            reporter: Reporter::new(id, incarnation),
+        }
     }
     fn hear(&mut self, node: NodeId, at: Duration) {
-        let session = self.contacts.get(&node).and_then(|h| h.session_start).or(Some(at));
-        self.contacts.insert(node, NodeContact { last_heard: at, session_start: session });
+        let session = self
+            .contacts
+            .get(&node)
+            .and_then(|h| h.session_start)
+            .or(Some(at));
+        self.contacts.insert(
+            node,
+            NodeContact {
+                last_heard: at,
+                session_start: session,
+            },
+        );
     }
     fn close(&mut self, node: NodeId) {
-        self.contacts.entry(node).and_modify(|h| h.session_start = None);
+        self.contacts
+            .entry(node)
+            .and_modify(|h| h.session_start = None);
     }
     fn report(&mut self, now: Duration) -> LeaseReport {
         let own = |at: Duration| clock_of(self.id, at);
         let mut contacts = self.contacts.clone();
-        contacts.retain(|_, h| h.session_start.is_some() || now.saturating_sub(h.last_heard) <= RECENT_WINDOW);
+        contacts.retain(|_, h| {
+            h.session_start.is_some() || now.saturating_sub(h.last_heard) <= RECENT_WINDOW
+        });
         for contact in contacts.values_mut() {
-            *contact = NodeContact { last_heard: own(contact.last_heard), session_start: contact.session_start.map(own) };
+            *contact = NodeContact {
+                last_heard: own(contact.last_heard),
+                session_start: contact.session_start.map(own),
+            };
         }
-        let report = self.reporter.report(own(now), own(self.serving_since), &contacts);
+        let report = self
+            .reporter
+            .report(own(now), own(self.serving_since), &contacts);
         LeaseReport::decode(&report.encode()).unwrap()
     }
     /// Reports until the leader has acknowledged the report.
@@ -72,9 +96,17 @@ fn down(table: &LeaseTable, now: Duration, up: &[u128], others: &[u64]) -> Vec<N
     down_with(table, now, up, others, &|_| None)
 }
 
-fn down_with(table: &LeaseTable, now: Duration, up: &[u128], others: &[u64], own: &dyn Fn(NodeId) -> Option<Duration>) -> Vec<NodeId> {
+fn down_with(
+    table: &LeaseTable,
+    now: Duration,
+    up: &[u128],
+    others: &[u64],
+    own: &dyn Fn(NodeId) -> Option<Duration>,
+) -> Vec<NodeId> {
     let others: BTreeSet<u64> = others.iter().copied().collect();
-    table.find_expired(now, up.iter().map(|&n| node(n)), &others, own).down
+    table
+        .find_expired(now, up.iter().map(|&n| node(n)), &others, own)
+        .down
 }
 
 const LONG: Duration = ms(100_000);
@@ -83,10 +115,14 @@ const LONG: Duration = ms(100_000);
 fn single_server_expires_leases_from_last_contact_or_after_startup_grace() {
     let table = LeaseTable::new(LONG, LONG);
     let own = |n: NodeId| {
-        [(node(2), LONG - ms(10)), (node(3), LONG + ms(2000)), (node(4), LONG + ms(11_000))]
-            .into_iter()
-            .find(|(id, _)| *id == n)
-            .map(|(_, at)| at)
+        [
+            (node(2), LONG - ms(10)),
+            (node(3), LONG + ms(2000)),
+            (node(4), LONG + ms(11_000)),
+        ]
+        .into_iter()
+        .find(|(id, _)| *id == n)
+        .map(|(_, at)| at)
     };
     let at = |now: Duration| down_with(&table, now, &[1, 2, 3, 4], &[], &own);
     assert_eq!(at(LONG + ms(7000)), []);
@@ -112,10 +148,18 @@ fn leader_change_restarts_no_lease_once_all_servers_have_reported() {
     let mut table = LeaseTable::new(since, ms(0));
     b.sync_to(&mut table, since + ms(200));
     let all = [1, 2, 3];
-    assert_eq!(down(&table, since + ms(1001), &all, &[2, 3]), [], "server 3 may have heard them since");
+    assert_eq!(
+        down(&table, since + ms(1001), &all, &[2, 3]),
+        [],
+        "server 3 may have heard them since"
+    );
     c.sync_to(&mut table, since + ms(300));
     assert_eq!(down(&table, since + ms(1000), &all, &[2, 3]), []);
-    assert_eq!(down(&table, since + ms(1001), &all, &[2, 3]), [node(1), node(3)], "leases must expire five seconds after the last contact");
+    assert_eq!(
+        down(&table, since + ms(1001), &all, &[2, 3]),
+        [node(1), node(3)],
+        "leases must expire five seconds after the last contact"
+    );
 }
 
 #[test]
@@ -134,7 +178,11 @@ fn nodes_of_a_dead_leader_get_one_lease_to_reconnect() {
         b.hear(node(2), now);
         b.sync_to(&mut table, now);
         let lost = now > since + LEASE;
-        assert_eq!(down(&table, now, &[1, 2, 3], &[1, 2]), if lost { vec![node(3)] } else { vec![] }, "{step}");
+        assert_eq!(
+            down(&table, now, &[1, 2, 3], &[1, 2]),
+            if lost { vec![node(3)] } else { vec![] },
+            "{step}"
+        );
     }
 }
 
@@ -150,7 +198,10 @@ fn report_of_a_just_restarted_server_does_not_expire_its_nodes() {
     a.sync_to(&mut table, since + ms(100));
     c.sync_to(&mut table, since + ms(100));
     assert_eq!(down(&table, since + LEASE, &[1], &[1, 3]), []);
-    assert_eq!(down(&table, since + LEASE + ms(1), &[1], &[1, 3]), [node(1)]);
+    assert_eq!(
+        down(&table, since + LEASE + ms(1), &[1], &[1, 3]),
+        [node(1)]
+    );
 }
 
 #[test]
@@ -180,9 +231,16 @@ fn nodes_of_a_silent_server_get_time_to_reconnect() {
     b.sync_to(&mut table, cut);
     let at = |now| down(&table, now, &[1, 2], &[2]);
     assert_eq!(at(cut + ms(2500)), []);
-    assert_eq!(at(cut + ms(2501)), [node(2)], "a node that went silent before its server must get no extra time");
+    assert_eq!(
+        at(cut + ms(2501)),
+        [node(2)],
+        "a node that went silent before its server must get no extra time"
+    );
     assert_eq!(at(cut + LEASE + RECONNECT_GRACE), [node(2)]);
-    assert_eq!(at(cut + LEASE + RECONNECT_GRACE + ms(1)), [node(1), node(2)]);
+    assert_eq!(
+        at(cut + LEASE + RECONNECT_GRACE + ms(1)),
+        [node(1), node(2)]
+    );
     // The server restarts without those sessions.
     let mut restarted = Server::new(2, cut + ms(600));
     restarted.sync_to(&mut table, cut + ms(700));
@@ -218,9 +276,15 @@ fn reports_are_small_and_lost_messages_are_detected() {
     let response = table.apply_report(LONG, first);
     assert!(!b.reporter.on_response(&response));
     let unchanged_report = b.report(LONG + ms(500));
-    assert!(unchanged_report.encode().len() < 64, "{}", unchanged_report.encode().len());
+    assert!(
+        unchanged_report.encode().len() < 64,
+        "{}",
+        unchanged_report.encode().len()
+    );
     let response = table.apply_report(LONG + ms(500), unchanged_report);
-    assert!(matches!(response, LeaseResponse::Accepted { .. }) && !b.reporter.on_response(&response));
+    assert!(
+        matches!(response, LeaseResponse::Accepted { .. }) && !b.reporter.on_response(&response)
+    );
 
     // The report is lost, so the next one carries its change.
     b.hear(node(5000), LONG + ms(600));
@@ -231,20 +295,32 @@ fn reports_are_small_and_lost_messages_are_detected() {
     // The response is lost. The leader has a newer version and asks for a full report.
     b.close(node(7));
     let lost = b.report(LONG + ms(800));
-    assert!(matches!(table.apply_report(LONG + ms(800), lost.clone()), LeaseResponse::Accepted { .. }));
+    assert!(matches!(
+        table.apply_report(LONG + ms(800), lost.clone()),
+        LeaseResponse::Accepted { .. }
+    ));
     b.reporter.on_failure();
-    assert_eq!(table.apply_report(LONG + ms(900), b.report(LONG + ms(900))), LeaseResponse::SendFull);
+    assert_eq!(
+        table.apply_report(LONG + ms(900), b.report(LONG + ms(900))),
+        LeaseResponse::SendFull
+    );
     assert!(b.reporter.on_response(&LeaseResponse::SendFull));
     b.sync_to(&mut table, LONG + ms(900));
     assert_eq!(table.holder(node(7)), None);
     // A late report changes nothing.
     b.hear(node(7), LONG + ms(950));
     b.sync_to(&mut table, LONG + ms(950));
-    assert_eq!(table.apply_report(LONG + ms(1000), lost), LeaseResponse::SendFull);
+    assert_eq!(
+        table.apply_report(LONG + ms(1000), lost),
+        LeaseResponse::SendFull
+    );
     assert_eq!(table.holder(node(7)), Some(2));
     // A new leader asks for a full report.
     let mut next = LeaseTable::new(LONG + ms(1000), ms(0));
-    assert_eq!(next.apply_report(LONG + ms(1000), b.report(LONG + ms(1000))), LeaseResponse::SendFull);
+    assert_eq!(
+        next.apply_report(LONG + ms(1000), b.report(LONG + ms(1000))),
+        LeaseResponse::SendFull
+    );
     b.reporter.on_response(&LeaseResponse::SendFull);
     b.sync_to(&mut next, LONG + ms(1001));
     assert_eq!(next.holder(node(999)), Some(2));
@@ -259,7 +335,10 @@ fn digest_mismatch_triggers_a_full_report() {
     b.hear(node(2), LONG);
     let mut report = b.report(LONG + ms(1));
     report.hash ^= 1;
-    assert_eq!(table.apply_report(LONG + ms(1), report), LeaseResponse::SendFull);
+    assert_eq!(
+        table.apply_report(LONG + ms(1), report),
+        LeaseResponse::SendFull
+    );
     b.reporter.on_response(&LeaseResponse::SendFull);
     b.sync_to(&mut table, LONG + ms(2));
     assert_eq!(table.holder(node(2)), Some(2));
@@ -276,13 +355,22 @@ fn server_with_the_older_session_is_told_to_close_it() {
     c.sync_to(&mut table, LONG + ms(3100));
     b.hear(node(1), LONG + ms(3200));
     let answer = table.apply_report(LONG + ms(3500), b.report(LONG + ms(3500)));
-    assert!(matches!(&answer, LeaseResponse::Accepted { replaced, .. } if *replaced == [(node(1), 500)]), "{answer:?}");
+    assert!(
+        matches!(&answer, LeaseResponse::Accepted { replaced, .. } if *replaced == [(node(1), 500)]),
+        "{answer:?}"
+    );
     assert_eq!(table.holder(node(1)), Some(3));
     // On the leader itself: first a newer session starts, then an older one.
     assert_eq!(table.session_began(None, node(1), LONG + ms(4000)), None);
-    assert_eq!(table.session_began(None, node(1), LONG + ms(2000)), Some(LONG + ms(3000)));
+    assert_eq!(
+        table.session_began(None, node(1), LONG + ms(2000)),
+        Some(LONG + ms(3000))
+    );
     let answer = table.apply_report(LONG + ms(4100), c.report(LONG + ms(4100)));
-    assert!(matches!(&answer, LeaseResponse::Accepted { replaced, .. } if *replaced == [(node(1), 100)]), "{answer:?}");
+    assert!(
+        matches!(&answer, LeaseResponse::Accepted { replaced, .. } if *replaced == [(node(1), 100)]),
+        "{answer:?}"
+    );
 }
 
 /// One step of the simulation. Each takes some time.
@@ -331,89 +419,109 @@ fn heard_nodes_stay_up_and_silent_nodes_go_down() {
     let checked = std::cell::Cell::new((0u64, 0u64));
     // The check at the end needs this many cases, and `proptest!` would let PROPTEST_CASES lower the number.
     let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig::with_cases(512));
-    let result = runner.run(&prop::collection::vec((step(), 20..400u64), 1..300), |steps| {
-        let mut now = LONG;
-        let mut servers: Vec<Server> = (0..3).map(|id| Server::new(id, ms(0))).collect();
-        let mut heard: BTreeMap<NodeId, (Duration, usize)> = BTreeMap::new();
-        let mut leader = 0usize;
-        let mut since = now;
-        let mut table = LeaseTable::new(now, ms(0));
-        // When each server's report last reached the leader.
-        let mut reported = [None::<Duration>; 3];
-        let mut lossy = now;
-        for (step, took) in steps {
-            now += ms(took);
-            match step {
-                Step::Beat { node: n, server } => {
-                    servers[server].hear(node(n), now);
-                    heard.insert(node(n), (now, server));
-                }
-                Step::Silence => {}
-                Step::Close { node: n, server } => servers[server].close(node(n)),
-                Step::Reports { lost } => {
-                    for (i, server) in servers.iter_mut().enumerate().filter(|(i, _)| *i != leader) {
-                        if lost & (1 << i) != 0 {
-                            let _ = server.report(now);
-                            server.reporter.on_failure();
-                            lossy = now;
-                            continue;
-                        }
-                        if lost & (16 << i) != 0 {
-                            if matches!(table.apply_report(now, server.report(now)), LeaseResponse::Accepted { .. }) {
-                                reported[i] = Some(now);
-                            }
-                            server.reporter.on_failure();
-                            lossy = now;
-                            continue;
-                        }
-                        server.sync_to(&mut table, now);
-                        reported[i] = Some(now);
+    let result = runner.run(
+        &prop::collection::vec((step(), 20..400u64), 1..300),
+        |steps| {
+            let mut now = LONG;
+            let mut servers: Vec<Server> = (0..3).map(|id| Server::new(id, ms(0))).collect();
+            let mut heard: BTreeMap<NodeId, (Duration, usize)> = BTreeMap::new();
+            let mut leader = 0usize;
+            let mut since = now;
+            let mut table = LeaseTable::new(now, ms(0));
+            // When each server's report last reached the leader.
+            let mut reported = [None::<Duration>; 3];
+            let mut lossy = now;
+            for (step, took) in steps {
+                now += ms(took);
+                match step {
+                    Step::Beat { node: n, server } => {
+                        servers[server].hear(node(n), now);
+                        heard.insert(node(n), (now, server));
                     }
-                }
-                Step::Lead { server } if server != leader => {
-                    leader = server;
-                    since = now;
-                    reported = [None; 3];
-                    table = LeaseTable::new(now, servers[leader].serving_since);
-                }
-                Step::Lead { .. } => {}
-                Step::Restart { server } => {
-                    // A restart ends the server's sessions and loses the contacts that it had not reported.
-                    heard.retain(|_, (at, s)| *s != server || reported[server].is_some_and(|t| t >= *at));
-                    servers[server] = Server::new(server as u64, now);
-                    if server == leader {
-                        leader = (server + 1) % 3;
+                    Step::Silence => {}
+                    Step::Close { node: n, server } => servers[server].close(node(n)),
+                    Step::Reports { lost } => {
+                        for (i, server) in
+                            servers.iter_mut().enumerate().filter(|(i, _)| *i != leader)
+                        {
+                            if lost & (1 << i) != 0 {
+                                let _ = server.report(now);
+                                server.reporter.on_failure();
+                                lossy = now;
+                                continue;
+                            }
+                            if lost & (16 << i) != 0 {
+                                if matches!(
+                                    table.apply_report(now, server.report(now)),
+                                    LeaseResponse::Accepted { .. }
+                                ) {
+                                    reported[i] = Some(now);
+                                }
+                                server.reporter.on_failure();
+                                lossy = now;
+                                continue;
+                            }
+                            server.sync_to(&mut table, now);
+                            reported[i] = Some(now);
+                        }
+                    }
+                    Step::Lead { server } if server != leader => {
+                        leader = server;
                         since = now;
                         reported = [None; 3];
                         table = LeaseTable::new(now, servers[leader].serving_since);
                     }
-                    lossy = now;
+                    Step::Lead { .. } => {}
+                    Step::Restart { server } => {
+                        // A restart ends the server's sessions and loses the contacts that it had not reported.
+                        heard.retain(|_, (at, s)| {
+                            *s != server || reported[server].is_some_and(|t| t >= *at)
+                        });
+                        servers[server] = Server::new(server as u64, now);
+                        if server == leader {
+                            leader = (server + 1) % 3;
+                            since = now;
+                            reported = [None; 3];
+                            table = LeaseTable::new(now, servers[leader].serving_since);
+                        }
+                        lossy = now;
+                    }
                 }
+                let own = servers[leader].contacts.clone();
+                let others: BTreeSet<u64> = (0..3).filter(|i| *i != leader as u64).collect();
+                let up: Vec<NodeId> = heard.keys().copied().collect();
+                let verdict = table.find_expired(now, up.iter().copied(), &others, &|n| {
+                    own.get(&n).map(|h| h.last_heard)
+                });
+                for (&n, &(at, server)) in &heard {
+                    let is_down = verdict.down.contains(&n);
+                    // The leader heard the node itself, got a report of it, or has had no report from its server yet.
+                    let known = server == leader
+                        || reported[server].map_or(now - since <= LEASE, |t| t >= at);
+                    if known && now - at <= ms(1000) {
+                        checked.set((checked.get().0 + 1, checked.get().1));
+                        prop_assert!(
+                            !is_down,
+                            "{n:?} was heard {:?} ago at server {server}",
+                            now - at
+                        );
+                    }
+                    let bound = LEASE + FRESH_WINDOW + RECONNECT_GRACE;
+                    let settled = now - since > GRACE + LEASE && now - lossy > bound;
+                    if settled && now - at > bound.max(LEASE + SERVER_SILENCE_THRESHOLD) {
+                        checked.set((checked.get().0, checked.get().1 + 1));
+                        prop_assert!(is_down, "{n:?} was not heard for {:?}", now - at);
+                    }
+                }
+                prop_assert!(verdict.next_check >= now);
             }
-            let own = servers[leader].contacts.clone();
-            let others: BTreeSet<u64> = (0..3).filter(|i| *i != leader as u64).collect();
-            let up: Vec<NodeId> = heard.keys().copied().collect();
-            let verdict = table.find_expired(now, up.iter().copied(), &others, &|n| own.get(&n).map(|h| h.last_heard));
-            for (&n, &(at, server)) in &heard {
-                let is_down = verdict.down.contains(&n);
-                // The leader heard the node itself, got a report of it, or has had no report from its server yet.
-                let known = server == leader || reported[server].map_or(now - since <= LEASE, |t| t >= at);
-                if known && now - at <= ms(1000) {
-                    checked.set((checked.get().0 + 1, checked.get().1));
-                    prop_assert!(!is_down, "{n:?} was heard {:?} ago at server {server}", now - at);
-                }
-                let bound = LEASE + FRESH_WINDOW + RECONNECT_GRACE;
-                let settled = now - since > GRACE + LEASE && now - lossy > bound;
-                if settled && now - at > bound.max(LEASE + SERVER_SILENCE_THRESHOLD) {
-                    checked.set((checked.get().0, checked.get().1 + 1));
-                    prop_assert!(is_down, "{n:?} was not heard for {:?}", now - at);
-                }
-            }
-            prop_assert!(verdict.next_check >= now);
-        }
-        Ok(())
-    });
+            Ok(())
+        },
+    );
     result.unwrap();
     let (heard, silent) = checked.get();
-    assert!(heard > 1000 && silent > 1000, "too few cases to be meaningful: {heard} heard and {silent} silent nodes were checked");
+    assert!(
+        heard > 1000 && silent > 1000,
+        "too few cases to be meaningful: {heard} heard and {silent} silent nodes were checked"
+    );
 }

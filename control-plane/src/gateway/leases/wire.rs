@@ -42,9 +42,16 @@ pub struct LeaseReport {
 pub enum ReportContent {
     /// The whole set with each session's age, and the recently disconnected nodes with the time since they were last
     /// heard.
-    Full { nodes: Vec<(NodeId, u32)>, left: Vec<(NodeId, u32)> },
+    Full {
+        nodes: Vec<(NodeId, u32)>,
+        left: Vec<(NodeId, u32)>,
+    },
     /// The changes since version `base`.
-    Changes { base: u64, joined: Vec<(NodeId, u32)>, left: Vec<(NodeId, u32)> },
+    Changes {
+        base: u64,
+        joined: Vec<(NodeId, u32)>,
+        left: Vec<(NodeId, u32)>,
+    },
 }
 
 /// The leader's response to a [`LeaseReport`].
@@ -53,7 +60,10 @@ pub enum LeaseResponse {
     /// The report was accepted. `replaced` lists nodes with the age in milliseconds of their session on another server;
     /// older local sessions must end.
     #[serde(rename = "Taken")]
-    Accepted { version: u64, replaced: Vec<(NodeId, u32)> },
+    Accepted {
+        version: u64,
+        replaced: Vec<(NodeId, u32)>,
+    },
     /// The leader does not have the delta's base version and needs the whole set.
     SendFull,
     /// The receiver is not the leader, or has lost its quorum.
@@ -81,7 +91,12 @@ impl LeaseReport {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let report: Self = decode_frame(REPORT_FRAME, bytes)?;
-        let (ReportContent::Full { nodes: a, left: b } | ReportContent::Changes { base: _, joined: a, left: b }) = &report.content;
+        let (ReportContent::Full { nodes: a, left: b }
+        | ReportContent::Changes {
+            base: _,
+            joined: a,
+            left: b,
+        }) = &report.content;
         let longest = report.silent.len().max(a.len()).max(b.len());
         if longest > NODES_MAX {
             return Err(DecodeError::TooLong { length: longest });
@@ -104,14 +119,20 @@ fn decode_frame<T: DeserializeOwned>(wanted: (u16, u16), bytes: &[u8]) -> Result
     let head: [u8; FRAME_HEAD] = bytes
         .get(..FRAME_HEAD)
         .and_then(|head| head.try_into().ok())
-        .ok_or(DecodeError::Truncated { found: bytes.len(), needed: FRAME_HEAD })?;
+        .ok_or(DecodeError::Truncated {
+            found: bytes.len(),
+            needed: FRAME_HEAD,
+        })?;
     let (kind, version, length) = codec::frame_head(head)?;
     let payload = &bytes[FRAME_HEAD..];
     if (kind, version) != wanted {
         return Err(DecodeError::Unknown { kind, version });
     }
     if length != payload.len() {
-        return Err(DecodeError::Truncated { found: payload.len(), needed: length });
+        return Err(DecodeError::Truncated {
+            found: payload.len(),
+            needed: length,
+        });
     }
     codec::from_wire(payload)
 }
@@ -122,7 +143,9 @@ mod tests {
     use super::*;
 
     fn report(nodes: u128) -> LeaseReport {
-        let nodes = (0..nodes).map(|n| (NodeId(uuid::Uuid::from_u128(n)), 70_000)).collect();
+        let nodes = (0..nodes)
+            .map(|n| (NodeId(uuid::Uuid::from_u128(n)), 70_000))
+            .collect();
         LeaseReport {
             server: 3,
             incarnation: u64::MAX,
@@ -133,16 +156,26 @@ mod tests {
             hash: u64::MAX,
             within: 1400,
             silent: vec![],
-            content: ReportContent::Full { nodes, left: vec![] },
+            content: ReportContent::Full {
+                nodes,
+                left: vec![],
+            },
         }
     }
 
     #[test]
     fn report_takes_at_most_24_bytes_per_node() {
-        assert!(report(0).encode().len() <= 64, "{}", report(0).encode().len());
+        assert!(
+            report(0).encode().len() <= 64,
+            "{}",
+            report(0).encode().len()
+        );
         let ten_thousand = report(10_000);
         assert!(ten_thousand.encode().len() <= 64 + 24 * 10_000);
-        assert_eq!(LeaseReport::decode(&ten_thousand.encode()).unwrap(), ten_thousand);
+        assert_eq!(
+            LeaseReport::decode(&ten_thousand.encode()).unwrap(),
+            ten_thousand
+        );
     }
 
     #[test]
@@ -151,8 +184,18 @@ mod tests {
         for cut in 0..bytes.len() {
             assert!(LeaseReport::decode(&bytes[..cut]).is_err(), "cut at {cut}");
         }
-        assert!(LeaseResponse::decode(&bytes).is_err(), "a report must not decode as a response");
-        for response in [LeaseResponse::SendFull, LeaseResponse::NotLeading, LeaseResponse::Accepted { version: 7, replaced: vec![] }] {
+        assert!(
+            LeaseResponse::decode(&bytes).is_err(),
+            "a report must not decode as a response"
+        );
+        for response in [
+            LeaseResponse::SendFull,
+            LeaseResponse::NotLeading,
+            LeaseResponse::Accepted {
+                version: 7,
+                replaced: vec![],
+            },
+        ] {
             assert_eq!(LeaseResponse::decode(&response.encode()).unwrap(), response);
         }
     }
@@ -170,9 +213,15 @@ mod tests {
             hash: 8,
             within: 900,
             silent: vec![],
-            content: ReportContent::Changes { base: 4, joined: vec![], left: vec![] },
+            content: ReportContent::Changes {
+                base: 4,
+                joined: vec![],
+                left: vec![],
+            },
         };
-        let bytes = [23, 0, 0, 0, 89, 2, 1, 0, 2, 9, 5, 251, 44, 1, 4, 1, 8, 251, 132, 3, 0, 1, 4, 0, 0];
+        let bytes = [
+            23, 0, 0, 0, 89, 2, 1, 0, 2, 9, 5, 251, 44, 1, 4, 1, 8, 251, 132, 3, 0, 1, 4, 0, 0,
+        ];
         assert_eq!(report_v1.encode()[4..], bytes[4..]);
         assert_eq!(LeaseReport::decode(&report_v1.encode()).unwrap(), report_v1);
     }

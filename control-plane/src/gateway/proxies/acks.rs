@@ -61,7 +61,12 @@ impl Acks {
     }
 
     pub fn acknowledge(&self, session: u64, generation: u64) {
-        if let Some(served) = self.generations.lock().get_mut(&session).filter(|served| **served != generation) {
+        if let Some(served) = self
+            .generations
+            .lock()
+            .get_mut(&session)
+            .filter(|served| **served != generation)
+        {
             *served = generation;
             self.changed.notify_one();
         }
@@ -71,17 +76,34 @@ impl Acks {
     pub fn count_canary_traffic(&self, traffic: &[Traffic], state: &State) {
         let mut samples = self.samples.lock();
         for Traffic { alloc, counts, .. } in traffic {
-            let Some(alloc) = alloc.and_then(|id| state.allocs.get(&id)) else { continue };
-            let deployment = state.workload(&alloc.key).and_then(|workload| state.deployments.get(&workload.deployment?));
-            let is_compared =
-                deployment.is_some_and(|row| row.keeps_old() && matches!(row.phase, DeploymentPhase::Baking | DeploymentPhase::Promoting));
+            let Some(alloc) = alloc.and_then(|id| state.allocs.get(&id)) else {
+                continue;
+            };
+            let deployment = state
+                .workload(&alloc.key)
+                .and_then(|workload| state.deployments.get(&workload.deployment?));
+            let is_compared = deployment.is_some_and(|row| {
+                row.keeps_old()
+                    && matches!(
+                        row.phase,
+                        DeploymentPhase::Baking | DeploymentPhase::Promoting
+                    )
+            });
             if !is_compared || counts.requests() == 0 {
                 continue;
             }
             let release = (alloc.key.clone(), alloc.release);
             if samples.len() < SAMPLES_MAX || samples.contains_key(&release) {
-                let sample = Sample { requests: counts.requests(), errors: counts.errors(), latency: counts.latency.to_vec() };
-                samples.entry(release).or_insert_with(|| (alloc.id, Sample::default())).1.add(&sample);
+                let sample = Sample {
+                    requests: counts.requests(),
+                    errors: counts.errors(),
+                    latency: counts.latency.to_vec(),
+                };
+                samples
+                    .entry(release)
+                    .or_insert_with(|| (alloc.id, Sample::default()))
+                    .1
+                    .add(&sample);
             }
         }
     }
@@ -103,7 +125,9 @@ struct RouterStatus {
 impl RouterStatus {
     /// Returns the generation to acknowledge now, if any.
     fn due(self) -> Option<u64> {
-        let Some((recorded, age)) = self.row else { return self.served.filter(|_| self.is_needed) };
+        let Some((recorded, age)) = self.row else {
+            return self.served.filter(|_| self.is_needed);
+        };
         // A row cannot be removed. Without proxies, it follows every change until it expires, so that nothing waits for it.
         let served = self.served.unwrap_or(self.awaited);
         let is_awaited = recorded < served.min(self.awaited);
@@ -116,7 +140,10 @@ impl RouterStatus {
 pub async fn run(shared: Arc<Shared>) {
     let acks = &shared.proxies.acks;
     let clock = &shared.store.env.clock;
-    let mut router = Router { name: format!("{PROXY_ROUTER_PREFIX}{}", shared.identity.server()), ..Router::default() };
+    let mut router = Router {
+        name: format!("{PROXY_ROUTER_PREFIX}{}", shared.identity.server()),
+        ..Router::default()
+    };
     let mut applied = shared.store.applied();
     let passes = async {
         loop {
@@ -142,9 +169,13 @@ pub async fn run(shared: Arc<Shared>) {
 /// Returns the pause before the next pass. Counts are not proposed again, because a failed proposal may still take effect.
 async fn propose(shared: &Shared, command: Command) -> Duration {
     match shared.store.propose(command).await {
-        Ok(ApplyResult::Refused(refusal)) => tracing::warn!(%refusal, "the proxies' acknowledgement was rejected"),
+        Ok(ApplyResult::Refused(refusal)) => {
+            tracing::warn!(%refusal, "the proxies' acknowledgement was rejected")
+        }
         Ok(_) => return PROPOSAL_INTERVAL,
-        Err(error) => tracing::debug!(%error, "failed to commit the proxies' acknowledgement; retrying"),
+        Err(error) => {
+            tracing::debug!(%error, "failed to commit the proxies' acknowledgement; retrying")
+        }
     }
     COUNT_INTERVAL
 }
@@ -165,9 +196,15 @@ impl Router {
         let clock = &shared.store.env.clock;
         let state = shared.store.state();
         let served = acks.generations.lock().values().min().copied();
-        let row = state.routers.get(&self.name).map(|row| (row.generation, clock.now().since(row.acked_at)));
+        let row = state
+            .routers
+            .get(&self.name)
+            .map(|row| (row.generation, clock.now().since(row.acked_at)));
         let row = row.filter(|(_, age)| *age < ROUTER_TIMEOUT);
-        if !state.supports(Feature::ProxyRouters) || state.is_in_recovery_hold() || (served.is_none() && row.is_none()) {
+        if !state.supports(Feature::ProxyRouters)
+            || state.is_in_recovery_hold()
+            || (served.is_none() && row.is_none())
+        {
             acks.samples.lock().clear();
             self.seen = None;
             self.awaited = 0;
@@ -175,14 +212,27 @@ impl Router {
         }
         let before = self.seen.replace(state.clone()).unwrap_or_default();
         self.awaited = self.awaited.max(awaited_generation(&before, &state));
-        let due = RouterStatus { row, served, awaited: self.awaited, is_needed: shared.proxies.table.is_needed() }.due();
+        let due = RouterStatus {
+            row,
+            served,
+            awaited: self.awaited,
+            is_needed: shared.proxies.table.is_needed(),
+        }
+        .due();
         let mut samples = acks.samples.lock();
         if samples.is_empty() || clock.monotonic() < self.count_at {
-            return due.map(|generation| Command::AckEndpoints { router: self.name.clone(), generation });
+            return due.map(|generation| Command::AckEndpoints {
+                router: self.name.clone(),
+                generation,
+            });
         }
         self.count_at = clock.monotonic() + COUNT_INTERVAL;
         let generation = due.or(row.map(|(generation, _)| generation)).or(served)?;
-        Some(Command::CountTraffic { router: self.name.clone(), generation, counts: std::mem::take(&mut *samples).into_values().collect() })
+        Some(Command::CountTraffic {
+            router: self.name.clone(),
+            generation,
+            counts: std::mem::take(&mut *samples).into_values().collect(),
+        })
     }
 }
 
@@ -195,20 +245,93 @@ mod tests {
         let fresh = Some((10, Span::secs(1)));
         let old = Some((10, REFRESH_AFTER));
         for (case, row, served, awaited, is_needed, due) in [
-            ("the first proxy registers the router", None, Some(7), 5, true, Some(7)),
-            ("a cluster without ports needs no router", None, Some(7), 5, false, None),
-            ("a server without proxies is no router", None, None, 5, true, None),
-            ("all proxies serve a change", fresh, Some(12), 12, true, Some(12)),
+            (
+                "the first proxy registers the router",
+                None,
+                Some(7),
+                5,
+                true,
+                Some(7),
+            ),
+            (
+                "a cluster without ports needs no router",
+                None,
+                Some(7),
+                5,
+                false,
+                None,
+            ),
+            (
+                "a server without proxies is no router",
+                None,
+                None,
+                5,
+                true,
+                None,
+            ),
+            (
+                "all proxies serve a change",
+                fresh,
+                Some(12),
+                12,
+                true,
+                Some(12),
+            ),
             ("one proxy lags", fresh, Some(10), 12, true, None),
-            ("a new proxy has no table yet", fresh, Some(0), 12, true, None),
-            ("nothing waits for the change", fresh, Some(12), 10, true, None),
+            (
+                "a new proxy has no table yet",
+                fresh,
+                Some(0),
+                12,
+                true,
+                None,
+            ),
+            (
+                "nothing waits for the change",
+                fresh,
+                Some(12),
+                10,
+                true,
+                None,
+            ),
             ("the last proxy has left", fresh, None, 12, true, Some(12)),
-            ("a live row is awaited even without ports", fresh, Some(12), 12, false, Some(12)),
-            ("the row is about to expire", old, Some(10), 10, true, Some(10)),
-            ("the row expires without ports", old, Some(10), 10, false, None),
+            (
+                "a live row is awaited even without ports",
+                fresh,
+                Some(12),
+                12,
+                false,
+                Some(12),
+            ),
+            (
+                "the row is about to expire",
+                old,
+                Some(10),
+                10,
+                true,
+                Some(10),
+            ),
+            (
+                "the row expires without ports",
+                old,
+                Some(10),
+                10,
+                false,
+                None,
+            ),
             ("the row expires without proxies", old, None, 10, true, None),
         ] {
-            assert_eq!(RouterStatus { row, served, awaited, is_needed }.due(), due, "{case}");
+            assert_eq!(
+                RouterStatus {
+                    row,
+                    served,
+                    awaited,
+                    is_needed
+                }
+                .due(),
+                due,
+                "{case}"
+            );
         }
     }
 }

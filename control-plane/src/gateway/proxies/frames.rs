@@ -19,12 +19,25 @@ pub(super) type Entries = OrdMap<EntryKey, Arc<Entry>>;
 pub(super) fn encode(before: Option<&Entries>, now: &Entries, generation: u64) -> Vec<Vec<u8>> {
     let empty = Entries::new();
     let mut frames = Vec::new();
-    let mut part = TableUpdate { generation, replace: before.is_none(), ..TableUpdate::default() };
+    let mut part = TableUpdate {
+        generation,
+        replace: before.is_none(),
+        ..TableUpdate::default()
+    };
     let mut size = 0;
-    let frame = |part: &TableUpdate, more| Message::from(RoutingFrame { update: Blob::encode(part), more }).encode();
+    let frame = |part: &TableUpdate, more| {
+        Message::from(RoutingFrame {
+            update: Blob::encode(part),
+            more,
+        })
+        .encode()
+    };
     for change in before.unwrap_or(&empty).diff(now) {
         let length = match change {
-            DiffItem::Add(_, entry) | DiffItem::Update { new: (_, entry), .. } => codec::to_msgpack(&**entry).len(),
+            DiffItem::Add(_, entry)
+            | DiffItem::Update {
+                new: (_, entry), ..
+            } => codec::to_msgpack(&**entry).len(),
             DiffItem::Remove(key, _) => codec::to_msgpack(key).len(),
         };
         if size > 0 && size + length > PART_SIZE {
@@ -35,7 +48,10 @@ pub(super) fn encode(before: Option<&Entries>, now: &Entries, generation: u64) -
         }
         size += length;
         match change {
-            DiffItem::Add(_, entry) | DiffItem::Update { new: (_, entry), .. } => part.put.push(Entry::clone(entry)),
+            DiffItem::Add(_, entry)
+            | DiffItem::Update {
+                new: (_, entry), ..
+            } => part.put.push(Entry::clone(entry)),
             DiffItem::Remove(key, _) => part.remove.push(key.clone()),
         }
     }
@@ -51,7 +67,11 @@ mod tests {
     use super::*;
 
     fn entry(n: usize, token: &str) -> (EntryKey, Arc<Entry>) {
-        let entry = Entry::Challenge(Challenge { host: format!("h{n}.test"), token: token.into(), key_authorization: "k".repeat(1000) });
+        let entry = Entry::Challenge(Challenge {
+            host: format!("h{n}.test"),
+            token: token.into(),
+            key_authorization: "k".repeat(1000),
+        });
         (entry.key(), Arc::new(entry))
     }
 
@@ -59,7 +79,11 @@ mod tests {
     fn decode(frames: &[Vec<u8>]) -> TableUpdate {
         let parts = frames.iter().enumerate().map(|(n, frame)| {
             let field = |at: usize| u16::from_le_bytes([frame[at], frame[at + 1]]);
-            let Message::RoutingFrame(part) = Message::decode(field(4), field(6), &frame[8..]).unwrap() else { panic!("wrong frame") };
+            let Message::RoutingFrame(part) =
+                Message::decode(field(4), field(6), &frame[8..]).unwrap()
+            else {
+                panic!("wrong frame")
+            };
             assert_eq!(part.more, n + 1 < frames.len());
             part.update.decode::<TableUpdate>().unwrap()
         });
@@ -84,10 +108,24 @@ mod tests {
         let mut second = first.without(&entry(3, "a").0);
         second.extend([entry(4, "b"), entry(1000, "a")]);
         let change = decode(&encode(Some(&first), &second, 6));
-        assert_eq!((change.replace, change.put.len(), change.remove.len()), (false, 2, 1));
+        assert_eq!(
+            (change.replace, change.put.len(), change.remove.len()),
+            (false, 2, 1)
+        );
         table.apply(change);
-        assert!(table.entries.values().eq(second.values().map(|entry| &**entry)));
+        assert!(
+            table
+                .entries
+                .values()
+                .eq(second.values().map(|entry| &**entry))
+        );
 
-        assert_eq!(decode(&encode(Some(&second), &second, 7)), TableUpdate { generation: 7, ..TableUpdate::default() });
+        assert_eq!(
+            decode(&encode(Some(&second), &second, 7)),
+            TableUpdate {
+                generation: 7,
+                ..TableUpdate::default()
+            }
+        );
     }
 }

@@ -32,7 +32,12 @@ pub struct ProxySession<'a> {
 }
 
 impl<'a> ProxySession<'a> {
-    pub(in crate::gateway) fn new(shared: &'a Shared, node: NodeId, version: u16, facts: &NodeFingerprint) -> Self {
+    pub(in crate::gateway) fn new(
+        shared: &'a Shared,
+        node: NodeId,
+        version: u16,
+        facts: &NodeFingerprint,
+    ) -> Self {
         let session = ProxySession {
             shared,
             node,
@@ -55,16 +60,31 @@ impl<'a> ProxySession<'a> {
     }
 
     pub fn on_report(&self, frame: &ProxyReportFrame) -> Result<(), FrameError> {
-        let ProxyReport { generation, mut traffic, mut in_use } = frame.report.decode()?;
+        let ProxyReport {
+            generation,
+            mut traffic,
+            mut in_use,
+        } = frame.report.decode()?;
         // A higher generation refers to a table of an earlier session, which this session's table replaces.
-        self.shared.proxies.acks.acknowledge(self.id, generation.min(self.sent_generation.load(Ordering::Relaxed)));
+        self.shared.proxies.acks.acknowledge(
+            self.id,
+            generation.min(self.sent_generation.load(Ordering::Relaxed)),
+        );
         if !traffic.is_empty() || !in_use.is_empty() {
             traffic.truncate(TRAFFIC_ROWS_MAX);
             in_use.truncate(TRAFFIC_ROWS_MAX);
             let state = self.shared.store.state();
-            self.shared.proxies.used.add(&in_use, &traffic, &state, self.shared.store.env.clock.now());
+            self.shared.proxies.used.add(
+                &in_use,
+                &traffic,
+                &state,
+                self.shared.store.env.clock.now(),
+            );
             self.shared.requests.count(&traffic, &state);
-            self.shared.proxies.acks.count_canary_traffic(&traffic, &state);
+            self.shared
+                .proxies
+                .acks
+                .count_canary_traffic(&traffic, &state);
         }
         Ok(())
     }
@@ -73,7 +93,14 @@ impl<'a> ProxySession<'a> {
     pub fn table_sender(&self, min_index: u64) -> TableSender<'_> {
         let has_proxy = self.has_proxy.subscribe();
         let changes = self.shared.proxies.table.subscribe();
-        TableSender { session: self, min_index, has_proxy, changes, sent: None, next_at: Duration::ZERO }
+        TableSender {
+            session: self,
+            min_index,
+            has_proxy,
+            changes,
+            sent: None,
+            next_at: Duration::ZERO,
+        }
     }
 }
 
@@ -113,23 +140,37 @@ impl TableSender<'_> {
 
     /// Sends the whole table if a recovery hold or a lagging state has delayed it so far.
     pub async fn send_first(&mut self, writer: &mut FrameWriter) -> Result<(), FrameError> {
-        if self.sent.is_none() { self.send(writer).await } else { Ok(()) }
+        if self.sent.is_none() {
+            self.send(writer).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Brings the node's table up to this server's current state.
     pub async fn send(&mut self, writer: &mut FrameWriter) -> Result<(), FrameError> {
-        let ProxySession { shared, node, sent_generation, .. } = self.session;
+        let ProxySession {
+            shared,
+            node,
+            sent_generation,
+            ..
+        } = self.session;
         if !*self.has_proxy.borrow_and_update() {
             self.sent = None;
             return Ok(());
         }
         self.changes.mark_unchanged();
-        let Some(table) = shared.proxies.table.for_node(shared, *node, self.min_index) else { return Ok(()) };
-        let Some(frames) = table.frames_since(self.sent.as_ref()) else { return Ok(()) };
+        let Some(table) = shared.proxies.table.for_node(shared, *node, self.min_index) else {
+            return Ok(());
+        };
+        let Some(frames) = table.frames_since(self.sent.as_ref()) else {
+            return Ok(());
+        };
         sent_generation.store(table.generation(), Ordering::Relaxed);
         self.sent = Some(table);
         let size: usize = frames.iter().map(Vec::len).sum();
-        self.next_at = shared.store.env.clock.monotonic() + Duration::from_secs_f64(size as f64 / PUSH_RATE);
+        self.next_at =
+            shared.store.env.clock.monotonic() + Duration::from_secs_f64(size as f64 / PUSH_RATE);
         for frame in frames.iter() {
             writer.send_encoded(frame).await?;
         }

@@ -59,7 +59,11 @@ impl NodeTable {
     }
 
     fn entries(&self) -> &Entries {
-        if self.id.1 { &self.version.tables.ingress } else { &self.version.tables.internal }
+        if self.id.1 {
+            &self.version.tables.ingress
+        } else {
+            &self.version.tables.internal
+        }
     }
 
     /// Returns the frames that turn `sent` into this table, or `None` if the two are the same.
@@ -72,7 +76,11 @@ impl NodeTable {
         if let Some(cached) = diffs.get(&(from, self.id)) {
             return Some(cached.clone());
         }
-        let encoded = Arc::new(frames::encode(sent.map(NodeTable::entries), self.entries(), self.generation()));
+        let encoded = Arc::new(frames::encode(
+            sent.map(NodeTable::entries),
+            self.entries(),
+            self.generation(),
+        ));
         if diffs.len() < CACHED_DIFFS_MAX {
             diffs.insert((from, self.id), encoded.clone());
         }
@@ -109,31 +117,52 @@ fn set(entries: &mut Entries, key: EntryKey, entry: Option<Arc<Entry>>) -> bool 
 
 impl Builder {
     /// Brings the entries up to `state`, and returns whether proxies need a new version.
-    fn update(&mut self, state: Arc<State>, identity: &Identity, now: Timestamp, recheck: bool) -> bool {
+    fn update(
+        &mut self,
+        state: Arc<State>,
+        identity: &Identity,
+        now: Timestamp,
+        recheck: bool,
+    ) -> bool {
         let affected = routing_table::affected(&self.state, &state);
-        let mut changed =
-            self.newest.as_ref().is_none_or(|newest| routing_table::awaited_generation(&self.state, &state) > newest.generation);
+        let mut changed = self.newest.as_ref().is_none_or(|newest| {
+            routing_table::awaited_generation(&self.state, &state) > newest.generation
+        });
         for key in affected.services {
             let entry = routing_table::service(&state, &key).map(Entry::Service);
             let key = EntryKey::Service(key);
-            self.services = self.services + usize::from(entry.is_some()) - usize::from(self.tables.ingress.contains_key(&key));
+            self.services = self.services + usize::from(entry.is_some())
+                - usize::from(self.tables.ingress.contains_key(&key));
             changed |= self.set_for_all(key, entry);
         }
         for id in affected.nodes {
-            changed |= self.set_for_all(EntryKey::Node(id), routing_table::peer(&state, id).map(Entry::Node));
+            changed |= self.set_for_all(
+                EntryKey::Node(id),
+                routing_table::peer(&state, id).map(Entry::Node),
+            );
         }
         for host in affected.challenges {
             let entry = routing_table::challenge(&state, &host).map(Entry::Challenge);
             let key = EntryKey::Challenge(host);
-            self.challenges = self.challenges + usize::from(entry.is_some()) - usize::from(self.tables.ingress.contains_key(&key));
+            self.challenges = self.challenges + usize::from(entry.is_some())
+                - usize::from(self.tables.ingress.contains_key(&key));
             changed |= set(&mut self.tables.ingress, key, entry.map(Arc::new));
         }
         if recheck || affected.certificates {
             changed |= self.update_certificates(&state, identity, now);
         }
         let api = routing_table::api_route(&state, identity.trusted(), identity.proxy_token());
-        for (entries, api) in [(&mut self.tables.ingress, api), (&mut self.tables.internal, None)] {
-            changed |= set(entries, EntryKey::Settings, Some(Arc::new(Entry::Settings(routing_table::settings(&state, api)))));
+        for (entries, api) in [
+            (&mut self.tables.ingress, api),
+            (&mut self.tables.internal, None),
+        ] {
+            changed |= set(
+                entries,
+                EntryKey::Settings,
+                Some(Arc::new(Entry::Settings(routing_table::settings(
+                    &state, api,
+                )))),
+            );
         }
         self.state = state;
         changed
@@ -141,28 +170,46 @@ impl Builder {
 
     fn set_for_all(&mut self, key: EntryKey, entry: Option<Entry>) -> bool {
         let entry = entry.map(Arc::new);
-        set(&mut self.tables.internal, key.clone(), entry.clone()) && set(&mut self.tables.ingress, key, entry)
+        set(&mut self.tables.internal, key.clone(), entry.clone())
+            && set(&mut self.tables.ingress, key, entry)
     }
 
     fn update_certificates(&mut self, state: &State, identity: &Identity, now: Timestamp) -> bool {
         let mut changed = false;
         let mut unused = std::mem::take(&mut self.certificates);
-        for CertificateInUse { name, hosts, certificate } in certificates_in_use(state, now) {
+        for CertificateInUse {
+            name,
+            hosts,
+            certificate,
+        } in certificates_in_use(state, now)
+        {
             unused.remove(&name);
             self.certificates.insert(name.clone());
             let entry_key = EntryKey::Certificate(name.clone());
-            if let Some(Entry::Certificate(current)) = self.tables.ingress.get(&entry_key).map(|entry| &**entry)
+            if let Some(Entry::Certificate(current)) =
+                self.tables.ingress.get(&entry_key).map(|entry| &**entry)
                 && (&current.hosts, &current.chain) == (&hosts, &certificate.chain)
             {
                 continue;
             }
             match identity.open_ingress_key(state, &name, &certificate.key_sealed) {
                 Ok(key) => {
-                    let entry = Certificate { name, hosts, chain: certificate.chain.clone(), key: SecretBytes(key) };
-                    changed |= set(&mut self.tables.ingress, entry_key, Some(Arc::new(Entry::Certificate(entry))));
+                    let entry = Certificate {
+                        name,
+                        hosts,
+                        chain: certificate.chain.clone(),
+                        key: SecretBytes(key),
+                    };
+                    changed |= set(
+                        &mut self.tables.ingress,
+                        entry_key,
+                        Some(Arc::new(Entry::Certificate(entry))),
+                    );
                 }
                 // Proxies keep the previous certificate of this name, and the next check retries.
-                Err(error) => tracing::error!(certificate = name, error = %ErrorChain(&error), "failed to decrypt a certificate's key"),
+                Err(error) => {
+                    tracing::error!(certificate = name, error = %ErrorChain(&error), "failed to decrypt a certificate's key")
+                }
             }
         }
         for name in unused {
@@ -205,9 +252,11 @@ impl SharedTable {
     /// recovery hold.
     pub fn for_node(&self, shared: &Shared, node: NodeId, min_index: u64) -> Option<NodeTable> {
         let (index, version) = self.refresh(shared)?;
-        let is_ingress =
-            matches!(version.tables.internal.get(&EntryKey::Node(node)).map(|entry| &**entry), Some(Entry::Node(peer)) if peer.ingress);
-        (index >= min_index).then(|| NodeTable { id: (version.serial, is_ingress), version })
+        let is_ingress = matches!(version.tables.internal.get(&EntryKey::Node(node)).map(|entry| &**entry), Some(Entry::Node(peer)) if peer.ingress);
+        (index >= min_index).then(|| NodeTable {
+            id: (version.serial, is_ingress),
+            version,
+        })
     }
 
     /// Updates the table if it is behind, and returns it with the state index that it reflects.
@@ -230,7 +279,12 @@ impl SharedTable {
             }
             if builder.update(state, &shared.identity, clock.now(), recheck) {
                 inner.serial += 1;
-                let version = Version { serial: inner.serial, generation: index, tables: builder.tables.clone(), diffs: Mutex::default() };
+                let version = Version {
+                    serial: inner.serial,
+                    generation: index,
+                    tables: builder.tables.clone(),
+                    diffs: Mutex::default(),
+                };
                 builder.newest = Some(Arc::new(version));
                 self.changes.send_replace(());
             }

@@ -28,8 +28,15 @@ pub(super) struct UsedServices {
 impl UsedServices {
     /// Adds the services of one report. An older proxy names none, so its failed requests count as use too.
     pub fn add(&self, in_use: &[WorkloadKey], traffic: &[Traffic], state: &State, now: Timestamp) {
-        let unserved = traffic.iter().filter(|row| row.alloc.is_none() && row.counts.errors() > 0).map(|row| &row.service);
-        for key in in_use.iter().chain(unserved).filter(|key| on_use(state, key, now).is_some()) {
+        let unserved = traffic
+            .iter()
+            .filter(|row| row.alloc.is_none() && row.counts.errors() > 0)
+            .map(|row| &row.service);
+        for key in in_use
+            .iter()
+            .chain(unserved)
+            .filter(|key| on_use(state, key, now).is_some())
+        {
             let mut pending = self.lock();
             if pending.len() < PENDING_MAX {
                 pending.insert(key.clone());
@@ -53,8 +60,13 @@ pub async fn run(shared: Arc<Shared>) {
             let keys = std::mem::take(&mut *used.lock());
             let state = store.state();
             let now = store.env.clock.now();
-            let commands: Vec<Command> = keys.iter().filter_map(|key| on_use(&state, key, now)).map(Command::Autoscale).collect();
-            let results = join_all(commands.into_iter().map(|command| store.propose(command))).await;
+            let commands: Vec<Command> = keys
+                .iter()
+                .filter_map(|key| on_use(&state, key, now))
+                .map(Command::Autoscale)
+                .collect();
+            let results =
+                join_all(commands.into_iter().map(|command| store.propose(command))).await;
             if let Some(error) = results.into_iter().find_map(Result::err) {
                 tracing::debug!(%error, "failed to commit that a service is in use");
             }

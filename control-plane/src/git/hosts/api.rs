@@ -54,18 +54,34 @@ impl Git {
     /// Returns the repository's REST API, or `None` for a plain git host.
     pub fn host_api(&self, remote: &Remote) -> Option<HostApi> {
         let default = remote.url.default_api_url(remote.host)?;
-        let api = remote.api_url.as_deref().unwrap_or(&default).trim_end_matches('/');
+        let api = remote
+            .api_url
+            .as_deref()
+            .unwrap_or(&default)
+            .trim_end_matches('/');
         let path = remote.url.path();
         let base = if remote.host == GitHostKind::Gitlab {
             // If GitLab is served under a subpath, an HTTP clone URL starts with it, but the project's path does not.
-            let subpath = api.strip_suffix("api/v4").and_then(|root| root.splitn(4, '/').nth(3)).filter(|_| !remote.url.is_ssh());
-            let project = subpath.and_then(|subpath| path.strip_prefix(subpath)).unwrap_or(path);
+            let subpath = api
+                .strip_suffix("api/v4")
+                .and_then(|root| root.splitn(4, '/').nth(3))
+                .filter(|_| !remote.url.is_ssh());
+            let project = subpath
+                .and_then(|subpath| path.strip_prefix(subpath))
+                .unwrap_or(path);
             format!("{api}/projects/{}", project.replace('/', "%2F"))
         } else {
-            let owner_and_name = path.rmatch_indices('/').nth(1).map_or(path, |(at, _)| &path[at + 1..]);
+            let owner_and_name = path
+                .rmatch_indices('/')
+                .nth(1)
+                .map_or(path, |(at, _)| &path[at + 1..]);
             format!("{api}/repos/{owner_and_name}")
         };
-        Some(HostApi { git: self.clone(), remote: remote.clone(), base })
+        Some(HostApi {
+            git: self.clone(),
+            remote: remote.clone(),
+            base,
+        })
     }
 
     /// Determines the kind of host from its name, or else by querying the version routes of Gitea and GitLab with the
@@ -75,12 +91,27 @@ impl Git {
             return host;
         }
         for host in [GitHostKind::Gitea, GitHostKind::Gitlab] {
-            let api = remote.api_url.clone().or_else(|| remote.url.default_api_url(host)).unwrap_or_default();
+            let api = remote
+                .api_url
+                .clone()
+                .or_else(|| remote.url.default_api_url(host))
+                .unwrap_or_default();
             let api = api.trim_end_matches('/');
             if api.ends_with("/v4") != (host == GitHostKind::Gitlab) {
                 continue;
             }
-            match self.call(&Remote { host, ..remote.clone() }, Method::GET, &format!("{api}/version"), None).await {
+            match self
+                .call(
+                    &Remote {
+                        host,
+                        ..remote.clone()
+                    },
+                    Method::GET,
+                    &format!("{api}/version"),
+                    None,
+                )
+                .await
+            {
                 Ok(reply) if reply.json["version"].is_string() => return host,
                 Err(GitError::Unavailable(_)) => break,
                 _ => {}
@@ -99,7 +130,9 @@ impl HostApi {
     /// Sets a status on a commit. Repeating the call is harmless.
     pub async fn post_status(&self, commit: &str, status: &CommitStatus) -> Result<(), GitError> {
         if !is_commit_id(commit) {
-            return Err(GitError::Invalid(format!("{commit:?} is not a full commit id")));
+            return Err(GitError::Invalid(format!(
+                "{commit:?} is not a full commit id"
+            )));
         }
         let state = match (status.state, self.is_gitlab()) {
             (CommitState::Running, true) => "running",
@@ -111,18 +144,32 @@ impl HostApi {
             (CommitState::Cancelled, false) => "error",
         };
         // GitHub rejects characters of four bytes, such as emoji.
-        let description = one_line(&status.description.replace(|c: char| c.len_utf8() == 4, "?"), DESCRIPTION_MAX);
+        let description = one_line(
+            &status.description.replace(|c: char| c.len_utf8() == 4, "?"),
+            DESCRIPTION_MAX,
+        );
         let mut body = json!({ "state": state, "description": description });
         body[if self.is_gitlab() { "name" } else { "context" }] = json!(status.context);
-        if let Some(url) = status.url.as_ref().filter(|url| !self.is_gitlab() || url.len() <= GITLAB_URL_MAX) {
+        if let Some(url) = status
+            .url
+            .as_ref()
+            .filter(|url| !self.is_gitlab() || url.len() <= GITLAB_URL_MAX)
+        {
             body["target_url"] = json!(url);
         }
-        match self.call(Method::POST, &format!("statuses/{commit}"), Some(&body)).await {
+        match self
+            .call(Method::POST, &format!("statuses/{commit}"), Some(&body))
+            .await
+        {
             // GitLab refuses to repeat an unfinished state, or to go from running back to pending.
-            Err(GitError::Invalid(message)) if message.contains("Cannot transition status") => Ok(()),
+            Err(GitError::Invalid(message)) if message.contains("Cannot transition status") => {
+                Ok(())
+            }
             // GitLab attaches a status to a pipeline or a branch that has the commit. A fork's commit may have neither.
             Err(GitError::NotFound(message)) if message.contains("References for commit") => {
-                Err(GitError::NotFound(format!("GitLab rejected the status because commit {commit} is on no branch of the repository")))
+                Err(GitError::NotFound(format!(
+                    "GitLab rejected the status because commit {commit} is on no branch of the repository"
+                )))
             }
             result => result.map(drop),
         }
@@ -131,7 +178,11 @@ impl HostApi {
     /// Registers a webhook for pushes and pull requests, and returns its id. It replaces webhooks with the same URL.
     pub async fn register_webhook(&self, url: &str, secret: &SecretValue) -> Result<u64, GitError> {
         for hook in self.list("hooks?", Some).await? {
-            let target = if self.is_gitlab() { &hook["url"] } else { &hook["config"]["url"] };
+            let target = if self.is_gitlab() {
+                &hook["url"]
+            } else {
+                &hook["config"]["url"]
+            };
             if let Some(id) = hook["id"].as_u64().filter(|_| target.as_str() == Some(url)) {
                 self.remove_webhook(id).await?;
             }
@@ -143,8 +194,12 @@ impl HostApi {
             GitHostKind::Gitlab => {
                 json!({ "url": url, "token": secret, "push_events": true, "tag_push_events": true, "merge_requests_events": true })
             }
-            GitHostKind::Gitea => json!({ "type": "gitea", "active": true, "events": events, "config": config }),
-            GitHostKind::Github | GitHostKind::Git => json!({ "name": "web", "active": true, "events": events, "config": config }),
+            GitHostKind::Gitea => {
+                json!({ "type": "gitea", "active": true, "events": events, "config": config })
+            }
+            GitHostKind::Github | GitHostKind::Git => {
+                json!({ "name": "web", "active": true, "events": events, "config": config })
+            }
         };
         self.create("hooks", &body).await
     }
@@ -172,16 +227,28 @@ impl HostApi {
     /// Returns up to 500 open pull requests. The list can miss one, so use [`HostApi::pull_request`] to confirm that a
     /// request has closed.
     pub async fn open_pull_requests(&self) -> Result<Vec<PullRequest>, GitError> {
-        let query = if self.is_gitlab() { "merge_requests?state=opened&" } else { "pulls?state=open&" };
+        let query = if self.is_gitlab() {
+            "merge_requests?state=opened&"
+        } else {
+            "pulls?state=open&"
+        };
         let host = self.remote.host;
-        self.list(query, move |json| PullRequest::from_json(host, &json)).await
+        self.list(query, move |json| PullRequest::from_json(host, &json))
+            .await
     }
 
     /// Returns the current state of a pull request.
     pub async fn pull_request(&self, number: u64) -> Result<PullRequest, GitError> {
-        let collection = if self.is_gitlab() { "merge_requests" } else { "pulls" };
-        let reply = self.call(Method::GET, &format!("{collection}/{number}"), None).await?;
-        PullRequest::from_json(self.remote.host, &reply.json).ok_or_else(|| unexpected("a pull request with a head commit"))
+        let collection = if self.is_gitlab() {
+            "merge_requests"
+        } else {
+            "pulls"
+        };
+        let reply = self
+            .call(Method::GET, &format!("{collection}/{number}"), None)
+            .await?;
+        PullRequest::from_json(self.remote.host, &reply.json)
+            .ok_or_else(|| unexpected("a pull request with a head commit"))
     }
 
     fn is_gitlab(&self) -> bool {
@@ -189,23 +256,52 @@ impl HostApi {
     }
 
     fn keys_path(&self) -> &'static str {
-        if self.is_gitlab() { "deploy_keys" } else { "keys" }
+        if self.is_gitlab() {
+            "deploy_keys"
+        } else {
+            "keys"
+        }
     }
 
-    async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Reply, GitError> {
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Reply, GitError> {
         if method != Method::GET && !self.has_token() {
-            return Err(GitError::Denied("the connection has no access token for the host's API".into()));
+            return Err(GitError::Denied(
+                "the connection has no access token for the host's API".into(),
+            ));
         }
-        self.git.call(&self.remote, method, &format!("{}/{path}", self.base), body).await
+        self.git
+            .call(&self.remote, method, &format!("{}/{path}", self.base), body)
+            .await
     }
 
     /// Reads the pages of a list. `query` ends with `?` or `&`.
-    async fn list<T>(&self, query: &str, read: impl Fn(Value) -> Option<T>) -> Result<Vec<T>, GitError> {
-        let size_parameter = if self.remote.host == GitHostKind::Gitea { "limit" } else { "per_page" };
+    async fn list<T>(
+        &self,
+        query: &str,
+        read: impl Fn(Value) -> Option<T>,
+    ) -> Result<Vec<T>, GitError> {
+        let size_parameter = if self.remote.host == GitHostKind::Gitea {
+            "limit"
+        } else {
+            "per_page"
+        };
         let mut items = Vec::new();
         for page in 1..=PAGES_MAX {
-            let reply = self.call(Method::GET, &format!("{query}{size_parameter}={PAGE_SIZE}&page={page}"), None).await?;
-            let Value::Array(found) = reply.json else { return Err(unexpected("a list")) };
+            let reply = self
+                .call(
+                    Method::GET,
+                    &format!("{query}{size_parameter}={PAGE_SIZE}&page={page}"),
+                    None,
+                )
+                .await?;
+            let Value::Array(found) = reply.json else {
+                return Err(unexpected("a list"));
+            };
             items.extend(found.into_iter().take(PAGE_SIZE).filter_map(&read));
             if !reply.has_next_page {
                 break;
@@ -215,11 +311,16 @@ impl HostApi {
     }
 
     async fn create(&self, collection: &str, body: &Value) -> Result<u64, GitError> {
-        self.call(Method::POST, collection, Some(body)).await?.json["id"].as_u64().ok_or_else(|| unexpected("an id"))
+        self.call(Method::POST, collection, Some(body)).await?.json["id"]
+            .as_u64()
+            .ok_or_else(|| unexpected("an id"))
     }
 
     async fn remove(&self, collection: &str, id: u64) -> Result<(), GitError> {
-        match self.call(Method::DELETE, &format!("{collection}/{id}"), None).await {
+        match self
+            .call(Method::DELETE, &format!("{collection}/{id}"), None)
+            .await
+        {
             Ok(_) | Err(GitError::NotFound(_)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -227,5 +328,7 @@ impl HostApi {
 }
 
 fn unexpected(expected: &str) -> GitError {
-    GitError::Invalid(format!("the host's API did not return {expected}; check the kind of host and the API URL"))
+    GitError::Invalid(format!(
+        "the host's API did not return {expected}; check the kind of host and the API URL"
+    ))
 }

@@ -48,7 +48,11 @@ fn is_same_id(a: &Value, b: &Value) -> bool {
 impl PullRequest {
     /// Returns `None` if a required field is missing.
     pub(super) fn from_json(host: GitHostKind, json: &Value) -> Option<Self> {
-        let request = if host == GitHostKind::Gitlab { Self::from_gitlab(json) } else { Self::from_github(json) }?;
+        let request = if host == GitHostKind::Gitlab {
+            Self::from_gitlab(json)
+        } else {
+            Self::from_github(json)
+        }?;
         (is_commit_id(&request.commit) || !request.is_open).then_some(request)
     }
 
@@ -95,7 +99,10 @@ impl PullRequest {
     /// Reads the request in a delivery's payload.
     pub(super) fn from_payload(host: GitHostKind, payload: &Value) -> Option<Self> {
         if host == GitHostKind::Gitlab {
-            Some(PullRequest { author: text(&payload["user"]["username"]), ..Self::from_json(host, &payload["object_attributes"])? })
+            Some(PullRequest {
+                author: text(&payload["user"]["username"]),
+                ..Self::from_json(host, &payload["object_attributes"])?
+            })
         } else {
             Self::from_json(host, &payload["pull_request"])
         }

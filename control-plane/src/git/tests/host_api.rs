@@ -9,8 +9,11 @@ use crate::git::{GitError, Remote, RemoteUrl};
 
 const HOOK_URL: &str = "https://optimus.example/hook";
 /// Each host with the path of its repository resource.
-const HOSTS: [(GitHostKind, &str); 3] =
-    [(Github, "/api/v3/repos/acme/shop"), (Gitea, "/api/v1/repos/acme/shop"), (Gitlab, "/api/v4/projects/acme%2Fshop")];
+const HOSTS: [(GitHostKind, &str); 3] = [
+    (Github, "/api/v3/repos/acme/shop"),
+    (Gitea, "/api/v1/repos/acme/shop"),
+    (Gitlab, "/api/v4/projects/acme%2Fshop"),
+];
 
 fn api(server: &StandIn, host: GitHostKind) -> HostApi {
     client().host_api(&server.remote(host)).unwrap()
@@ -21,7 +24,12 @@ fn body(request: &Request) -> Value {
 }
 
 fn status(state: CommitState) -> CommitStatus {
-    CommitStatus { context: "optimus/shop".into(), state, description: "x".repeat(300), url: Some("https://optimus.example/run".into()) }
+    CommitStatus {
+        context: "optimus/shop".into(),
+        state,
+        description: "x".repeat(300),
+        url: Some("https://optimus.example/run".into()),
+    }
 }
 
 #[tokio::test]
@@ -39,10 +47,19 @@ async fn statuses_use_each_hosts_route_token_and_states() {
             api.post_status(COMMIT, &status(state)).await.unwrap();
             let request = server.take_requests().remove(0);
             assert_eq!(request.line, format!("POST {base}/statuses/{COMMIT}"));
-            assert_eq!(request.headers["authorization"], format!("{} {TOKEN}", if host == Gitea { "token" } else { "Bearer" }));
+            assert_eq!(
+                request.headers["authorization"],
+                format!("{} {TOKEN}", if host == Gitea { "token" } else { "Bearer" })
+            );
             let sent = body(&request);
-            assert_eq!(sent["state"], if host == Gitlab { on_gitlab } else { on_github });
-            assert_eq!(sent[if host == Gitlab { "name" } else { "context" }], "optimus/shop");
+            assert_eq!(
+                sent["state"],
+                if host == Gitlab { on_gitlab } else { on_github }
+            );
+            assert_eq!(
+                sent[if host == Gitlab { "name" } else { "context" }],
+                "optimus/shop"
+            );
             assert_eq!(sent["target_url"], "https://optimus.example/run");
             assert_eq!(sent["description"].as_str().unwrap().len(), 140);
         }
@@ -51,31 +68,77 @@ async fn statuses_use_each_hosts_route_token_and_states() {
 
 #[tokio::test]
 async fn repeated_status_is_not_an_error_on_gitlab() {
-    let server = StandIn::start(|_| Response::new(400, json!({ "message": "Cannot transition status via :run from :running" }))).await;
-    assert_eq!(api(&server, Gitlab).post_status(COMMIT, &status(CommitState::Running)).await, Ok(()));
+    let server = StandIn::start(|_| {
+        Response::new(
+            400,
+            json!({ "message": "Cannot transition status via :run from :running" }),
+        )
+    })
+    .await;
+    assert_eq!(
+        api(&server, Gitlab)
+            .post_status(COMMIT, &status(CommitState::Running))
+            .await,
+        Ok(())
+    );
 }
 
 #[tokio::test]
 async fn status_link_is_omitted_if_too_long_for_gitlab() {
     let server = StandIn::start(|_| Response::new(201, "{}")).await;
-    for (host, length, has_link) in [(Gitlab, 255, true), (Gitlab, 256, false), (Github, 256, true)] {
-        let linked = CommitStatus { url: Some(format!("{HOOK_URL:x<length$}")), ..status(CommitState::Success) };
-        api(&server, host).post_status(COMMIT, &linked).await.unwrap();
-        assert_eq!(body(&server.take_requests()[0])["target_url"].is_string(), has_link, "{host:?}, {length}");
+    for (host, length, has_link) in [
+        (Gitlab, 255, true),
+        (Gitlab, 256, false),
+        (Github, 256, true),
+    ] {
+        let linked = CommitStatus {
+            url: Some(format!("{HOOK_URL:x<length$}")),
+            ..status(CommitState::Success)
+        };
+        api(&server, host)
+            .post_status(COMMIT, &linked)
+            .await
+            .unwrap();
+        assert_eq!(
+            body(&server.take_requests()[0])["target_url"].is_string(),
+            has_link,
+            "{host:?}, {length}"
+        );
     }
 }
 
 #[tokio::test]
 async fn rejected_status_reports_the_cause() {
     for (host, code, reply, cause) in [
-        (Github, 422, json!({ "message": "Validation Failed", "errors": [{ "field": "state", "code": "invalid" }] }), "invalid"),
-        (Gitlab, 400, json!({ "message": { "target_url": ["is blocked"] } }), "is blocked"),
-        (Gitlab, 404, json!({ "message": "404 References for commit Not Found" }), "on no branch"),
+        (
+            Github,
+            422,
+            json!({ "message": "Validation Failed", "errors": [{ "field": "state", "code": "invalid" }] }),
+            "invalid",
+        ),
+        (
+            Gitlab,
+            400,
+            json!({ "message": { "target_url": ["is blocked"] } }),
+            "is blocked",
+        ),
+        (
+            Gitlab,
+            404,
+            json!({ "message": "404 References for commit Not Found" }),
+            "on no branch",
+        ),
         (Gitlab, 405, json!({}), "has moved"),
     ] {
         let server = StandIn::start(move |_| Response::new(code, &reply)).await;
-        let error = api(&server, host).post_status(COMMIT, &status(CommitState::Success)).await.unwrap_err();
-        assert!(!error.is_transient() && error.to_string().contains(cause), "{error:?}");
+        let error = api(&server, host)
+            .post_status(COMMIT, &status(CommitState::Success))
+            .await
+            .unwrap_err();
+        assert!(
+            !error.is_transient() && error.to_string().contains(cause),
+            "{error:?}"
+        );
     }
 }
 
@@ -90,16 +153,32 @@ async fn registering_a_webhook_replaces_only_the_one_with_the_same_url() {
     };
     let server = StandIn::start(respond).await;
     for (host, base) in HOSTS {
-        assert_eq!(api(&server, host).register_webhook(HOOK_URL, &secret("shared")).await, Ok(3));
+        assert_eq!(
+            api(&server, host)
+                .register_webhook(HOOK_URL, &secret("shared"))
+                .await,
+            Ok(3)
+        );
         let requests = server.take_requests();
-        let changes: Vec<String> = requests[1..].iter().map(|request| request.line.clone()).collect();
-        assert_eq!(changes, [format!("DELETE {base}/hooks/2"), format!("POST {base}/hooks")]);
+        let changes: Vec<String> = requests[1..]
+            .iter()
+            .map(|request| request.line.clone())
+            .collect();
+        assert_eq!(
+            changes,
+            [
+                format!("DELETE {base}/hooks/2"),
+                format!("POST {base}/hooks")
+            ]
+        );
         let events = ["push", "pull_request"];
         let config = json!({ "url": HOOK_URL, "content_type": "json", "secret": "shared" });
         let expected = match host {
             Github => json!({ "name": "web", "active": true, "events": events, "config": config }),
             Gitea => json!({ "type": "gitea", "active": true, "events": events, "config": config }),
-            _ => json!({ "url": HOOK_URL, "token": "shared", "push_events": true, "tag_push_events": true, "merge_requests_events": true }),
+            _ => {
+                json!({ "url": HOOK_URL, "token": "shared", "push_events": true, "tag_push_events": true, "merge_requests_events": true })
+            }
         };
         assert_eq!(body(&requests[2]), expected);
     }
@@ -109,11 +188,23 @@ async fn registering_a_webhook_replaces_only_the_one_with_the_same_url() {
 async fn deploy_keys_are_read_only() {
     let server = StandIn::start(|_| Response::new(201, json!({ "id": 5 }))).await;
     for (host, base) in HOSTS {
-        assert_eq!(api(&server, host).add_deploy_key("Optimus", "ssh-ed25519 AAAA").await, Ok(5));
+        assert_eq!(
+            api(&server, host)
+                .add_deploy_key("Optimus", "ssh-ed25519 AAAA")
+                .await,
+            Ok(5)
+        );
         let request = server.take_requests().remove(0);
-        let (path, flag, value) = if host == Gitlab { ("deploy_keys", "can_push", false) } else { ("keys", "read_only", true) };
+        let (path, flag, value) = if host == Gitlab {
+            ("deploy_keys", "can_push", false)
+        } else {
+            ("keys", "read_only", true)
+        };
         assert_eq!(request.line, format!("POST {base}/{path}"));
-        assert_eq!(body(&request), json!({ "title": "Optimus", "key": "ssh-ed25519 AAAA", flag: value }));
+        assert_eq!(
+            body(&request),
+            json!({ "title": "Optimus", "key": "ssh-ed25519 AAAA", flag: value })
+        );
     }
 }
 
@@ -121,20 +212,34 @@ async fn deploy_keys_are_read_only() {
 async fn open_pull_requests_are_read_from_every_page() {
     let respond = |request: &Request| {
         let number: u64 = request.line.rsplit('=').next().unwrap().parse().unwrap();
-        let item = if request.line.contains("/merge_requests?state=opened&per_page=50&") {
+        let item = if request
+            .line
+            .contains("/merge_requests?state=opened&per_page=50&")
+        {
             json!({ "iid": number, "state": "opened", "sha": COMMIT, "source_project_id": number, "target_project_id": 1 })
         } else {
-            assert!(request.line.contains("/pulls?state=open&"), "{}", request.line);
+            assert!(
+                request.line.contains("/pulls?state=open&"),
+                "{}",
+                request.line
+            );
             let head = json!({ "ref": "fix", "sha": COMMIT, "repo": { "id": number } });
             json!({ "number": number, "state": "open", "head": head, "base": { "repo": { "id": 1 } } })
         };
-        let link = if number == 1 { "<https://git.example/>; rel=\"next\"" } else { "<https://git.example/>; rel=\"first\"" };
+        let link = if number == 1 {
+            "<https://git.example/>; rel=\"next\""
+        } else {
+            "<https://git.example/>; rel=\"first\""
+        };
         Response::new(200, json!([item])).header("link", link)
     };
     let server = StandIn::start(respond).await;
     for (host, _) in HOSTS {
         let requests = api(&server, host).open_pull_requests().await.unwrap();
-        let found: Vec<_> = requests.iter().map(|request| (request.number, request.commit.as_str(), request.is_fork)).collect();
+        let found: Vec<_> = requests
+            .iter()
+            .map(|request| (request.number, request.commit.as_str(), request.is_fork))
+            .collect();
         assert_eq!(found, [(1, COMMIT, false), (2, COMMIT, true)], "{host:?}");
     }
 }
@@ -142,35 +247,90 @@ async fn open_pull_requests_are_read_from_every_page() {
 #[tokio::test]
 async fn only_outages_and_rate_limits_are_transient() {
     // The number of the pull request selects the response.
-    let respond = |request: &Request| match request.line.rsplit('/').next().unwrap().parse::<u16>().unwrap() {
+    let respond = |request: &Request| match request
+        .line
+        .rsplit('/')
+        .next()
+        .unwrap()
+        .parse::<u16>()
+        .unwrap()
+    {
         1 => Response::new(403, "{}").header("x-ratelimit-remaining", "0"),
-        2 => Response::new(403, json!({ "message": "secondary rate limit exceeded" })).header("x-ratelimit-remaining", "4000"),
-        status => Response::new(status, json!({ "message": format!("no access for {TOKEN}") })),
+        2 => Response::new(403, json!({ "message": "secondary rate limit exceeded" }))
+            .header("x-ratelimit-remaining", "4000"),
+        status => Response::new(
+            status,
+            json!({ "message": format!("no access for {TOKEN}") }),
+        ),
     };
     let server = StandIn::start(respond).await;
     let api = api(&server, Github);
-    for (number, is_transient) in [(1, true), (2, true), (429, true), (502, true), (200, false), (401, false), (403, false), (404, false)] {
+    for (number, is_transient) in [
+        (1, true),
+        (2, true),
+        (429, true),
+        (502, true),
+        (200, false),
+        (401, false),
+        (403, false),
+        (404, false),
+    ] {
         let error = api.pull_request(number).await.unwrap_err();
-        assert!(error.is_transient() == is_transient && !error.to_string().contains(TOKEN), "{number}: {error:?}");
+        assert!(
+            error.is_transient() == is_transient && !error.to_string().contains(TOKEN),
+            "{number}: {error:?}"
+        );
     }
-    let anonymous = client().host_api(&Remote { token: None, ..server.remote(Github) }).unwrap();
-    assert!(matches!(anonymous.remove_webhook(204).await, Err(GitError::Denied(_))));
+    let anonymous = client()
+        .host_api(&Remote {
+            token: None,
+            ..server.remote(Github)
+        })
+        .unwrap();
+    assert!(matches!(
+        anonymous.remove_webhook(204).await,
+        Err(GitError::Denied(_))
+    ));
 }
 
 #[tokio::test]
 async fn gitlab_under_a_subpath_keeps_its_subgroups() {
     let server = StandIn::start(|_| Response::new(204, "")).await;
     let url = RemoteUrl::parse(&format!("{}/code/acme/team/shop.git", server.origin)).unwrap();
-    let remote = Remote { url, api_url: Some(format!("{}/code/api/v4/", server.origin)), ..server.remote(Gitlab) };
-    client().host_api(&remote).unwrap().remove_webhook(1).await.unwrap();
-    assert_eq!(server.take_requests()[0].line, "DELETE /code/api/v4/projects/acme%2Fteam%2Fshop/hooks/1");
+    let remote = Remote {
+        url,
+        api_url: Some(format!("{}/code/api/v4/", server.origin)),
+        ..server.remote(Gitlab)
+    };
+    client()
+        .host_api(&remote)
+        .unwrap()
+        .remove_webhook(1)
+        .await
+        .unwrap();
+    assert_eq!(
+        server.take_requests()[0].line,
+        "DELETE /code/api/v4/projects/acme%2Fteam%2Fshop/hooks/1"
+    );
 }
 
 #[tokio::test]
 async fn self_hosted_servers_are_detected_by_their_version_route() {
-    for (route, expected) in [("GET /api/v1/version", Gitea), ("GET /api/v4/version", Gitlab), ("", GitHostKind::Git)] {
-        let respond = move |request: &Request| Response::new(if request.line == route { 200 } else { 404 }, json!({ "version": "1" }));
+    for (route, expected) in [
+        ("GET /api/v1/version", Gitea),
+        ("GET /api/v4/version", Gitlab),
+        ("", GitHostKind::Git),
+    ] {
+        let respond = move |request: &Request| {
+            Response::new(
+                if request.line == route { 200 } else { 404 },
+                json!({ "version": "1" }),
+            )
+        };
         let server = StandIn::start(respond).await;
-        assert_eq!(client().detect_host(&server.remote(GitHostKind::Git)).await, expected);
+        assert_eq!(
+            client().detect_host(&server.remote(GitHostKind::Git)).await,
+            expected
+        );
     }
 }

@@ -48,7 +48,11 @@ struct Response {
 
 impl Response {
     fn new(status: u16, body: impl ToString) -> Self {
-        Response { status, headers: vec![], body: body.to_string().into_bytes() }
+        Response {
+            status,
+            headers: vec![],
+            body: body.to_string().into_bytes(),
+        }
     }
 
     fn header(mut self, name: &'static str, value: &str) -> Self {
@@ -73,21 +77,41 @@ impl StandIn {
         let task = tokio::spawn(async move {
             loop {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-                let Some(request) = read_request(&mut stream).await else { continue };
-                let Response { status, headers, body } = respond(&request);
+                let Some(request) = read_request(&mut stream).await else {
+                    continue;
+                };
+                let Response {
+                    status,
+                    headers,
+                    body,
+                } = respond(&request);
                 recorded.lock().push(request);
-                let headers = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
-                let head = format!("HTTP/1.1 {status} Status\r\n{headers}content-length: {}\r\nconnection: close\r\n\r\n", body.len());
+                let headers = headers
+                    .iter()
+                    .map(|(name, value)| format!("{name}: {value}\r\n"))
+                    .collect::<Vec<_>>()
+                    .concat();
+                let head = format!(
+                    "HTTP/1.1 {status} Status\r\n{headers}content-length: {}\r\nconnection: close\r\n\r\n",
+                    body.len()
+                );
                 let _ = stream.write_all(&[head.into_bytes(), body].concat()).await; // the client may have stopped reading
             }
         });
-        StandIn { origin, requests, _task: AbortOnDropHandle::new(task) }
+        StandIn {
+            origin,
+            requests,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 
     /// Returns the repository `acme/shop` on this server, with [`TOKEN`].
     fn remote(&self, host: GitHostKind) -> Remote {
         let url = RemoteUrl::parse(&format!("{}/acme/shop.git", self.origin)).unwrap();
-        Remote { token: Some(secret(TOKEN)), ..Remote::new(url, host) }
+        Remote {
+            token: Some(secret(TOKEN)),
+            ..Remote::new(url, host)
+        }
     }
 
     fn take_requests(&self) -> Vec<Request> {
@@ -98,12 +122,34 @@ impl StandIn {
 async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Request> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        stream.read_line(&mut head).await.ok().filter(|read| *read > 0)?;
+        stream
+            .read_line(&mut head)
+            .await
+            .ok()
+            .filter(|read| *read > 0)?;
     }
-    let line = head.lines().next()?.trim_end_matches(" HTTP/1.1").to_owned();
-    let fields = head.lines().skip(1).filter_map(|line| line.split_once(": "));
-    let headers: BTreeMap<String, String> = fields.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
-    let mut body = vec![0u8; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
+    let line = head
+        .lines()
+        .next()?
+        .trim_end_matches(" HTTP/1.1")
+        .to_owned();
+    let fields = head
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split_once(": "));
+    let headers: BTreeMap<String, String> = fields
+        .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
+        .collect();
+    let mut body = vec![
+        0u8;
+        headers
+            .get("content-length")
+            .map_or(0, |length| length.parse().unwrap())
+    ];
     stream.read_exact(&mut body).await.ok()?;
-    Some(Request { line, headers, body })
+    Some(Request {
+        line,
+        headers,
+        body,
+    })
 }

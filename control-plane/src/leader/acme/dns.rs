@@ -11,7 +11,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTED_MAX: usize = 4;
 
 /// Describes where `host` points, according to this server's resolver. `port` is the port that the CA connects to.
-pub async fn diagnose(clock: &dyn Clock, host: &str, ingress: &BTreeSet<IpAddr>, port: u16) -> String {
+pub async fn diagnose(
+    clock: &dyn Clock,
+    host: &str,
+    ingress: &BTreeSet<IpAddr>,
+    port: u16,
+) -> String {
     let resolved = tokio::select! {
         found = tokio::net::lookup_host((host, port)) => found.into_iter().flatten().map(|address| address.ip().to_canonical()).collect(),
         () = clock.sleep(LOOKUP_TIMEOUT) => BTreeSet::new(),
@@ -19,21 +24,39 @@ pub async fn diagnose(clock: &dyn Clock, host: &str, ingress: &BTreeSet<IpAddr>,
     describe(host, &resolved, ingress, port)
 }
 
-fn describe(host: &str, resolved: &BTreeSet<IpAddr>, ingress: &BTreeSet<IpAddr>, port: u16) -> String {
+fn describe(
+    host: &str,
+    resolved: &BTreeSet<IpAddr>,
+    ingress: &BTreeSet<IpAddr>,
+    port: u16,
+) -> String {
     let foreign: BTreeSet<IpAddr> = resolved.difference(ingress).copied().collect();
     if resolved.is_empty() {
-        format!("{host} does not resolve on the servers; point its DNS records to the ingress nodes ({})", list(ingress))
+        format!(
+            "{host} does not resolve on the servers; point its DNS records to the ingress nodes ({})",
+            list(ingress)
+        )
     } else if foreign.is_empty() {
-        format!("{host} points to the ingress nodes ({}); check that the CA can reach their port {port}", list(resolved))
+        format!(
+            "{host} points to the ingress nodes ({}); check that the CA can reach their port {port}",
+            list(resolved)
+        )
     } else {
         let foreign = list(&foreign);
         let ingress = list(ingress);
-        format!("{host} points to {foreign}, but the ingress nodes are at {ingress}; correct its DNS records or forward port {port}")
+        format!(
+            "{host} points to {foreign}, but the ingress nodes are at {ingress}; correct its DNS records or forward port {port}"
+        )
     }
 }
 
 fn list(addresses: &BTreeSet<IpAddr>) -> String {
-    let listed = addresses.iter().take(LISTED_MAX).map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
+    let listed = addresses
+        .iter()
+        .take(LISTED_MAX)
+        .map(IpAddr::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
     match addresses.len().saturating_sub(LISTED_MAX) {
         0 => listed,
         more => format!("{listed} and {more} more"),
@@ -46,11 +69,23 @@ mod tests {
 
     #[test]
     fn diagnosis_compares_dns_records_with_ingress_nodes() {
-        let addresses = |last: &[u8]| last.iter().map(|n| IpAddr::from([192, 0, 2, *n])).collect::<BTreeSet<_>>();
-        let text = |resolved: &[u8], ingress: &[u8]| describe("shop.test", &addresses(resolved), &addresses(ingress), 80);
+        let addresses = |last: &[u8]| {
+            last.iter()
+                .map(|n| IpAddr::from([192, 0, 2, *n]))
+                .collect::<BTreeSet<_>>()
+        };
+        let text = |resolved: &[u8], ingress: &[u8]| {
+            describe("shop.test", &addresses(resolved), &addresses(ingress), 80)
+        };
         assert!(text(&[], &[1]).contains("does not resolve on the servers; point its DNS records to the ingress nodes (192.0.2.1)"));
-        assert!(text(&[2], &[1, 2]).contains("points to the ingress nodes (192.0.2.2); check that the CA can reach their port 80"));
-        assert!(text(&[1, 9], &[1, 2]).contains("points to 192.0.2.9, but the ingress nodes are at 192.0.2.1, 192.0.2.2;"));
+        assert!(text(&[2], &[1, 2]).contains(
+            "points to the ingress nodes (192.0.2.2); check that the CA can reach their port 80"
+        ));
+        assert!(
+            text(&[1, 9], &[1, 2]).contains(
+                "points to 192.0.2.9, but the ingress nodes are at 192.0.2.1, 192.0.2.2;"
+            )
+        );
         assert!(text(&[9], &[1, 2, 3, 4, 5, 6]).contains("192.0.2.4 and 2 more;"));
     }
 }

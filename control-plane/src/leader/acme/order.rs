@@ -11,7 +11,8 @@ use optimus_common::Span;
 use optimus_core::ingress::is_ingress_node;
 use optimus_core::ingress::orders::{self, Validation};
 use optimus_core::state::{
-    ACME_ACCOUNT_LABEL, AcmeAccount, AcmeSettings, ApplyResult, Command, IngressChange, StoredCertificate, acme_certificate_name,
+    ACME_ACCOUNT_LABEL, AcmeAccount, AcmeSettings, ApplyResult, Command, IngressChange,
+    StoredCertificate, acme_certificate_name,
 };
 use optimus_host::tls::ServerCertificate;
 
@@ -49,7 +50,9 @@ impl OrderJob {
             () = self.store.env.clock.sleep(ORDER_TIMEOUT.as_duration()) => Err(format!("the order timed out after {ORDER_TIMEOUT}").into()),
         };
         match outcome {
-            Ok(()) => tracing::info!(host = self.host, validation = ?self.validation, "obtained a certificate"),
+            Ok(()) => {
+                tracing::info!(host = self.host, validation = ?self.validation, "obtained a certificate")
+            }
             Err(failure) => self.record_failure(failure, transport.retry_after()).await,
         }
     }
@@ -72,14 +75,26 @@ impl OrderJob {
     /// Opens the cluster's account, after registering it or updating its contact address if necessary.
     async fn account(&self, transport: &Transport) -> Result<Account, Failure> {
         let _exclusive = self.account_lock.lock().await;
-        let AcmeSettings { directory, email, .. } = &self.settings;
+        let AcmeSettings {
+            directory, email, ..
+        } = &self.settings;
         let state = self.store.state();
-        let (account, key) = match state.ingress.account.as_ref().filter(|stored| stored.directory == *directory) {
+        let (account, key) = match state
+            .ingress
+            .account
+            .as_ref()
+            .filter(|stored| stored.directory == *directory)
+        {
             None => protocol::register(transport, directory, email.as_deref()).await?,
             Some(stored) => {
-                let key = self.identity.open_ingress_key(&state, ACME_ACCOUNT_LABEL, &stored.key_sealed);
-                let key = key.map_err(|error| format!("failed to decrypt the ACME account's key: {error}"))?;
-                let account = protocol::open_account(transport, directory, &stored.url, &key).await?;
+                let key =
+                    self.identity
+                        .open_ingress_key(&state, ACME_ACCOUNT_LABEL, &stored.key_sealed);
+                let key = key.map_err(|error| {
+                    format!("failed to decrypt the ACME account's key: {error}")
+                })?;
+                let account =
+                    protocol::open_account(transport, directory, &stored.url, &key).await?;
                 if stored.email == *email {
                     return Ok(account);
                 }
@@ -87,16 +102,45 @@ impl OrderJob {
                 (account, key)
             }
         };
-        let sealed = self.identity.seal_ingress_key(&self.store.state(), ACME_ACCOUNT_LABEL, &key);
-        let (key_sealed, data_key) = sealed.map_err(|error| format!("failed to encrypt the ACME account's key: {error}"))?;
-        let stored = AcmeAccount { directory: directory.clone(), url: account.id().to_owned(), email: email.clone(), key_sealed };
-        commit(&self.store, IngressChange::SetAccount { account: stored, data_key }).await?;
+        let sealed = self
+            .identity
+            .seal_ingress_key(&self.store.state(), ACME_ACCOUNT_LABEL, &key);
+        let (key_sealed, data_key) =
+            sealed.map_err(|error| format!("failed to encrypt the ACME account's key: {error}"))?;
+        let stored = AcmeAccount {
+            directory: directory.clone(),
+            url: account.id().to_owned(),
+            email: email.clone(),
+            key_sealed,
+        };
+        commit(
+            &self.store,
+            IngressChange::SetAccount {
+                account: stored,
+                data_key,
+            },
+        )
+        .await?;
         Ok(account)
     }
 
     /// Stores the challenge and waits until the proxies serve it.
-    async fn publish(&self, Challenge { token, key_authorization }: Challenge) -> Result<(), String> {
-        commit(&self.store, IngressChange::SetChallenge { host: self.host.clone(), token, key_authorization }).await?;
+    async fn publish(
+        &self,
+        Challenge {
+            token,
+            key_authorization,
+        }: Challenge,
+    ) -> Result<(), String> {
+        commit(
+            &self.store,
+            IngressChange::SetChallenge {
+                host: self.host.clone(),
+                token,
+                key_authorization,
+            },
+        )
+        .await?;
         let clock = &self.store.env.clock;
         let mut applied = self.store.applied();
         let mut timeout = clock.sleep(PROPAGATION_TIMEOUT);
@@ -113,22 +157,58 @@ impl OrderJob {
     }
 
     async fn store_certificate(&self, certificate: ServerCertificate) -> Result<(), String> {
-        let ServerCertificate { chain, key, hosts, issuer, not_before, not_after } = certificate;
+        let ServerCertificate {
+            chain,
+            key,
+            hosts,
+            issuer,
+            not_before,
+            not_after,
+        } = certificate;
         // Storing such a certificate would start the next order immediately, without a backoff.
         if orders::renewal_time(not_before, not_after) <= self.store.env.clock.now() {
-            return Err(format!("the new certificate expires at {not_after} and is already due for renewal; check the servers' clocks"));
+            return Err(format!(
+                "the new certificate expires at {not_after} and is already due for renewal; check the servers' clocks"
+            ));
         }
-        let sealed = self.identity.seal_ingress_key(&self.store.state(), &acme_certificate_name(&self.host), &key);
-        let (key_sealed, data_key) = sealed.map_err(|error| format!("failed to encrypt the certificate's key: {error}"))?;
+        let sealed = self.identity.seal_ingress_key(
+            &self.store.state(),
+            &acme_certificate_name(&self.host),
+            &key,
+        );
+        let (key_sealed, data_key) =
+            sealed.map_err(|error| format!("failed to encrypt the certificate's key: {error}"))?;
         let directory = Some(self.settings.directory.clone());
-        let certificate = StoredCertificate { chain, key_sealed, hosts, issuer, not_before, not_after, directory };
-        commit(&self.store, IngressChange::Issued { host: self.host.clone(), certificate, data_key }).await
+        let certificate = StoredCertificate {
+            chain,
+            key_sealed,
+            hosts,
+            issuer,
+            not_before,
+            not_after,
+            directory,
+        };
+        commit(
+            &self.store,
+            IngressChange::Issued {
+                host: self.host.clone(),
+                certificate,
+                data_key,
+            },
+        )
+        .await
     }
 
-    async fn record_failure(&self, Failure { kind, mut message }: Failure, mut retry_after: Option<Span>) {
+    async fn record_failure(
+        &self,
+        Failure { kind, mut message }: Failure,
+        mut retry_after: Option<Span>,
+    ) {
         match kind {
             FailureKind::Validation => message = self.explain_validation(&message).await,
-            FailureKind::RateLimited => retry_after = retry_after.or(Some(orders::RATE_LIMIT_DELAY)),
+            FailureKind::RateLimited => {
+                retry_after = retry_after.or(Some(orders::RATE_LIMIT_DELAY))
+            }
             FailureKind::UnknownAccount => {
                 if let Err(error) = commit(&self.store, IngressChange::ClearAccount).await {
                     tracing::debug!(error, "failed to remove the ACME account");
@@ -136,15 +216,31 @@ impl OrderJob {
             }
             FailureKind::Other => {}
         }
-        let failures = self.store.state().ingress.orders.get(&self.host).map_or(0, |order| order.failures);
+        let failures = self
+            .store
+            .state()
+            .ingress
+            .orders
+            .get(&self.host)
+            .map_or(0, |order| order.failures);
         let delay = orders::backoff(failures.saturating_add(1), retry_after);
-        tracing::warn!(host = self.host, error = message, "failed to obtain a certificate; retrying in {delay}");
+        tracing::warn!(
+            host = self.host,
+            error = message,
+            "failed to obtain a certificate; retrying in {delay}"
+        );
         let clock = &self.store.env.clock;
-        let change = IngressChange::OrderFailed { host: self.host.clone(), error: message, next_attempt: clock.now() + delay };
+        let change = IngressChange::OrderFailed {
+            host: self.host.clone(),
+            error: message,
+            next_attempt: clock.now() + delay,
+        };
         if let Err(error) = commit(&self.store, change).await {
             // The state has no backoff, so this job has to delay the next attempt.
             tracing::warn!(host = self.host, error, "failed to record the failed order");
-            clock.sleep(orders::backoff(failures.saturating_add(1), None).as_duration()).await;
+            clock
+                .sleep(orders::backoff(failures.saturating_add(1), None).as_duration())
+                .await;
         }
     }
 
@@ -155,8 +251,13 @@ impl OrderJob {
         };
         let ingress = {
             let state = self.store.state();
-            let nodes = state.nodes.values().filter(|node| is_ingress_node(&state, node));
-            nodes.filter_map(|node| node.facts.address.parse::<IpAddr>().ok()).collect()
+            let nodes = state
+                .nodes
+                .values()
+                .filter(|node| is_ingress_node(&state, node));
+            nodes
+                .filter_map(|node| node.facts.address.parse::<IpAddr>().ok())
+                .collect()
         };
         let dns = dns::diagnose(&*self.store.env.clock, &self.host, &ingress, port).await;
         format!("{name} validation failed: {cause}. {dns}")

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use optimus_host::tls::{Key, ServerCertificate};
 use rustls_pki_types::PrivatePkcs8KeyDer;
@@ -12,7 +13,9 @@ use zeroize::Zeroizing;
 use super::transport::Transport;
 
 /// The polling policy while the CA validates a challenge or issues a certificate.
-const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(90));
+const POLLING: RetryPolicy = RetryPolicy::new()
+    .backoff(1.3)
+    .timeout(Duration::from_secs(90));
 
 /// The reason that a step failed.
 #[derive(Debug)]
@@ -33,7 +36,10 @@ pub enum FailureKind {
 
 impl From<String> for Failure {
     fn from(message: String) -> Self {
-        Failure { kind: FailureKind::Other, message }
+        Failure {
+            kind: FailureKind::Other,
+            message,
+        }
     }
 }
 
@@ -44,7 +50,11 @@ impl From<Error> for Failure {
             Error::Other(error) => return error.to_string().into(),
             error => return format!("the exchange with the CA failed: {error}").into(),
         };
-        let code = problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or("error");
+        let code = problem
+            .r#type
+            .as_deref()
+            .and_then(|urn| urn.rsplit(':').next())
+            .unwrap_or("error");
         let kind = match code {
             "rateLimited" => FailureKind::RateLimited,
             "accountDoesNotExist" => FailureKind::UnknownAccount,
@@ -52,7 +62,13 @@ impl From<Error> for Failure {
             "connection" | "dns" | "tls" | "incorrectResponse" => FailureKind::Validation,
             _ => FailureKind::Other,
         };
-        Failure { kind, message: format!("the CA reported \"{}\" ({code})", problem.detail.as_deref().unwrap_or_default()) }
+        Failure {
+            kind,
+            message: format!(
+                "the CA reported \"{}\" ({code})",
+                problem.detail.as_deref().unwrap_or_default()
+            ),
+        }
     }
 }
 
@@ -63,40 +79,80 @@ pub struct Challenge {
 }
 
 /// Registers an account, which accepts the CA's terms of service. Returns it with its PKCS#8 key.
-pub async fn register(transport: &Transport, directory: &str, email: Option<&str>) -> Result<(Account, Zeroizing<Vec<u8>>), Failure> {
+pub async fn register(
+    transport: &Transport,
+    directory: &str,
+    email: Option<&str>,
+) -> Result<(Account, Zeroizing<Vec<u8>>), Failure> {
     let contact = email.map(|email| format!("mailto:{email}"));
     let contact = contact.as_deref();
-    let request = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
+    let request = NewAccount {
+        contact: contact.as_slice(),
+        terms_of_service_agreed: true,
+        only_return_existing: false,
+    };
     let builder = Account::builder_with_http(Box::new(transport.clone()));
-    let (account, credentials) = builder.create(&request, directory_url(directory)?, None).await?;
-    Ok((account, Zeroizing::new(credentials.private_key().secret_pkcs8_der().to_vec())))
+    let (account, credentials) = builder
+        .create(&request, directory_url(directory)?, None)
+        .await?;
+    Ok((
+        account,
+        Zeroizing::new(credentials.private_key().secret_pkcs8_der().to_vec()),
+    ))
 }
 
 /// Opens the existing account at `url`.
-pub async fn open_account(transport: &Transport, directory: &str, url: &str, key: &[u8]) -> Result<Account, Failure> {
+pub async fn open_account(
+    transport: &Transport,
+    directory: &str,
+    url: &str,
+    key: &[u8],
+) -> Result<Account, Failure> {
     let builder = Account::builder_with_http(Box::new(transport.clone()));
-    Ok(builder.from_parts(url.to_owned(), PrivatePkcs8KeyDer::from(key), directory_url(directory)?).await?)
+    Ok(builder
+        .from_parts(
+            url.to_owned(),
+            PrivatePkcs8KeyDer::from(key),
+            directory_url(directory)?,
+        )
+        .await?)
 }
 
 /// Replaces the account's contact address.
 pub async fn set_contact(account: &Account, email: Option<&str>) -> Result<(), Failure> {
     let contact = email.map(|email| format!("mailto:{email}"));
-    Ok(account.update_contacts(contact.as_deref().as_slice()).await?)
+    Ok(account
+        .update_contacts(contact.as_deref().as_slice())
+        .await?)
 }
 
 /// Checks the URL, because instant-acme panics on an invalid one.
 fn directory_url(directory: &str) -> Result<String, String> {
-    directory.parse::<http::Uri>().map(|_| directory.to_owned()).map_err(|error| format!("the ACME directory is not a valid URL: {error}"))
+    directory
+        .parse::<http::Uri>()
+        .map(|_| directory.to_owned())
+        .map_err(|error| format!("the ACME directory is not a valid URL: {error}"))
 }
 
 /// Creates an order. There is no challenge if the CA has validated the host recently.
-pub async fn start(account: &Account, host: &str, kind: &ChallengeType) -> Result<(Order, Option<Challenge>), Failure> {
-    let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+pub async fn start(
+    account: &Account,
+    host: &str,
+    kind: &ChallengeType,
+) -> Result<(Order, Option<Challenge>), Failure> {
+    let mut order = account
+        .new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())]))
+        .await?;
     let mut authorizations = order.authorizations();
     let challenge = match authorizations.next().await.transpose()? {
         Some(mut authorization) if authorization.status != AuthorizationStatus::Valid => {
-            let challenge = authorization.challenge(kind.clone()).ok_or_else(|| "the CA does not offer this challenge type".to_owned())?;
-            Some(Challenge { token: challenge.token.clone(), key_authorization: challenge.key_authorization().as_str().to_owned() })
+            let challenge = authorization
+                .challenge(kind.clone())
+                .ok_or_else(|| "the CA does not offer this challenge type".to_owned())?;
+            Some(Challenge {
+                token: challenge.token.clone(),
+                key_authorization: challenge.key_authorization().as_str().to_owned(),
+            })
         }
         _ => None,
     };
@@ -108,7 +164,10 @@ pub async fn validate(order: &mut Order, kind: &ChallengeType) -> Result<(), Fai
     let mut authorizations = order.authorizations();
     if let Some(mut authorization) = authorizations.next().await.transpose()? {
         // The CA may have returned a previous leader's order, whose validation has already started.
-        if let Some(mut challenge) = authorization.challenge(kind.clone()).filter(|c| matches!(c.status, ChallengeStatus::Pending)) {
+        if let Some(mut challenge) = authorization
+            .challenge(kind.clone())
+            .filter(|c| matches!(c.status, ChallengeStatus::Pending))
+        {
             challenge.set_ready().await?;
         }
     }
@@ -120,24 +179,36 @@ pub async fn validate(order: &mut Order, kind: &ChallengeType) -> Result<(), Fai
     };
     // Let's Encrypt reports the cause only on the challenge.
     let failure = challenge_error(order).await.map_or(failure, Failure::from);
-    Err(Failure { kind: FailureKind::Validation, ..failure })
+    Err(Failure {
+        kind: FailureKind::Validation,
+        ..failure
+    })
 }
 
 async fn challenge_error(order: &mut Order) -> Option<Error> {
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await?.ok()?;
-    authorization.refresh().await.ok()?.challenges.iter().find_map(|challenge| challenge.error.clone()).map(Error::Api)
+    authorization
+        .refresh()
+        .await
+        .ok()?
+        .challenges
+        .iter()
+        .find_map(|challenge| challenge.error.clone())
+        .map(Error::Api)
 }
 
 /// Requests the certificate of a validated order, for a new key.
 pub async fn finalize(order: &mut Order, host: &str) -> Result<ServerCertificate, Failure> {
     let key = Key::generate().map_err(|error| error.to_string())?;
-    let request = signing_request(host, &key).map_err(|error| format!("failed to create the certificate request: {error}"))?;
+    let request = signing_request(host, &key)
+        .map_err(|error| format!("failed to create the certificate request: {error}"))?;
     order.finalize_csr(&request).await?;
     let chain = order.poll_certificate(&POLLING).await?;
     let key = Zeroizing::new(key.pair().serialize_pem());
     let certificate = ServerCertificate::from_pem(chain.as_bytes(), key.as_bytes());
-    let certificate = certificate.map_err(|why| format!("the CA issued an unusable certificate: {why}"))?;
+    let certificate =
+        certificate.map_err(|why| format!("the CA issued an unusable certificate: {why}"))?;
     if !certificate.hosts.iter().any(|name| name == host) {
         return Err(format!("the CA issued a certificate that is not valid for {host}").into());
     }
@@ -166,7 +237,10 @@ mod tests {
         ] {
             let problem = serde_json::json!({ "type": format!("urn:ietf:params:acme:error:{code}"), "detail": "the cause" });
             let failure = Failure::from(Error::Api(serde_json::from_value(problem).unwrap()));
-            assert_eq!((failure.kind, failure.message), (kind, format!("the CA reported \"the cause\" ({code})")));
+            assert_eq!(
+                (failure.kind, failure.message),
+                (kind, format!("the CA reported \"the cause\" ({code})"))
+            );
         }
     }
 }

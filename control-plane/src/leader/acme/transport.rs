@@ -31,7 +31,9 @@ impl Transport {
     /// Creates a client that trusts the system's roots and the PEM certificates in `extra_ca`.
     pub fn new(extra_ca: Option<&str>) -> Result<Self, String> {
         let roots = Certificate::from_pem_bundle(extra_ca.unwrap_or_default().as_bytes());
-        let roots = roots.map_err(|error| format!("the ACME CA certificate is invalid: {}", root_cause(&error)))?;
+        let roots = roots.map_err(|error| {
+            format!("the ACME CA certificate is invalid: {}", root_cause(&error))
+        })?;
         // Only cluster administrators set the directory, and a private CA may run on the same host.
         let builder = Client::builder()
             .https_only(true)
@@ -40,34 +42,61 @@ impl Transport {
             .redirect(redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT)
-            .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION"), " instant-acme"));
-        let client = builder.build().map_err(|error| format!("failed to set up HTTPS: {}", root_cause(&error)))?;
-        Ok(Transport { client, retry_after: Arc::default() })
+            .user_agent(concat!(
+                "optimus/",
+                env!("CARGO_PKG_VERSION"),
+                " instant-acme"
+            ));
+        let client = builder
+            .build()
+            .map_err(|error| format!("failed to set up HTTPS: {}", root_cause(&error)))?;
+        Ok(Transport {
+            client,
+            retry_after: Arc::default(),
+        })
     }
 
     /// Returns the delay that the CA requested with its latest error.
     pub fn retry_after(&self) -> Option<Span> {
-        Some(self.retry_after.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0).map(|seconds| Span(seconds.saturating_mul(1000)))
+        Some(self.retry_after.load(Ordering::Relaxed))
+            .filter(|seconds| *seconds > 0)
+            .map(|seconds| Span(seconds.saturating_mul(1000)))
     }
 
-    async fn send(self, request: http::Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, String> {
+    async fn send(
+        self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> Result<BytesResponse, String> {
         let (mut head, body) = request.into_parts();
         head.headers.remove(USER_AGENT);
         let url = check_url(&head.uri.to_string(), true)?;
-        let failed = |error: reqwest::Error| format!("request to {} failed: {}", head.uri, root_cause(&error));
-        let request = self.client.request(head.method, url).headers(head.headers).body(reqwest::Body::wrap(body));
+        let failed = |error: reqwest::Error| {
+            format!("request to {} failed: {}", head.uri, root_cause(&error))
+        };
+        let request = self
+            .client
+            .request(head.method, url)
+            .headers(head.headers)
+            .body(reqwest::Body::wrap(body));
         let mut response = request.send().await.map_err(failed)?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if body.len() + chunk.len() > RESPONSE_MAX {
-                return Err(format!("the response from {} exceeds {RESPONSE_MAX} bytes", head.uri));
+                return Err(format!(
+                    "the response from {} exceeds {RESPONSE_MAX} bytes",
+                    head.uri
+                ));
             }
             body.extend_from_slice(&chunk);
         }
         let status = response.status();
         if !status.is_success() {
-            let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            self.retry_after.store(seconds.unwrap_or(0), Ordering::Relaxed);
+            let seconds = response
+                .headers()
+                .get(RETRY_AFTER)
+                .and_then(|value| value.to_str().ok()?.parse().ok());
+            self.retry_after
+                .store(seconds.unwrap_or(0), Ordering::Relaxed);
             // Without a problem document, instant-acme would report only a JSON syntax error.
             if !body.trim_ascii_start().starts_with(b"{") {
                 return Err(format!("{} returned {status}", head.uri));
@@ -76,17 +105,31 @@ impl Transport {
         let (mut parts, ()) = http::Response::new(()).into_parts();
         parts.status = status;
         parts.headers = std::mem::take(response.headers_mut());
-        Ok(BytesResponse { parts, body: Box::new(Bytes::from(body)) })
+        Ok(BytesResponse {
+            parts,
+            body: Box::new(Bytes::from(body)),
+        })
     }
 }
 
 impl HttpClient for Transport {
-    fn request(&self, request: http::Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+    fn request(
+        &self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
         let transport = self.clone();
-        Box::pin(async move { transport.send(request).await.map_err(|message| Error::Other(message.into())) })
+        Box::pin(async move {
+            transport
+                .send(request)
+                .await
+                .map_err(|message| Error::Other(message.into()))
+        })
     }
 }
 
 fn root_cause(error: &(dyn StdError + 'static)) -> String {
-    std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string()
+    std::iter::successors(Some(error), |error| (*error).source())
+        .last()
+        .unwrap_or(error)
+        .to_string()
 }

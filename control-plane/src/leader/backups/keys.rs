@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::{BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey, RepositoryAccess};
+use optimus_common::backup::{
+    BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey, RepositoryAccess,
+};
 use optimus_common::env::Entropy;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::BackupPolicy;
@@ -29,16 +31,48 @@ pub struct RepositoryLocation<'a> {
 }
 
 impl BackupKeys {
-    fn open(&self, state: &State, scope: SecretScope, name: &str, sealed: &[u8]) -> Result<SecretValue, String> {
-        let version = SecretVersion { number: 1, sealed: sealed.to_vec(), created_at: Timestamp(0) };
-        self.0.open(state, &SecretKey { scope, name: name.to_owned() }, &version).map_err(|error| error.to_string())
+    fn open(
+        &self,
+        state: &State,
+        scope: SecretScope,
+        name: &str,
+        sealed: &[u8],
+    ) -> Result<SecretValue, String> {
+        let version = SecretVersion {
+            number: 1,
+            sealed: sealed.to_vec(),
+            created_at: Timestamp(0),
+        };
+        self.0
+            .open(
+                state,
+                &SecretKey {
+                    scope,
+                    name: name.to_owned(),
+                },
+                &version,
+            )
+            .map_err(|error| error.to_string())
     }
 
     /// Returns the current and previous passwords of an environment's repositories.
-    fn passwords(&self, state: &State, scope: &SecretScope) -> Result<(SecretValue, Vec<SecretValue>), String> {
-        let key = state.backup_keys.get(scope).ok_or_else(|| format!("{scope} has no backup key yet"))?;
+    fn passwords(
+        &self,
+        state: &State,
+        scope: &SecretScope,
+    ) -> Result<(SecretValue, Vec<SecretValue>), String> {
+        let key = state
+            .backup_keys
+            .get(scope)
+            .ok_or_else(|| format!("{scope} has no backup key yet"))?;
         let open = |sealed: &Vec<u8>| self.open(state, scope.clone(), REPOSITORY, sealed);
-        Ok((open(&key.sealed)?, key.previous_passwords.iter().map(open).collect::<Result<_, _>>()?))
+        Ok((
+            open(&key.sealed)?,
+            key.previous_passwords
+                .iter()
+                .map(open)
+                .collect::<Result<_, _>>()?,
+        ))
     }
 
     /// Returns how `node` accesses a destination. Bucket credentials are secrets of the environment.
@@ -50,27 +84,61 @@ impl BackupKeys {
         to: Option<&str>,
     ) -> Result<Option<RepositoryAccess>, String> {
         if let Some(host) = backups::repository_host(state, to) {
-            return Ok(Some(if host? == node { RepositoryAccess::Local } else { RepositoryAccess::Servers }));
+            return Ok(Some(if host? == node {
+                RepositoryAccess::Local
+            } else {
+                RepositoryAccess::Servers
+            }));
         }
-        let Some(Ok(destination::BackupDestination::S3(bucket))) = to.map(destination::BackupDestination::parse) else { return Ok(None) };
+        let Some(Ok(destination::BackupDestination::S3(bucket))) =
+            to.map(destination::BackupDestination::parse)
+        else {
+            return Ok(None);
+        };
         let secret = |name: &str| {
-            let key = SecretKey { scope: environment.clone(), name: name.to_owned() };
-            let version = state.secrets.get(&key).and_then(|secret| secret.versions.last());
-            version.map(|version| self.0.open(state, &key, version).map_err(|error| error.to_string())).transpose()
+            let key = SecretKey {
+                scope: environment.clone(),
+                name: name.to_owned(),
+            };
+            let version = state
+                .secrets
+                .get(&key)
+                .and_then(|secret| secret.versions.last());
+            version
+                .map(|version| {
+                    self.0
+                        .open(state, &key, version)
+                        .map_err(|error| error.to_string())
+                })
+                .transpose()
         };
         let [id_name, key_name, token_name] = bucket.secret_names();
-        let missing = |name: &str| format!("secret {name} not found in {environment}; it is required to access bucket {}", bucket.name);
+        let missing = |name: &str| {
+            format!(
+                "secret {name} not found in {environment}; it is required to access bucket {}",
+                bucket.name
+            )
+        };
         let (id, key) = match (secret(&id_name)?, secret(&key_name)?) {
             (Some(id), Some(key)) => (id, key),
             (None, None) => return Ok(None), // the node decides whether its instance role may be used
             (None, Some(_)) => return Err(missing(&id_name)),
             (Some(_), None) => return Err(missing(&key_name)),
         };
-        Ok(Some(RepositoryAccess::Key { id, secret: key, token: secret(&token_name)? }))
+        Ok(Some(RepositoryAccess::Key {
+            id,
+            secret: key,
+            token: secret(&token_name)?,
+        }))
     }
 
     /// Builds the command that rotates the password of an environment's repositories.
-    pub fn rotate_password(&self, state: &State, environment: SecretScope, entropy: &dyn Entropy) -> Result<Command, String> {
+    pub fn rotate_password(
+        &self,
+        state: &State,
+        environment: SecretScope,
+        entropy: &dyn Entropy,
+    ) -> Result<Command, String> {
         let mut command = self.create_password(state, environment, entropy)?;
         if let Command::SetBackupKey { replace, .. } = &mut command {
             *replace = true;
@@ -79,31 +147,64 @@ impl BackupKeys {
     }
 
     /// Builds the command that sets a random password for an environment's repositories if they have none.
-    pub(super) fn create_password(&self, state: &State, environment: SecretScope, entropy: &dyn Entropy) -> Result<Command, String> {
+    pub(super) fn create_password(
+        &self,
+        state: &State,
+        environment: SecretScope,
+        entropy: &dyn Entropy,
+    ) -> Result<Command, String> {
         let mut random = [0u8; 32];
         entropy.fill(&mut random);
-        let password = random.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let password = random
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>();
         self.seal_command(state, Some(environment), REPOSITORY, &password)
     }
 
     /// Returns the data derived from the recovery key, if there is one.
     pub fn recovery_access(&self, state: &State) -> Result<Option<DerivedRecoveryKey>, String> {
-        let Some(key) = &state.recovery_key else { return Ok(None) };
+        let Some(key) = &state.recovery_key else {
+            return Ok(None);
+        };
         let text = self.open(state, SecretScope::cluster(), RECOVERY, &key.sealed)?;
-        serde_json::from_str(text.reveal()).map(Some).map_err(|_| "the stored data derived from the recovery key is corrupt".to_owned())
+        serde_json::from_str(text.reveal())
+            .map(Some)
+            .map_err(|_| "the stored data derived from the recovery key is corrupt".to_owned())
     }
 
     /// Builds the command that stores the data derived from the recovery key.
-    pub fn set_recovery(&self, state: &State, access: &DerivedRecoveryKey) -> Result<Command, String> {
+    pub fn set_recovery(
+        &self,
+        state: &State,
+        access: &DerivedRecoveryKey,
+    ) -> Result<Command, String> {
         let text = serde_json::to_string(access).map_err(|error| error.to_string())?;
         self.seal_command(state, None, RECOVERY, &text)
     }
 
-    fn seal_command(&self, state: &State, environment: Option<SecretScope>, name: &str, text: &str) -> Result<Command, String> {
+    fn seal_command(
+        &self,
+        state: &State,
+        environment: Option<SecretScope>,
+        name: &str,
+        text: &str,
+    ) -> Result<Command, String> {
         let value = SecretValue::new(text.to_owned()).map_err(|error| error.to_string())?;
-        let scope = SecretKey { scope: environment.clone().unwrap_or_else(SecretScope::cluster), name: name.to_owned() };
-        let (sealed, data_key) = self.0.seal(state, &scope, &value).map_err(|error| error.to_string())?;
-        Ok(Command::SetBackupKey { environment, sealed, data_key, replace: false })
+        let scope = SecretKey {
+            scope: environment.clone().unwrap_or_else(SecretScope::cluster),
+            name: name.to_owned(),
+        };
+        let (sealed, data_key) = self
+            .0
+            .seal(state, &scope, &value)
+            .map_err(|error| error.to_string())?;
+        Ok(Command::SetBackupKey {
+            environment,
+            sealed,
+            data_key,
+            replace: false,
+        })
     }
 
     /// Builds the request for the agent that works on the repository at `location`.
@@ -120,7 +221,10 @@ impl BackupKeys {
         let environment = SecretScope::for_workload(key);
         let (password, previous_passwords) = match task {
             // WAL segments are already encrypted, even before the first backup creates a password.
-            BackupOperation::ShipWal { .. } => (SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?, vec![]),
+            BackupOperation::ShipWal { .. } => (
+                SecretValue::new("none".to_owned()).map_err(|error| error.to_string())?,
+                vec![],
+            ),
             _ => self.passwords(state, &environment)?,
         };
         Ok(BackupRequest {
@@ -129,13 +233,20 @@ impl BackupKeys {
             workload: key.clone(),
             to: to.cloned(),
             access: self.repository_access(state, &environment, node, to.map(String::as_str))?,
-            wal_destination: backups::policy(state, key).map_or_else(|| to.cloned(), |(_, policy)| policy.to.clone()),
-            first: matches!(task, BackupOperation::Backup { .. }) && is_empty_repository(state, &environment, location),
+            wal_destination: backups::policy(state, key)
+                .map_or_else(|| to.cloned(), |(_, policy)| policy.to.clone()),
+            first: matches!(task, BackupOperation::Backup { .. })
+                && is_empty_repository(state, &environment, location),
             password,
             previous_passwords,
             recovery: self.recovery_access(state)?,
-            limits: backups::policy(state, key).map_or_else(BackupLimits::default, |(_, policy)| limits_of(policy)),
-            abandoned_runs: state.backups.get(key).map(|row| row.lost()).unwrap_or_default(),
+            limits: backups::policy(state, key)
+                .map_or_else(BackupLimits::default, |(_, policy)| limits_of(policy)),
+            abandoned_runs: state
+                .backups
+                .get(key)
+                .map(|row| row.lost())
+                .unwrap_or_default(),
             cancelled: false,
             task,
         })
@@ -143,7 +254,11 @@ impl BackupKeys {
 }
 
 fn limits_of(policy: &BackupPolicy) -> BackupLimits {
-    BackupLimits { rate: policy.rate.map(|rate| rate.0), cpu: policy.cpu, io: policy.io }
+    BackupLimits {
+        rate: policy.rate.map(|rate| rate.0),
+        cpu: policy.cpu,
+        io: policy.io,
+    }
 }
 
 /// Whether the state knows of no backup of the environment in this repository.
@@ -155,7 +270,10 @@ pub(super) fn is_empty_repository(
     let local = destination::BackupDestination::is_local(to.map(String::as_str));
     let has_backup_in_repository = |(workload_key, row): (&WorkloadKey, &Arc<BackupRow>)| {
         SecretScope::for_workload(workload_key) == *environment
-            && row.points.iter().any(|point| point.to.as_ref() == to && (!local || point.node == node))
+            && row
+                .points
+                .iter()
+                .any(|point| point.to.as_ref() == to && (!local || point.node == node))
     };
     !state.backups.iter().any(has_backup_in_repository)
 }

@@ -14,7 +14,9 @@ use std::time::Duration;
 use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput};
 use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
 use optimus_core::backups::{self, START_TIMEOUT};
-use optimus_core::state::{ApplyResult, BackupOutcome, BackupRun, BackupStep, Command, SecretScope};
+use optimus_core::state::{
+    ApplyResult, BackupOutcome, BackupRun, BackupStep, Command, SecretScope,
+};
 use tokio::task::{JoinError, JoinSet};
 
 pub use self::keys::{BackupKeys, RepositoryLocation};
@@ -43,13 +45,20 @@ pub struct BackupRunTask {
 
 impl BackupRunTask {
     pub fn new(agents: Arc<dyn AgentCalls>, keys: BackupKeys) -> Self {
-        BackupRunTask { agents, keys, jobs: JoinSet::new(), requested: BTreeSet::new() }
+        BackupRunTask {
+            agents,
+            keys,
+            jobs: JoinSet::new(),
+            requested: BTreeSet::new(),
+        }
     }
 }
 
 impl LeaderTask for BackupRunTask {
     const NAME: &'static str = "backups";
-    const WAKE: Wake = Wake::StateChange { coalesce: MIN_POLL_INTERVAL };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: MIN_POLL_INTERVAL,
+    };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
     type Job = TrackedRun;
 
@@ -58,16 +67,29 @@ impl LeaderTask for BackupRunTask {
     }
 
     async fn pass(&mut self, store: &Store) -> NextPass {
-        let decision = backups::decide(&store.state(), store.env.clock.now(), &mut || DeploymentId(store.env.new_id()));
+        let decision = backups::decide(&store.state(), store.env.clock.now(), &mut || {
+            DeploymentId(store.env.new_id())
+        });
         if let Err(error) = commit_steps(store, &self.keys, decision.steps).await {
             tracing::warn!(error, "failed to commit a backup step");
         }
         for (key, run) in decision.work {
             if self.requested.insert((run.id, run.cancelled)) {
-                self.jobs.spawn(drive_run(store.clone(), self.agents.clone(), self.keys.clone(), key, run));
+                self.jobs.spawn(drive_run(
+                    store.clone(),
+                    self.agents.clone(),
+                    self.keys.clone(),
+                    key,
+                    run,
+                ));
             }
         }
-        NextPass::by_deadline(decision.wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+        NextPass::by_deadline(
+            decision.wake_at,
+            store.env.clock.now(),
+            MIN_POLL_INTERVAL,
+            MAX_POLL_INTERVAL,
+        )
     }
 
     fn reset(&mut self) {
@@ -95,15 +117,27 @@ impl LeaderTask for BackupRunTask {
 }
 
 /// Commits the steps. Creates the environment's backup key first if a new run needs it.
-async fn commit_steps(store: &Store, keys: &BackupKeys, steps: Vec<(WorkloadKey, BackupStep)>) -> Result<(), String> {
+async fn commit_steps(
+    store: &Store,
+    keys: &BackupKeys,
+    steps: Vec<(WorkloadKey, BackupStep)>,
+) -> Result<(), String> {
     for (key, step) in steps {
         let state = store.state();
         let environment = SecretScope::for_workload(&key);
-        if matches!(step, BackupStep::EnterPhase { .. }) && !state.backup_keys.contains_key(&environment) {
+        if matches!(step, BackupStep::EnterPhase { .. })
+            && !state.backup_keys.contains_key(&environment)
+        {
             let command = keys.create_password(&state, environment, &*store.env.entropy)?;
-            store.propose_as_leader(command).await.map_err(|error| error.to_string())?;
+            store
+                .propose_as_leader(command)
+                .await
+                .map_err(|error| error.to_string())?;
         }
-        store.propose_as_leader(Command::Backup { key, step }).await.map_err(|error| error.to_string())?;
+        store
+            .propose_as_leader(Command::Backup { key, step })
+            .await
+            .map_err(|error| error.to_string())?;
     }
     Ok(())
 }
@@ -112,7 +146,13 @@ async fn commit_steps(store: &Store, keys: &BackupKeys, steps: Vec<(WorkloadKey,
 type TrackedRun = (RunId, bool);
 
 /// Requests the run from its agent until it ends, then commits the outcome.
-async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, key: WorkloadKey, run: Arc<BackupRun>) -> TrackedRun {
+async fn drive_run(
+    store: Store,
+    agents: Arc<dyn AgentCalls>,
+    keys: BackupKeys,
+    key: WorkloadKey,
+    run: Arc<BackupRun>,
+) -> TrackedRun {
     let clock = store.env.clock.clone();
     let mut last_heard = clock.monotonic();
     let outcome = loop {
@@ -120,7 +160,11 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
         match request_run(&store, &*agents, &keys, &key, &run).await {
             Ok(outcome) => break outcome,
             Err(AgentCallError::Refused(why)) => break Err(why),
-            Err(error) if clock.monotonic().saturating_sub(last_heard) >= START_TIMEOUT.as_duration() => break Err(error.to_string()),
+            Err(error)
+                if clock.monotonic().saturating_sub(last_heard) >= START_TIMEOUT.as_duration() =>
+            {
+                break Err(error.to_string());
+            }
             Err(error) => {
                 tracing::info!(workload = %key, run = run.number, %error, "backup request to the agent failed; retrying");
                 if clock.monotonic().saturating_sub(requested) > 2 * IDLE_TIMEOUT {
@@ -137,7 +181,14 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
     }
     // A workload that was stopped for this run is started again, by a deployment with this id.
     let start = run.stopped.then(|| DeploymentId(store.env.new_id()));
-    let end = Command::Backup { key: key.clone(), step: BackupStep::End { number: run.number, outcome, start } };
+    let end = Command::Backup {
+        key: key.clone(),
+        step: BackupStep::End {
+            number: run.number,
+            outcome,
+            start,
+        },
+    };
     loop {
         match store.propose_as_leader(end.clone()).await {
             Ok(ApplyResult::Refused(refusal)) => {
@@ -163,7 +214,9 @@ async fn request_run(
     run: &BackupRun,
 ) -> Result<Outcome, AgentCallError> {
     let state = store.state();
-    let Some(node) = run.node else { return Ok(Err("the run is not assigned to a node".into())) };
+    let Some(node) = run.node else {
+        return Ok(Err("the run is not assigned to a node".into()));
+    };
     let request = match request_for_run(&state, keys, key, run, node) {
         Ok(request) => request,
         Err(why) => return Ok(Err(why)),
@@ -177,20 +230,37 @@ async fn request_run(
             BackupEvent::Failed(failure) => failure.message,
             _ => return Err(AgentCallError::TimedOut),
         };
-        return Ok(Err(format!("the workload failed to start with the restored data ({why}); {rollback_result}")));
+        return Ok(Err(format!(
+            "the workload failed to start with the restored data ({why}); {rollback_result}"
+        )));
     }
     match last {
-        BackupEvent::Done(_) if backups::was_started_during_backup(&state, &store.state(), key, run) => {
-            Ok(Err("the workload was started during a backup that requires it to be stopped".into()))
+        BackupEvent::Done(_)
+            if backups::was_started_during_backup(&state, &store.state(), key, run) =>
+        {
+            Ok(Err(
+                "the workload was started during a backup that requires it to be stopped".into(),
+            ))
         }
-        BackupEvent::Done(output) => Ok(Ok(requests::outcome(&state, key, run, output, node, destination))),
+        BackupEvent::Done(output) => Ok(Ok(requests::outcome(
+            &state,
+            key,
+            run,
+            output,
+            node,
+            destination,
+        ))),
         BackupEvent::Failed(failure) => Ok(Err(failure.message)),
         BackupEvent::Progress(_) | BackupEvent::Chunk(_) => Err(AgentCallError::TimedOut),
     }
 }
 
 /// Sends a backup request and waits for its final event.
-pub async fn wait_for_result(agents: &dyn AgentCalls, node: NodeId, request: BackupRequest) -> Result<BackupEvent, AgentCallError> {
+pub async fn wait_for_result(
+    agents: &dyn AgentCalls,
+    node: NodeId,
+    request: BackupRequest,
+) -> Result<BackupEvent, AgentCallError> {
     let mut events = agents.backup(node, request).await?;
     loop {
         match tokio::time::timeout(IDLE_TIMEOUT, events.recv()).await {

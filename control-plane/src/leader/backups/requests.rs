@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use optimus_common::backup::{
-    BackupOperation, BackupRequest, BackupTaskOutput, CopiedSnapshot, CreatedSnapshot, DataSubset, DrillParams, DrillSummary, DumpCommands,
-    WalReplayEnd,
+    BackupOperation, BackupRequest, BackupTaskOutput, CopiedSnapshot, CreatedSnapshot, DataSubset,
+    DrillParams, DrillSummary, DumpCommands, WalReplayEnd,
 };
 use optimus_common::spec::backup::destination;
 use optimus_common::spec::{CommandLine, Consistency};
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{
-    BackupOutcome, BackupRun, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord, SecretScope, State, Trigger, scheduled_run_id,
+    BackupOutcome, BackupRun, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord,
+    SecretScope, State, Trigger, scheduled_run_id,
 };
 
 use super::keys::{BackupKeys, RepositoryLocation, is_empty_repository};
@@ -33,14 +34,19 @@ pub fn request_for_run(
         // The undo needs its own id, because the agent already knows the restore by the run's id.
         let born = row.map_or(0, |row| row.created_index);
         let id = scheduled_run_id(key, Timestamp(u64::MAX / 2 - born - run.number)); // far from any scheduled time
-        let directories = point.map(|point| point.directories.clone()).unwrap_or_default();
+        let directories = point
+            .map(|point| point.directories.clone())
+            .unwrap_or_default();
         return keys.build_request(
             state,
             key,
             id,
             run.number,
             RepositoryLocation { node, to: None },
-            BackupOperation::Undo { restore: run.id, directories },
+            BackupOperation::Undo {
+                restore: run.id,
+                directories,
+            },
         );
     }
     let policy = backups::policy(state, key).map(|(_, policy)| policy.clone());
@@ -48,10 +54,16 @@ pub fn request_for_run(
     let backup_policy = policy.as_ref();
     let dump = argv(backup_policy.and_then(|policy| policy.dump.as_ref()));
     // Replay the WAL even if no point in time was requested, so that the restored database starts its own timeline.
-    let until = |wanted: Option<Timestamp>| point.as_ref().filter(|point| point.continuous).map(|point| wanted.unwrap_or(point.at));
+    let until = |wanted: Option<Timestamp>| {
+        point
+            .as_ref()
+            .filter(|point| point.continuous)
+            .map(|point| wanted.unwrap_or(point.at))
+    };
     let operation = match &run.task {
         BackupTask::Backup | BackupTask::BackupDirectories { .. } | BackupTask::Transfer { .. } => {
-            let frozen = dump.is_empty() && backup_policy.is_none_or(|policy| policy.consistency == Consistency::Frozen);
+            let frozen = dump.is_empty()
+                && backup_policy.is_none_or(|policy| policy.consistency == Consistency::Frozen);
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             BackupOperation::Backup {
                 volumes,
@@ -61,12 +73,21 @@ pub fn request_for_run(
                 freeze: frozen.then_some(FREEZE_MAX),
                 continuous: backup_policy.is_some_and(|policy| policy.continuous.is_some()),
                 dump,
-                tolerate: backup_policy.map(|policy| policy.tolerate.clone()).unwrap_or_default(),
-                exclude: backup_policy.map(|policy| policy.exclude.clone()).unwrap_or_default(),
+                tolerate: backup_policy
+                    .map(|policy| policy.tolerate.clone())
+                    .unwrap_or_default(),
+                exclude: backup_policy
+                    .map(|policy| policy.exclude.clone())
+                    .unwrap_or_default(),
             }
         }
         // A move restores only volumes, whatever else the backup or the current policy has.
-        BackupTask::Restore { snapshot, paths, until: wanted, .. } if run.task.is_restore_for_move() => BackupOperation::Restore {
+        BackupTask::Restore {
+            snapshot,
+            paths,
+            until: wanted,
+            ..
+        } if run.task.is_restore_for_move() => BackupOperation::Restore {
             snapshot: snapshot.clone(),
             paths: paths.clone(),
             volumes: vec![],
@@ -77,7 +98,14 @@ pub fn request_for_run(
             load: None,
             into: None,
         },
-        BackupTask::Restore { snapshot, paths, in_place, until: wanted, into, on: _ } => {
+        BackupTask::Restore {
+            snapshot,
+            paths,
+            in_place,
+            until: wanted,
+            into,
+            on: _,
+        } => {
             let load = argv(backup_policy.and_then(|policy| policy.load.as_ref()));
             if *in_place && !dump.is_empty() && load.is_empty() {
                 return Err(
@@ -87,8 +115,14 @@ pub fn request_for_run(
             BackupOperation::Restore {
                 snapshot: snapshot.clone(),
                 paths: paths.clone(),
-                volumes: point.as_ref().map(|point| point.volumes.clone()).unwrap_or_default(),
-                directories: point.as_ref().map(|point| point.directories.clone()).unwrap_or_default(),
+                volumes: point
+                    .as_ref()
+                    .map(|point| point.volumes.clone())
+                    .unwrap_or_default(),
+                directories: point
+                    .as_ref()
+                    .map(|point| point.directories.clone())
+                    .unwrap_or_default(),
                 in_place: *in_place,
                 dry_run: false,
                 until: until(*wanted).filter(|_| paths.is_empty()),
@@ -97,22 +131,48 @@ pub fn request_for_run(
             }
         }
         BackupTask::Check { part, .. } => {
-            let to = point.as_ref().and_then(|point| point.to.as_deref()).map(destination::BackupDestination::parse);
+            let to = point
+                .as_ref()
+                .and_then(|point| point.to.as_deref())
+                .map(destination::BackupDestination::parse);
             // Buckets have their own checksums and charge for reads.
-            let reads_data = run.trigger == Trigger::Request || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
-            BackupOperation::Check { subset: part.filter(|_| reads_data).map(|(number, of)| DataSubset { number, total: of }) }
+            let reads_data = run.trigger == Trigger::Request
+                || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
+            BackupOperation::Check {
+                subset: part
+                    .filter(|_| reads_data)
+                    .map(|(number, of)| DataSubset { number, total: of }),
+            }
         }
         BackupTask::Forget { snapshots, .. } => {
-            let remaining: Vec<_> = row.iter().flat_map(|row| &row.points).filter(|other| !snapshots.contains(&other.snapshot)).collect();
+            let remaining: Vec<_> = row
+                .iter()
+                .flat_map(|row| &row.points)
+                .filter(|other| !snapshots.contains(&other.snapshot))
+                .collect();
             let oldest = |point: &Arc<RecoveryPoint>| {
-                let in_repository = remaining.iter().filter(|other| other.same_repository(point)).map(|other| other.at).min();
+                let in_repository = remaining
+                    .iter()
+                    .filter(|other| other.same_repository(point))
+                    .map(|other| other.at)
+                    .min();
                 // A node's local disk also holds data that has yet to be shipped elsewhere.
-                let anywhere =
-                    remaining.iter().map(|other| other.at).min().filter(|_| destination::BackupDestination::is_local(point.to.as_deref()));
+                let anywhere = remaining
+                    .iter()
+                    .map(|other| other.at)
+                    .min()
+                    .filter(|_| destination::BackupDestination::is_local(point.to.as_deref()));
                 in_repository.or(anywhere).unwrap_or(run.created_at)
             };
             let is_last = |point: &Arc<RecoveryPoint>| {
-                is_empty_repository(state, &SecretScope::for_workload(key), RepositoryLocation { node: point.node, to: point.to.as_ref() })
+                is_empty_repository(
+                    state,
+                    &SecretScope::for_workload(key),
+                    RepositoryLocation {
+                        node: point.node,
+                        to: point.to.as_ref(),
+                    },
+                )
             };
             BackupOperation::Forget {
                 snapshots: snapshots.clone(),
@@ -124,16 +184,24 @@ pub fn request_for_run(
         BackupTask::Copy { to } => {
             let environment = SecretScope::for_workload(key);
             let access = keys.repository_access(state, &environment, node, Some(to))?;
-            let snapshots = row.map(|row| backups::snapshots_to_copy(row, to)).unwrap_or_default();
+            let snapshots = row
+                .map(|row| backups::snapshots_to_copy(row, to))
+                .unwrap_or_default();
             BackupOperation::Copy {
                 snapshots,
                 to: to.clone(),
                 access,
-                first: is_empty_repository(state, &environment, RepositoryLocation { node, to: Some(to) }),
+                first: is_empty_repository(
+                    state,
+                    &environment,
+                    RepositoryLocation { node, to: Some(to) },
+                ),
             }
         }
         BackupTask::Drill { snapshot } => {
-            let drill = backup_policy.and_then(|policy| policy.restore_test.clone()).unwrap_or_default();
+            let drill = backup_policy
+                .and_then(|policy| policy.restore_test.clone())
+                .unwrap_or_default();
             let check = argv(drill.check.as_ref());
             // Replay all available WAL, so that the drill verifies it too.
             BackupOperation::Drill(DrillParams {
@@ -146,10 +214,23 @@ pub fn request_for_run(
     };
     let to = match &run.task {
         BackupTask::Transfer { to, .. } => Some(to),
-        _ => point.as_ref().map_or(backup_policy.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref()),
+        _ => point.as_ref().map_or(
+            backup_policy.and_then(|policy| policy.to.as_ref()),
+            |point| point.to.as_ref(),
+        ),
     };
-    let request = keys.build_request(state, key, run.id, run.number, RepositoryLocation { node, to }, operation)?;
-    Ok(BackupRequest { cancelled: run.cancelled, ..request })
+    let request = keys.build_request(
+        state,
+        key,
+        run.id,
+        run.number,
+        RepositoryLocation { node, to },
+        operation,
+    )?;
+    Ok(BackupRequest {
+        cancelled: run.cancelled,
+        ..request
+    })
 }
 
 /// Formats a size for display, such as `12.3 MiB`.
@@ -163,7 +244,11 @@ fn format_size(bytes: u64) -> String {
         size /= 1024.0;
         unit = next;
     }
-    if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
+    if unit == "B" {
+        format!("{bytes} B")
+    } else {
+        format!("{size:.1} {unit}")
+    }
 }
 
 /// Converts an agent's response into the run's outcome. `to` is the destination of the repository that the run used.
@@ -175,16 +260,44 @@ pub(super) fn outcome(
     node: NodeId,
     to: Option<String>,
 ) -> BackupOutcome {
-    let with_message = |summary: String| BackupOutcome { message: summary, ..BackupOutcome::default() };
-    let reached_note = |reached: &Option<WalReplayEnd>| reached.as_ref().map(|reached| format!("; {reached}")).unwrap_or_default();
-    let repository = |to: Option<String>, usage| RepositoryUsageRecord { node, to, usage, at: Timestamp(0) }; // `at` is set on commit
+    let with_message = |summary: String| BackupOutcome {
+        message: summary,
+        ..BackupOutcome::default()
+    };
+    let reached_note = |reached: &Option<WalReplayEnd>| {
+        reached
+            .as_ref()
+            .map(|reached| format!("; {reached}"))
+            .unwrap_or_default()
+    };
+    let repository = |to: Option<String>, usage| RepositoryUsageRecord {
+        node,
+        to,
+        usage,
+        at: Timestamp(0),
+    }; // `at` is set on commit
     let row = state.backups.get(key);
     match output {
         BackupTaskOutput::Backup(created) => {
-            let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, skipped_files, note, usage } =
-                created;
+            let CreatedSnapshot {
+                snapshot,
+                at,
+                files,
+                bytes,
+                added_bytes: _,
+                stored_bytes,
+                took: _,
+                frozen,
+                skipped_files,
+                note,
+                usage,
+            } = created;
             let noun = if files == 1 { "file" } else { "files" };
-            let summary = format!("{files} {noun}, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
+            let summary = format!(
+                "{files} {noun}, {}, {} new{note}",
+                format_size(bytes),
+                format_size(stored_bytes)
+            );
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             let point = RecoveryPoint {
                 snapshot,
@@ -199,32 +312,67 @@ pub(super) fn outcome(
                 stored_bytes,
                 frozen,
                 skipped_files,
-                continuous: backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some()),
+                continuous: backups::policy(state, key)
+                    .is_some_and(|(_, policy)| policy.continuous.is_some()),
                 copy_of: None,
             };
-            BackupOutcome { point: Some(point), repository: usage.map(|usage| repository(to, usage)), ..with_message(summary) }
+            BackupOutcome {
+                point: Some(point),
+                repository: usage.map(|usage| repository(to, usage)),
+                ..with_message(summary)
+            }
         }
         BackupTaskOutput::Copied { snapshots, usage } => {
-            let BackupTask::Copy { to } = &run.task else { return BackupOutcome::default() };
-            let copy = |CopiedSnapshot { source_snapshot: of, snapshot }: CopiedSnapshot| {
+            let BackupTask::Copy { to } = &run.task else {
+                return BackupOutcome::default();
+            };
+            let copy = |CopiedSnapshot {
+                            source_snapshot: of,
+                            snapshot,
+                        }: CopiedSnapshot| {
                 let original = row?.points.iter().find(|point| point.snapshot == of)?; // if the original was removed meanwhile, the copy expires later
-                Some(RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) })
+                Some(RecoveryPoint {
+                    snapshot,
+                    node,
+                    to: Some(to.clone()),
+                    copy_of: Some(of),
+                    ..RecoveryPoint::clone(original)
+                })
             };
             let copies: Vec<_> = snapshots.into_iter().filter_map(copy).collect();
-            let shown = destination::BackupDestination::parse(to).map_or_else(|_| to.clone(), |parsed| parsed.to_string());
-            let summary = format!("{} copied to {shown}, which now uses {}", copies.len(), format_size(usage.stored_bytes));
-            BackupOutcome { copies, repository: Some(repository(Some(to.clone()), usage)), ..with_message(summary) }
+            let shown = destination::BackupDestination::parse(to)
+                .map_or_else(|_| to.clone(), |parsed| parsed.to_string());
+            let summary = format!(
+                "{} copied to {shown}, which now uses {}",
+                copies.len(),
+                format_size(usage.stored_bytes)
+            );
+            BackupOutcome {
+                copies,
+                repository: Some(repository(Some(to.clone()), usage)),
+                ..with_message(summary)
+            }
         }
-        BackupTaskOutput::Restored(done) => {
-            with_message(format!("{} files, {}: {}{}", done.files, format_size(done.bytes), done.location, reached_note(&done.replay_end)))
-        }
+        BackupTaskOutput::Restored(done) => with_message(format!(
+            "{} files, {}: {}{}",
+            done.files,
+            format_size(done.bytes),
+            done.location,
+            reached_note(&done.replay_end)
+        )),
         BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
             let point = row.and_then(|row| backups::point_of(row, &run.task));
             let drill_record = point.map(|point| {
                 let snapshot = point.snapshot.clone();
                 let of = point.at;
                 let at = point.at; // `at` is set on commit
-                DrillRecord { snapshot, backup_at: of, at, took: restored.took, checked }
+                DrillRecord {
+                    snapshot,
+                    backup_at: of,
+                    at,
+                    took: restored.took,
+                    checked,
+                }
             });
             let check_note = if checked { ", check passed" } else { "" };
             let summary = format!(
@@ -234,10 +382,20 @@ pub(super) fn outcome(
                 restored.took,
                 reached_note(&restored.replay_end)
             );
-            BackupOutcome { drill: drill_record, ..with_message(summary) }
+            BackupOutcome {
+                drill: drill_record,
+                ..with_message(summary)
+            }
         }
-        BackupTaskOutput::Checked { files, bytes } => with_message(format!("{files} repository files ({}) verified", format_size(bytes))),
-        BackupTaskOutput::Forgotten { snapshots, freed_bytes, retained_bytes } => with_message(format!(
+        BackupTaskOutput::Checked { files, bytes } => with_message(format!(
+            "{files} repository files ({}) verified",
+            format_size(bytes)
+        )),
+        BackupTaskOutput::Forgotten {
+            snapshots,
+            freed_bytes,
+            retained_bytes,
+        } => with_message(format!(
             "{snapshots} removed, {} freed, {} to be freed after a week",
             format_size(freed_bytes),
             format_size(retained_bytes)

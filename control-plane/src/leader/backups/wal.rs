@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::backup::{BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog, WalDestination};
+use optimus_common::backup::{
+    BackupEvent, BackupOperation, BackupTaskOutput, UnarchivedChanges, WalBacklog, WalDestination,
+};
 use optimus_common::{RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
-    WalArchiveConfig, WalTarget, has_wal_gap, policy, request_base_backup, update_wal_status, volumes_of, wal_archive_config, wal_targets,
+    WalArchiveConfig, WalTarget, has_wal_gap, policy, request_base_backup, update_wal_status,
+    volumes_of, wal_archive_config, wal_targets,
 };
 use optimus_core::state::{BackupStep, Command, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
@@ -68,13 +71,20 @@ pub struct WalTask {
 
 impl WalTask {
     pub fn new(agents: Arc<dyn AgentCalls>, keys: BackupKeys) -> Self {
-        WalTask { agents, keys, jobs: JoinSet::new(), trackers: BTreeMap::new() }
+        WalTask {
+            agents,
+            keys,
+            jobs: JoinSet::new(),
+            trackers: BTreeMap::new(),
+        }
     }
 }
 
 impl LeaderTask for WalTask {
     const NAME: &'static str = "database logs";
-    const WAKE: Wake = Wake::StateChange { coalesce: Duration::ZERO };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: Duration::ZERO,
+    };
     const PERIOD: Duration = POLL_INTERVAL;
     type Job = (WorkloadKey, Vec<WalTarget>, WalReport);
 
@@ -89,7 +99,8 @@ impl LeaderTask for WalTask {
         }
         let state = store.state();
         let now = store.env.clock.monotonic();
-        self.trackers.retain(|key, _| state.backups.contains_key(key));
+        self.trackers
+            .retain(|key, _| state.backups.contains_key(key));
         let mut next_pass = POLL_INTERVAL;
         for (key, row) in &state.backups {
             let targets = wal_targets(&state, key, row);
@@ -98,8 +109,12 @@ impl LeaderTask for WalTask {
                     record_unsaved(store, key, None).await; // the workload has no WAL now
                 }
                 if !row.wal.is_empty() {
-                    let reported_at = self.trackers.get(key).and_then(|tracker| tracker.reported_at);
-                    let backlog = unknown_backlog(reported_at, "the database's volumes are not on any node");
+                    let reported_at = self
+                        .trackers
+                        .get(key)
+                        .and_then(|tracker| tracker.reported_at);
+                    let backlog =
+                        unknown_backlog(reported_at, "the database's volumes are not on any node");
                     if let Some(step) = update_wal_status(row, &targets, &backlog, reported_at) {
                         propose(store, key, step).await;
                     }
@@ -129,7 +144,10 @@ impl LeaderTask for WalTask {
             }
             next_pass = next_pass.min(tracker.next_request.saturating_sub(now));
         }
-        NextPass { pause: PASS_PAUSE, timeout: next_pass.saturating_sub(PASS_PAUSE) }
+        NextPass {
+            pause: PASS_PAUSE,
+            timeout: next_pass.saturating_sub(PASS_PAUSE),
+        }
     }
 
     fn reset(&mut self) {
@@ -142,13 +160,25 @@ impl LeaderTask for WalTask {
     }
 
     async fn on_job_end(&mut self, store: &Store, ended: Result<Self::Job, JoinError>) {
-        let Ok((key, targets, report)) = ended else { return };
+        let Ok((key, targets, report)) = ended else {
+            return;
+        };
         // A report on other destinations has been overtaken by a newer request.
-        let Some(tracker) = self.trackers.get_mut(&key).filter(|tracker| tracker.targets == targets) else { return };
+        let Some(tracker) = self
+            .trackers
+            .get_mut(&key)
+            .filter(|tracker| tracker.targets == targets)
+        else {
+            return;
+        };
         let now = store.env.clock.now();
         let previous_report = tracker.reported_at;
         let backlog = match report {
-            WalReport::Received { unsaved, wal_start, mut backlog } => {
+            WalReport::Received {
+                unsaved,
+                wal_start,
+                mut backlog,
+            } => {
                 tracker.reported_at = Some(now);
                 tracker.failing_since = None;
                 let gap = handle_gap(store, &key, wal_start).await;
@@ -158,19 +188,35 @@ impl LeaderTask for WalTask {
             }
             WalReport::Failed(why) => {
                 let backlog = unknown_backlog(previous_report, &why);
-                check_rpo(store, &key, Some(UnarchivedChanges { since: *tracker.failing_since.get_or_insert(now), why })).await;
+                check_rpo(
+                    store,
+                    &key,
+                    Some(UnarchivedChanges {
+                        since: *tracker.failing_since.get_or_insert(now),
+                        why,
+                    }),
+                )
+                .await;
                 backlog
             }
-            WalReport::NoResponse => unknown_backlog(previous_report, "the database's node is not responding"),
+            WalReport::NoResponse => {
+                unknown_backlog(previous_report, "the database's node is not responding")
+            }
         };
         if backlog == WalBacklog::default() {
             tracker.rechecks = 0;
         } else {
-            let delay = RECHECK_DELAY.saturating_mul(2u32.saturating_pow(tracker.rechecks)).min(REQUEST_INTERVAL);
+            let delay = RECHECK_DELAY
+                .saturating_mul(2u32.saturating_pow(tracker.rechecks))
+                .min(REQUEST_INTERVAL);
             tracker.next_request = store.env.clock.monotonic() + delay;
             tracker.rechecks = tracker.rechecks.saturating_add(1);
         }
-        let step = store.state().backups.get(&key).and_then(|row| update_wal_status(row, &targets, &backlog, previous_report));
+        let step = store
+            .state()
+            .backups
+            .get(&key)
+            .and_then(|row| update_wal_status(row, &targets, &backlog, previous_report));
         if let Some(step) = step {
             propose(store, &key, step).await;
         }
@@ -179,8 +225,14 @@ impl LeaderTask for WalTask {
 
 /// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.
 fn unknown_backlog(previous_report: Option<Timestamp>, why: &str) -> WalBacklog {
-    let unarchived = UnarchivedChanges { since: previous_report.unwrap_or_default(), why: why.to_owned() };
-    WalBacklog { unarchived: Some(unarchived), ..WalBacklog::default() }
+    let unarchived = UnarchivedChanges {
+        since: previous_report.unwrap_or_default(),
+        why: why.to_owned(),
+    };
+    WalBacklog {
+        unarchived: Some(unarchived),
+        ..WalBacklog::default()
+    }
 }
 
 async fn request_shipping(
@@ -196,19 +248,48 @@ async fn request_shipping(
         let access = keys.repository_access(state, &environment, log.node, Some(&to))?;
         Ok::<_, String>(WalDestination { to, access, from })
     };
-    let request = log.destinations.into_iter().map(to_destination).collect::<Result<_, _>>().and_then(|wal_destinations| {
-        let operation = BackupOperation::ShipWal { volumes: volumes_of(state, key), destinations: wal_destinations };
-        keys.build_request(state, key, id, 0, RepositoryLocation { node: log.node, to: None }, operation)
-    });
+    let request = log
+        .destinations
+        .into_iter()
+        .map(to_destination)
+        .collect::<Result<_, _>>()
+        .and_then(|wal_destinations| {
+            let operation = BackupOperation::ShipWal {
+                volumes: volumes_of(state, key),
+                destinations: wal_destinations,
+            };
+            keys.build_request(
+                state,
+                key,
+                id,
+                0,
+                RepositoryLocation {
+                    node: log.node,
+                    to: None,
+                },
+                operation,
+            )
+        });
     let request = match request {
         Ok(request) => request,
         Err(why) => return WalReport::Failed(why),
     };
     match wait_for_result(agents, log.node, request).await {
-        Ok(BackupEvent::Done(BackupTaskOutput::WalStatus { unarchived: unsaved, continuous_since: wal_start, backlog })) => {
+        Ok(BackupEvent::Done(BackupTaskOutput::WalStatus {
+            unarchived: unsaved,
+            continuous_since: wal_start,
+            backlog,
+        })) => {
             // An older agent does not report which destination is behind, so all count as behind.
-            let backlog = backlog.unwrap_or_else(|| WalBacklog { unarchived: unsaved.clone(), ..WalBacklog::default() });
-            WalReport::Received { unsaved, wal_start, backlog }
+            let backlog = backlog.unwrap_or_else(|| WalBacklog {
+                unarchived: unsaved.clone(),
+                ..WalBacklog::default()
+            });
+            WalReport::Received {
+                unsaved,
+                wal_start,
+                backlog,
+            }
         }
         Ok(BackupEvent::Failed(failure)) => WalReport::Failed(failure.message),
         Err(AgentCallError::Refused(why)) => WalReport::Failed(why),
@@ -217,24 +298,35 @@ async fn request_shipping(
 }
 
 /// Requests a new base backup if the WAL has a gap. Returns the changes that are at risk until it is made.
-async fn handle_gap(store: &Store, key: &WorkloadKey, wal_start: Option<Timestamp>) -> Option<UnarchivedChanges> {
+async fn handle_gap(
+    store: &Store,
+    key: &WorkloadKey,
+    wal_start: Option<Timestamp>,
+) -> Option<UnarchivedChanges> {
     let state = store.state();
     let wal_start = wal_start?;
     let row = state.backups.get(key)?;
     if let Some(step) = request_base_backup(key, row, wal_start, store.env.clock.now()) {
         propose(store, key, step).await;
     }
-    has_wal_gap(row, wal_start)
-        .then(|| UnarchivedChanges { since: wal_start, why: "the WAL has a gap, and no backup has been created since".into() })
+    has_wal_gap(row, wal_start).then(|| UnarchivedChanges {
+        since: wal_start,
+        why: "the WAL has a gap, and no backup has been created since".into(),
+    })
 }
 
 /// Updates the state when the changes at risk start or stop exceeding the permitted data loss.
 async fn check_rpo(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>) {
     let state = store.state();
     let now = store.env.clock.now();
-    let Some(row) = state.backups.get(key) else { return };
-    let max_loss = wal_archive_config(&state, key, row).map(|log| log.rpo).unwrap_or_default();
-    let unsaved = unsaved.filter(|unsaved| now.since(unsaved.since) > max_loss && policy(&state, key).is_some());
+    let Some(row) = state.backups.get(key) else {
+        return;
+    };
+    let max_loss = wal_archive_config(&state, key, row)
+        .map(|log| log.rpo)
+        .unwrap_or_default();
+    let unsaved = unsaved
+        .filter(|unsaved| now.since(unsaved.since) > max_loss && policy(&state, key).is_some());
     if unsaved.is_some() != row.unarchived.is_some() {
         record_unsaved(store, key, unsaved).await;
     }
@@ -248,7 +340,13 @@ async fn record_unsaved(store: &Store, key: &WorkloadKey, unarchived: Option<Una
 }
 
 async fn propose(store: &Store, key: &WorkloadKey, step: BackupStep) {
-    if let Err(error) = store.propose_as_leader(Command::Backup { key: key.clone(), step }).await {
+    if let Err(error) = store
+        .propose_as_leader(Command::Backup {
+            key: key.clone(),
+            step,
+        })
+        .await
+    {
         tracing::info!(workload = %key, %error, "failed to commit the WAL archiving status; retrying"); // on the next pass
     }
 }

@@ -55,7 +55,11 @@ pub trait LeaderTask: Send + 'static {
     }
 
     /// Handles the end of a job, even if the task has become inactive since.
-    fn on_job_end(&mut self, _store: &Store, _ended: Result<Self::Job, JoinError>) -> impl Future<Output = ()> + Send {
+    fn on_job_end(
+        &mut self,
+        _store: &Store,
+        _ended: Result<Self::Job, JoinError>,
+    ) -> impl Future<Output = ()> + Send {
         ready(())
     }
 }
@@ -84,16 +88,27 @@ impl NextPass {
 
     /// At the next wake-up, or after `timeout` at the latest.
     pub const fn within(timeout: Duration) -> Self {
-        NextPass { pause: Duration::ZERO, timeout }
+        NextPass {
+            pause: Duration::ZERO,
+            timeout,
+        }
     }
 
     /// After exactly `pause`, regardless of wake-ups.
     pub const fn after(pause: Duration) -> Self {
-        NextPass { pause, timeout: Duration::ZERO }
+        NextPass {
+            pause,
+            timeout: Duration::ZERO,
+        }
     }
 
     /// At the next wake-up or at `deadline`. The time until the deadline is limited to between `min` and `max`.
-    pub fn by_deadline(deadline: Option<Timestamp>, now: Timestamp, min: Duration, max: Duration) -> Self {
+    pub fn by_deadline(
+        deadline: Option<Timestamp>,
+        now: Timestamp,
+        min: Duration,
+        max: Duration,
+    ) -> Self {
         NextPass::within(deadline.map_or(max, |at| at.since(now).as_duration().clamp(min, max)))
     }
 }
@@ -108,7 +123,12 @@ pub async fn run<T: LeaderTask>(store: Store, mut task: T, shutdown: Cancellatio
     };
     let mut next = NextPass::after(T::INITIAL_DELAY);
     loop {
-        if !next.pause.is_zero() && shutdown.run_until_cancelled(clock.sleep(next.pause)).await.is_none() {
+        if !next.pause.is_zero()
+            && shutdown
+                .run_until_cancelled(clock.sleep(next.pause))
+                .await
+                .is_none()
+        {
             return;
         }
         if !next.timeout.is_zero() {
@@ -133,7 +153,9 @@ pub async fn run<T: LeaderTask>(store: Store, mut task: T, shutdown: Cancellatio
             task.reset();
             NextPass::within(T::PERIOD)
         } else if T::CANCEL_PASS_ON_SHUTDOWN {
-            let Some(next) = shutdown.run_until_cancelled(task.pass(&store)).await else { return };
+            let Some(next) = shutdown.run_until_cancelled(task.pass(&store)).await else {
+                return;
+            };
             next
         } else {
             task.pass(&store).await

@@ -29,24 +29,43 @@ struct RecordingTask<const WATCHES: bool> {
 
 impl<const WATCHES: bool> RecordingTask<WATCHES> {
     fn new(next: NextPass) -> Self {
-        RecordingTask { started: Instant::now(), calls: Calls::default(), is_leader: Arc::new(true.into()), next, jobs: JoinSet::new() }
+        RecordingTask {
+            started: Instant::now(),
+            calls: Calls::default(),
+            is_leader: Arc::new(true.into()),
+            next,
+            jobs: JoinSet::new(),
+        }
     }
 
     fn record(&self, call: &'static str) {
-        self.calls.lock().push((self.started.elapsed().as_secs(), call));
+        self.calls
+            .lock()
+            .push((self.started.elapsed().as_secs(), call));
     }
 
     fn start(self) -> RunningTask {
         let store = memory_store(HostEnv::new());
         let calls = self.calls.clone();
         let shutdown = CancellationToken::new();
-        RunningTask { driver: tokio::spawn(run(store.clone(), self, shutdown.clone())), store, calls, shutdown }
+        RunningTask {
+            driver: tokio::spawn(run(store.clone(), self, shutdown.clone())),
+            store,
+            calls,
+            shutdown,
+        }
     }
 }
 
 impl<const WATCHES: bool> LeaderTask for RecordingTask<WATCHES> {
     const NAME: &'static str = "test";
-    const WAKE: Wake = if WATCHES { Wake::StateChange { coalesce: Duration::from_secs(1) } } else { Wake::Timer };
+    const WAKE: Wake = if WATCHES {
+        Wake::StateChange {
+            coalesce: Duration::from_secs(1),
+        }
+    } else {
+        Wake::Timer
+    };
     const PERIOD: Duration = PERIOD;
     type Job = ();
 
@@ -82,7 +101,13 @@ struct RunningTask {
 impl RunningTask {
     async fn change_state_after(&self, seconds: u64) {
         sleep(Duration::from_secs(seconds)).await;
-        self.store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
+        self.store
+            .propose(Command::AckEvents {
+                subscriber: "root/test".to_owned(),
+                seq: 0,
+            })
+            .await
+            .unwrap();
     }
 
     /// Shuts the driver down and returns its calls.
@@ -98,7 +123,10 @@ impl RunningTask {
 async fn timer_task_ignores_state_changes() {
     let running = RecordingTask::<false>::new(NextPass::within(PERIOD)).start();
     running.change_state_after(3).await;
-    assert_eq!(running.stop_after(22).await, [(0, "pass"), (10, "pass"), (20, "pass")]);
+    assert_eq!(
+        running.stop_after(22).await,
+        [(0, "pass"), (10, "pass"), (20, "pass")]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,12 +134,19 @@ async fn burst_of_state_changes_triggers_one_pass() {
     let running = RecordingTask::<true>::new(NextPass::within(PERIOD)).start();
     running.change_state_after(3).await;
     running.change_state_after(0).await;
-    assert_eq!(running.stop_after(13).await, [(0, "pass"), (4, "pass"), (14, "pass")]);
+    assert_eq!(
+        running.stop_after(13).await,
+        [(0, "pass"), (4, "pass"), (14, "pass")]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn state_change_during_a_pause_takes_effect_after_it() {
-    let running = RecordingTask::<true>::new(NextPass { pause: Duration::from_secs(5), timeout: PERIOD }).start();
+    let running = RecordingTask::<true>::new(NextPass {
+        pause: Duration::from_secs(5),
+        timeout: PERIOD,
+    })
+    .start();
     running.change_state_after(2).await;
     assert_eq!(running.stop_after(6).await, [(0, "pass"), (6, "pass")]);
 }
@@ -125,12 +160,18 @@ async fn task_is_reset_while_another_server_leads() {
     is_leader.store(false, Ordering::Relaxed);
     sleep(PERIOD).await;
     is_leader.store(true, Ordering::Relaxed);
-    assert_eq!(running.stop_after(10).await, [(0, "pass"), (10, "reset"), (20, "pass")]);
+    assert_eq!(
+        running.stop_after(10).await,
+        [(0, "pass"), (10, "reset"), (20, "pass")]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn end_of_a_job_triggers_a_pass() {
     let mut task = RecordingTask::<false>::new(NextPass::within(PERIOD));
     task.jobs.spawn(sleep(Duration::from_secs(3)));
-    assert_eq!(task.start().stop_after(5).await, [(0, "pass"), (3, "job"), (3, "pass")]);
+    assert_eq!(
+        task.start().stop_after(5).await,
+        [(0, "pass"), (3, "job"), (3, "pass")]
+    );
 }

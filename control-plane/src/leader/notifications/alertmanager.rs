@@ -17,21 +17,37 @@ const ALERTS_PATH: &str = "/api/v2/alerts";
 /// Completes Alertmanager's base URL, unless it is complete already.
 pub fn alerts_url(mut url: Url) -> Url {
     let path = url.path().trim_end_matches('/');
-    let path = format!("{}{ALERTS_PATH}", path.strip_suffix(ALERTS_PATH).unwrap_or(path));
+    let path = format!(
+        "{}{ALERTS_PATH}",
+        path.strip_suffix(ALERTS_PATH).unwrap_or(path)
+    );
     url.set_path(&path);
     url
 }
 
-pub fn body<'a>(alerts: impl Iterator<Item = &'a Alert>, cluster: ClusterId, console_url: &str, now: Timestamp) -> Value {
+pub fn body<'a>(
+    alerts: impl Iterator<Item = &'a Alert>,
+    cluster: ClusterId,
+    console_url: &str,
+    now: Timestamp,
+) -> Value {
     let entry = |alert: &Alert| {
         // Labels identify an alert, so whatever can change while it fires is an annotation.
         let mut labels = json!({ "alertname": alert.rule, "severity": alert.severity, "cluster": cluster, "subject": alert.subject });
-        for (label, value) in [("project", &alert.project), ("environment", &alert.environment), ("workload", &alert.workload)] {
+        for (label, value) in [
+            ("project", &alert.project),
+            ("environment", &alert.environment),
+            ("workload", &alert.workload),
+        ] {
             if let Some(value) = value {
                 labels[label] = json!(value);
             }
         }
-        if let Some(node) = alert.subject.strip_prefix("node/").filter(|_| alert.workload.is_none()) {
+        if let Some(node) = alert
+            .subject
+            .strip_prefix("node/")
+            .filter(|_| alert.workload.is_none())
+        {
             labels["node"] = json!(node);
         }
         json!({

@@ -47,22 +47,39 @@ impl SmtpServer {
         let expected = "expected smtp://USER:PASSWORD@HOST, smtps://USER:PASSWORD@HOST or smtp://HOST?tls=none, \
                         with special characters of the password percent-encoded";
         let url = Url::parse(url).map_err(|error| format!("invalid URL: {error}; {expected}"))?;
-        let (encryption, default_port) = match (url.scheme(), url.path(), url.query(), url.fragment()) {
-            ("smtps", "" | "/", None, None) => (Encryption::Implicit, 465),
-            ("smtp", "" | "/", None, None) => (Encryption::StartTls, 587),
-            ("smtp", "" | "/", Some("tls=none"), None) => (Encryption::Plain, 25),
-            _ => return Err(expected.to_owned()),
-        };
-        let host = url.host_str().filter(|host| !host.is_empty()).ok_or(expected)?.trim_matches(['[', ']']).to_owned();
+        let (encryption, default_port) =
+            match (url.scheme(), url.path(), url.query(), url.fragment()) {
+                ("smtps", "" | "/", None, None) => (Encryption::Implicit, 465),
+                ("smtp", "" | "/", None, None) => (Encryption::StartTls, 587),
+                ("smtp", "" | "/", Some("tls=none"), None) => (Encryption::Plain, 25),
+                _ => return Err(expected.to_owned()),
+            };
+        let host = url
+            .host_str()
+            .filter(|host| !host.is_empty())
+            .ok_or(expected)?
+            .trim_matches(['[', ']'])
+            .to_owned();
         egress_policy::check_host(&host, allow_loopback)?;
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let credentials = match (url.username(), url.password()) {
             ("", None) => None,
-            _ if encryption == Encryption::Plain => return Err("credentials are never sent without TLS; remove `?tls=none`".to_owned()),
-            ("", Some(_)) | (_, None) => return Err("a user name and a password must be given together".to_owned()),
+            _ if encryption == Encryption::Plain => {
+                return Err("credentials are never sent without TLS; remove `?tls=none`".to_owned());
+            }
+            ("", Some(_)) | (_, None) => {
+                return Err("a user name and a password must be given together".to_owned());
+            }
             (user, Some(password)) => Some(Credentials::new(decode(user), decode(password))),
         };
-        Ok(SmtpServer { port: url.port().unwrap_or(default_port), url, host, encryption, credentials, allow_loopback })
+        Ok(SmtpServer {
+            port: url.port().unwrap_or(default_port),
+            url,
+            host,
+            encryption,
+            credentials,
+            allow_loopback,
+        })
     }
 
     pub async fn send(&self, message: &Message) -> Result<(), DeliveryError> {
@@ -71,24 +88,49 @@ impl SmtpServer {
             let outcome = transfer(&mut connection, message).await;
             Ok::<_, String>((connection, outcome))
         });
-        let (mut connection, outcome) = session.await.map_err(|_| format!("the mail server did not respond within {TIMEOUT:?}"))??;
+        let (mut connection, outcome) = session
+            .await
+            .map_err(|_| format!("the mail server did not respond within {TIMEOUT:?}"))??;
         // The outcome is final, whether or not the server answers.
         let _ = tokio::time::timeout(QUIT_TIMEOUT, connection.abort()).await;
         outcome
     }
 
     async fn connect(&self, message: &Message) -> Result<AsyncSmtpConnection, String> {
-        let addresses = egress_policy::resolve(&self.host, self.port, self.allow_loopback).await.map_err(|error| error.to_string())?;
-        let hello = message.envelope().from().map_or_else(ClientId::default, |from| ClientId::Domain(from.domain().to_owned()));
-        let tls = || TlsParameters::new(self.host.clone()).map_err(|error| describe("TLS setup", &error));
-        let implicit = (self.encryption == Encryption::Implicit).then(tls).transpose()?;
-        let connected = AsyncSmtpConnection::connect_tokio1(addresses.as_slice(), Some(CONNECT_TIMEOUT), &hello, implicit, None).await;
+        let addresses = egress_policy::resolve(&self.host, self.port, self.allow_loopback)
+            .await
+            .map_err(|error| error.to_string())?;
+        let hello = message
+            .envelope()
+            .from()
+            .map_or_else(ClientId::default, |from| {
+                ClientId::Domain(from.domain().to_owned())
+            });
+        let tls =
+            || TlsParameters::new(self.host.clone()).map_err(|error| describe("TLS setup", &error));
+        let implicit = (self.encryption == Encryption::Implicit)
+            .then(tls)
+            .transpose()?;
+        let connected = AsyncSmtpConnection::connect_tokio1(
+            addresses.as_slice(),
+            Some(CONNECT_TIMEOUT),
+            &hello,
+            implicit,
+            None,
+        )
+        .await;
         let mut connection = connected.map_err(|error| describe("connection", &error))?;
         if self.encryption == Encryption::StartTls {
-            connection.starttls(tls()?, &hello).await.map_err(|error| describe("STARTTLS", &error))?;
+            connection
+                .starttls(tls()?, &hello)
+                .await
+                .map_err(|error| describe("STARTTLS", &error))?;
         }
         if let Some(credentials) = &self.credentials {
-            connection.auth(DEFAULT_MECHANISMS, credentials).await.map_err(|error| describe("authentication", &error))?;
+            connection
+                .auth(DEFAULT_MECHANISMS, credentials)
+                .await
+                .map_err(|error| describe("authentication", &error))?;
         }
         Ok(connection)
     }
@@ -96,29 +138,48 @@ impl SmtpServer {
 
 /// Sends a message. Only a permanent refusal of its content rejects it: a refused sender or the refusal of all recipients
 /// would affect every other message as well.
-async fn transfer(connection: &mut AsyncSmtpConnection, message: &Message) -> Result<(), DeliveryError> {
+async fn transfer(
+    connection: &mut AsyncSmtpConnection,
+    message: &Message,
+) -> Result<(), DeliveryError> {
     let envelope = message.envelope();
-    connection.command(Mail::new(envelope.from().cloned(), Vec::new())).await.map_err(|error| describe("sender", &error))?;
+    connection
+        .command(Mail::new(envelope.from().cloned(), Vec::new()))
+        .await
+        .map_err(|error| describe("sender", &error))?;
     let mut refusals = Vec::new();
     for recipient in envelope.to() {
-        if let Err(error) = connection.command(Rcpt::new(recipient.clone(), Vec::new())).await {
+        if let Err(error) = connection
+            .command(Rcpt::new(recipient.clone(), Vec::new()))
+            .await
+        {
             refusals.push(describe(&format!("recipient {recipient}"), &error));
         }
     }
     if refusals.len() == envelope.to().len() {
         return Err(refusals.pop().unwrap_or_default().into());
     }
-    connection.command(Data).await.map_err(|error| describe("message", &error))?;
+    connection
+        .command(Data)
+        .await
+        .map_err(|error| describe("message", &error))?;
     match connection.message(&message.formatted()).await {
-        Ok(_) => refusals.pop().map_or(Ok(()), |refusal| Err(DeliveryError::Partial(refusal))),
-        Err(error) if error.is_permanent() => Err(DeliveryError::Rejected(describe("message", &error))),
+        Ok(_) => refusals
+            .pop()
+            .map_or(Ok(()), |refusal| Err(DeliveryError::Partial(refusal))),
+        Err(error) if error.is_permanent() => {
+            Err(DeliveryError::Rejected(describe("message", &error)))
+        }
         Err(error) => Err(describe("message", &error).into()),
     }
 }
 
 fn describe(step: &str, error: &SmtpError) -> String {
     match error.status() {
-        Some(code) => format!("{step}: the mail server returned {code} {}", root_cause(error)),
+        Some(code) => format!(
+            "{step}: the mail server returned {code} {}",
+            root_cause(error)
+        ),
         // The reply of another kind of service must not be disclosed.
         None if error.is_response() => format!("{step}: the reply is not valid SMTP"),
         None => format!("{step}: {}", root_cause(error)),
@@ -128,18 +189,41 @@ fn describe(step: &str, error: &SmtpError) -> String {
 /// Parses the sender and the recipients.
 pub fn mailboxes(settings: &ReceiverSettings) -> Result<(Mailbox, Vec<Mailbox>), String> {
     let parse = |text: &str| {
-        let mailbox = text.parse::<Mailbox>().ok().filter(|mailbox| mailbox.email.to_string().is_ascii());
+        let mailbox = text
+            .parse::<Mailbox>()
+            .ok()
+            .filter(|mailbox| mailbox.email.to_string().is_ascii());
         mailbox.ok_or_else(|| format!("`{text}` is not a valid ASCII e-mail address"))
     };
     let from = parse(settings.from.as_deref().unwrap_or_default())?;
-    Ok((from, settings.to.iter().map(|text| parse(text.as_str())).collect::<Result<_, _>>()?))
+    Ok((
+        from,
+        settings
+            .to
+            .iter()
+            .map(|text| parse(text.as_str()))
+            .collect::<Result<_, _>>()?,
+    ))
 }
 
-pub fn message(settings: &ReceiverSettings, id: &str, subject: String, body: String) -> Result<Message, String> {
+pub fn message(
+    settings: &ReceiverSettings,
+    id: &str,
+    subject: String,
+    body: String,
+) -> Result<Message, String> {
     let (from, recipients) = mailboxes(settings)?;
-    let builder = Message::builder().message_id(Some(format!("<{id}@{}>", from.email.domain()))).from(from).subject(subject);
-    let builder = recipients.into_iter().fold(builder, |builder, recipient| builder.to(recipient));
-    builder.header(ContentType::TEXT_PLAIN).body(body).map_err(|error| error.to_string())
+    let builder = Message::builder()
+        .message_id(Some(format!("<{id}@{}>", from.email.domain())))
+        .from(from)
+        .subject(subject);
+    let builder = recipients
+        .into_iter()
+        .fold(builder, |builder, recipient| builder.to(recipient));
+    builder
+        .header(ContentType::TEXT_PLAIN)
+        .body(body)
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -150,7 +234,10 @@ mod tests {
     #[test]
     fn url_selects_encryption_and_port() {
         for (url, expected) in [
-            ("smtp://ana:p%40ss@mail.example", (Encryption::StartTls, 587)),
+            (
+                "smtp://ana:p%40ss@mail.example",
+                (Encryption::StartTls, 587),
+            ),
             ("smtps://mail.example/", (Encryption::Implicit, 465)),
             ("smtp://mail.example?tls=none", (Encryption::Plain, 25)),
             ("smtp://[2001:db8::1]:2525", (Encryption::StartTls, 2525)),
@@ -161,12 +248,18 @@ mod tests {
         for (url, expected) in [
             ("https://mail.example", "expected smtp://"),
             ("smtps://mail.example?tls=none", "expected smtp://"),
-            ("smtp://ana:hush@mail.example?tls=none", "never sent without TLS"),
+            (
+                "smtp://ana:hush@mail.example?tls=none",
+                "never sent without TLS",
+            ),
             ("smtp://ana@mail.example", "must be given together"),
             ("smtp://127.0.0.1", "blocked by the egress policy"),
         ] {
             let error = SmtpServer::parse(url, false).err().unwrap();
-            assert!(error.contains(expected) && !error.contains("hush"), "{url}: {error}");
+            assert!(
+                error.contains(expected) && !error.contains("hush"),
+                "{url}: {error}"
+            );
         }
     }
 }

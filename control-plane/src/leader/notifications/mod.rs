@@ -15,7 +15,9 @@ use optimus_common::Name;
 use optimus_common::model::notifications::{HEARTBEAT_INTERVAL_DEFAULT, ReceiverKind};
 use optimus_core::notifications::announced_alerts;
 use optimus_core::notifications::queue::{Next, Notification, Queue};
-use optimus_core::state::{Command, DeliveryResult, Receiver, ReceiverChange, ReceiverProgress, State, WEBHOOK_ERROR_MAX};
+use optimus_core::state::{
+    Command, DeliveryResult, Receiver, ReceiverChange, ReceiverProgress, State, WEBHOOK_ERROR_MAX,
+};
 use tokio::task::{JoinError, JoinSet};
 
 use self::send::Delivery;
@@ -71,26 +73,46 @@ pub struct NotificationTask {
 
 impl NotificationTask {
     pub fn new(sender: WebhookSender) -> Self {
-        NotificationTask { sender, deliveries: BTreeMap::new(), attempts: JoinSet::new() }
+        NotificationTask {
+            sender,
+            deliveries: BTreeMap::new(),
+            attempts: JoinSet::new(),
+        }
     }
 }
 
 impl LeaderTask for NotificationTask {
     const NAME: &'static str = "notifications";
-    const WAKE: Wake = Wake::StateChange { coalesce: Duration::from_millis(200) };
+    const WAKE: Wake = Wake::StateChange {
+        coalesce: Duration::from_millis(200),
+    };
     const PERIOD: Duration = MAX_POLL_INTERVAL;
     type Job = Attempt;
 
     async fn pass(&mut self, store: &Store) -> NextPass {
         let state = store.state();
-        self.deliveries.retain(|name, delivery| state.receivers.get(name).is_some_and(|row| row.revision == delivery.revision));
+        self.deliveries.retain(|name, delivery| {
+            state
+                .receivers
+                .get(name)
+                .is_some_and(|row| row.revision == delivery.revision)
+        });
         let mut timeout = MAX_POLL_INTERVAL;
         for (name, row) in &state.receivers {
-            let delivery = self.deliveries.entry(name.clone()).or_insert_with(|| DeliveryState::new(row.revision));
+            let delivery = self
+                .deliveries
+                .entry(name.clone())
+                .or_insert_with(|| DeliveryState::new(row.revision));
             match delivery.next_work(store, &state, name, row).await {
                 Ok(work) => {
                     delivery.is_busy = true;
-                    let request = Delivery::new(&self.sender, store, state.clone(), name.clone(), row.clone());
+                    let request = Delivery::new(
+                        &self.sender,
+                        store,
+                        state.clone(),
+                        name.clone(),
+                        row.clone(),
+                    );
                     self.attempts.spawn(attempt(store.clone(), request, work));
                 }
                 Err(pause) => timeout = timeout.min(pause),
@@ -112,7 +134,11 @@ impl LeaderTask for NotificationTask {
     async fn on_job_end(&mut self, store: &Store, ended: Result<Attempt, JoinError>) {
         match ended {
             Ok(attempt) => {
-                if let Some(delivery) = self.deliveries.get_mut(&attempt.name).filter(|delivery| delivery.revision == attempt.revision) {
+                if let Some(delivery) = self
+                    .deliveries
+                    .get_mut(&attempt.name)
+                    .filter(|delivery| delivery.revision == attempt.revision)
+                {
                     delivery.finish(store, attempt).await;
                 }
             }
@@ -133,12 +159,21 @@ async fn attempt(store: Store, request: Delivery, work: Work) -> Attempt {
         Work::Heartbeat if store.read_barrier().await.is_err() => None,
         Work::Heartbeat => Some(request.heartbeat().await),
     };
-    Attempt { name: request.name, revision: request.receiver.revision, work, outcome }
+    Attempt {
+        name: request.name,
+        revision: request.receiver.revision,
+        work,
+        outcome,
+    }
 }
 
 fn period(row: &Receiver) -> Duration {
     match row.settings.kind {
-        ReceiverKind::Heartbeat => row.settings.interval.unwrap_or(HEARTBEAT_INTERVAL_DEFAULT).as_duration(),
+        ReceiverKind::Heartbeat => row
+            .settings
+            .interval
+            .unwrap_or(HEARTBEAT_INTERVAL_DEFAULT)
+            .as_duration(),
         _ => alertmanager::REFRESH_INTERVAL,
     }
 }
@@ -149,11 +184,25 @@ impl DeliveryState {
         let limit = BatchLimit::new(BATCH);
         let not_before = Duration::ZERO;
         let periodic_at = Duration::ZERO;
-        DeliveryState { revision, queue, limit, is_busy: false, backoff: BACKOFF_MIN, not_before, periodic_at }
+        DeliveryState {
+            revision,
+            queue,
+            limit,
+            is_busy: false,
+            backoff: BACKOFF_MIN,
+            not_before,
+            periodic_at,
+        }
     }
 
     /// Returns the request that is due, or else how long to wait before checking again.
-    async fn next_work(&mut self, store: &Store, state: &Arc<State>, name: &Name, row: &Receiver) -> Result<Work, Duration> {
+    async fn next_work(
+        &mut self,
+        store: &Store,
+        state: &Arc<State>,
+        name: &Name,
+        row: &Receiver,
+    ) -> Result<Work, Duration> {
         let now = store.env.clock.now();
         let monotonic = store.env.clock.monotonic();
         if self.is_busy {
@@ -164,7 +213,11 @@ impl DeliveryState {
         }
         let until_periodic = self.periodic_at.saturating_sub(monotonic);
         if row.settings.kind == ReceiverKind::Heartbeat {
-            return if until_periodic.is_zero() { Ok(Work::Heartbeat) } else { Err(until_periodic) };
+            return if until_periodic.is_zero() {
+                Ok(Work::Heartbeat)
+            } else {
+                Err(until_periodic)
+            };
         }
         match self.queue.next(state, row, now, self.limit.get()) {
             Next::Send(notification) => return Ok(Work::Notify(notification)),
@@ -176,7 +229,10 @@ impl DeliveryState {
             commit(store, name, row, progress, None).await;
         }
         if row.settings.kind == ReceiverKind::Alertmanager && until_periodic.is_zero() {
-            if announced_alerts(state, &row.settings.route).next().is_some() {
+            if announced_alerts(state, &row.settings.route)
+                .next()
+                .is_some()
+            {
                 return Ok(Work::Refresh);
             }
             self.periodic_at = monotonic + period(row);
@@ -184,11 +240,26 @@ impl DeliveryState {
         Err(MAX_POLL_INTERVAL)
     }
 
-    async fn finish(&mut self, store: &Store, Attempt { name, revision, work, outcome }: Attempt) {
+    async fn finish(
+        &mut self,
+        store: &Store,
+        Attempt {
+            name,
+            revision,
+            work,
+            outcome,
+        }: Attempt,
+    ) {
         let state = store.state();
         let monotonic = store.env.clock.monotonic();
         self.is_busy = false;
-        let Some(row) = state.receivers.get(&name).filter(|row| row.revision == revision) else { return };
+        let Some(row) = state
+            .receivers
+            .get(&name)
+            .filter(|row| row.revision == revision)
+        else {
+            return;
+        };
         let Some(outcome) = outcome else {
             self.not_before = monotonic + BACKOFF_MIN;
             return;
@@ -199,8 +270,13 @@ impl DeliveryState {
                 self.queue.finish(&notification);
                 DeliveryResult::Delivered
             }
-            (Work::Notify(notification), Err(error @ (DeliveryError::Rejected(_) | DeliveryError::Partial(_)))) => {
-                if matches!(error, DeliveryError::Rejected(_)) && self.limit.split(notification.alerts.len()) {
+            (
+                Work::Notify(notification),
+                Err(error @ (DeliveryError::Rejected(_) | DeliveryError::Partial(_))),
+            ) => {
+                if matches!(error, DeliveryError::Rejected(_))
+                    && self.limit.split(notification.alerts.len())
+                {
                     return;
                 }
                 tracing::warn!(receiver = %name, %error, "receiver rejected a notification; dropping it");
@@ -216,27 +292,67 @@ impl DeliveryState {
         self.backoff = BACKOFF_MIN;
         // Periodic requests write to the Raft log only when their status changes.
         if result != DeliveryResult::Recovered {
-            commit(store, &name, row, self.queue.progress(&state, row, store.env.clock.now()), Some(result)).await;
+            commit(
+                store,
+                &name,
+                row,
+                self.queue.progress(&state, row, store.env.clock.now()),
+                Some(result),
+            )
+            .await;
         } else if row.failing.is_some() {
             commit(store, &name, row, row.progress, Some(result)).await;
         }
     }
 
-    async fn back_off(&mut self, store: &Store, name: &Name, row: &Receiver, error: &DeliveryError) {
-        let retry_after = if let DeliveryError::Unavailable { retry_after, .. } = error { *retry_after } else { Duration::ZERO };
+    async fn back_off(
+        &mut self,
+        store: &Store,
+        name: &Name,
+        row: &Receiver,
+        error: &DeliveryError,
+    ) {
+        let retry_after = if let DeliveryError::Unavailable { retry_after, .. } = error {
+            *retry_after
+        } else {
+            Duration::ZERO
+        };
         self.not_before = store.env.clock.monotonic() + self.backoff.max(retry_after);
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         // Shorten the reason as it will be stored, so that an unchanged one is recognised.
-        let reason = optimus_core::notifications::text::one_line(&error.to_string(), WEBHOOK_ERROR_MAX);
-        if row.failing.as_ref().is_none_or(|(_, known)| *known != reason) {
+        let reason =
+            optimus_core::notifications::text::one_line(&error.to_string(), WEBHOOK_ERROR_MAX);
+        if row
+            .failing
+            .as_ref()
+            .is_none_or(|(_, known)| *known != reason)
+        {
             tracing::warn!(receiver = %name, reason, "notification delivery failed");
-            commit(store, name, row, row.progress, Some(DeliveryResult::Failed(reason))).await;
+            commit(
+                store,
+                name,
+                row,
+                row.progress,
+                Some(DeliveryResult::Failed(reason)),
+            )
+            .await;
         }
     }
 }
 
-async fn commit(store: &Store, name: &Name, row: &Receiver, progress: ReceiverProgress, result: Option<DeliveryResult>) {
-    let change = ReceiverChange::Progress { name: name.clone(), revision: row.revision, progress, result };
+async fn commit(
+    store: &Store,
+    name: &Name,
+    row: &Receiver,
+    progress: ReceiverProgress,
+    result: Option<DeliveryResult>,
+) {
+    let change = ReceiverChange::Progress {
+        name: name.clone(),
+        revision: row.revision,
+        progress,
+        result,
+    };
     if let Err(error) = store.propose_as_leader(Command::Receiver(change)).await {
         // The next leader may deliver some notifications again.
         tracing::debug!(receiver = %name, %error, "failed to record notification progress");

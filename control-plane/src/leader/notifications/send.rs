@@ -33,7 +33,10 @@ pub fn check_request(request: &ReceiverRequest, local: bool) -> Result<Url, Stri
         return Err(error);
     }
     if request.secret.is_some() && settings.kind != ReceiverKind::Webhook {
-        return Err(format!("`secret` does not apply to a receiver of kind `{}`", settings.kind));
+        return Err(format!(
+            "`secret` does not apply to a receiver of kind `{}`",
+            settings.kind
+        ));
     }
     let checked = match settings.kind {
         ReceiverKind::Email => {
@@ -41,7 +44,9 @@ pub fn check_request(request: &ReceiverRequest, local: bool) -> Result<Url, Stri
             mail::SmtpServer::parse(url, local).map(|server| server.url)
         }
         ReceiverKind::Alertmanager => check_url(url, local).map(alertmanager::alerts_url),
-        ReceiverKind::Discord if url.ends_with("/slack") => Err("remove `/slack` from the end of a Discord URL".to_owned()),
+        ReceiverKind::Discord if url.ends_with("/slack") => {
+            Err("remove `/slack` from the end of a Discord URL".to_owned())
+        }
         _ => check_url(url, local),
     };
     checked.map_err(|reason| format!("`url`: {reason}"))
@@ -51,10 +56,20 @@ pub fn check_request(request: &ReceiverRequest, local: bool) -> Result<Url, Stri
 ///
 /// # Errors
 /// Fails if the URL cannot be unsealed.
-pub fn to_request(sender: &WebhookSender, state: &State, name: &Name, receiver: &Receiver) -> Result<ReceiverRequest, String> {
-    let WebhookSecrets { url, secret } = sender.unseal(state, &Receiver::secret_key(name), &receiver.sealed)?;
+pub fn to_request(
+    sender: &WebhookSender,
+    state: &State,
+    name: &Name,
+    receiver: &Receiver,
+) -> Result<ReceiverRequest, String> {
+    let WebhookSecrets { url, secret } =
+        sender.unseal(state, &Receiver::secret_key(name), &receiver.sealed)?;
     let value = |text: String| SecretValue::new(text).map_err(|error| error.to_string());
-    Ok(ReceiverRequest { url: value(url)?, secret: secret.map(value).transpose()?, settings: receiver.settings.clone() })
+    Ok(ReceiverRequest {
+        url: value(url)?,
+        secret: secret.map(value).transpose()?,
+        settings: receiver.settings.clone(),
+    })
 }
 
 /// A receiver, with everything that is needed to send it a request.
@@ -68,17 +83,38 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    pub fn new(sender: &WebhookSender, store: &Store, state: Arc<State>, name: Name, receiver: Arc<Receiver>) -> Self {
+    pub fn new(
+        sender: &WebhookSender,
+        store: &Store,
+        state: Arc<State>,
+        name: Name,
+        receiver: Arc<Receiver>,
+    ) -> Self {
         let console_url = console_url(&state, &receiver.settings, store.status().server);
-        Delivery { sender: sender.clone(), state, name, receiver, console_url, now: store.env.clock.now() }
+        Delivery {
+            sender: sender.clone(),
+            state,
+            name,
+            receiver,
+            console_url,
+            now: store.env.clock.now(),
+        }
     }
 
     fn target(&self) -> Result<WebhookSecrets, String> {
-        self.sender.unseal(&self.state, &Receiver::secret_key(&self.name), &self.receiver.sealed)
+        self.sender.unseal(
+            &self.state,
+            &Receiver::secret_key(&self.name),
+            &self.receiver.sealed,
+        )
     }
 
     fn cluster(&self) -> Result<ClusterId, String> {
-        self.state.cluster.as_ref().map(|cluster| cluster.id).ok_or_else(|| "the cluster has not been created yet".to_owned())
+        self.state
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.id)
+            .ok_or_else(|| "the cluster has not been created yet".to_owned())
     }
 
     async fn post(&self, id: &str, body: impl Serialize) -> Result<(), DeliveryError> {
@@ -99,12 +135,24 @@ impl Delivery {
                 missed: notification.missed,
             }),
             ReceiverKind::Slack => json!({ "text": text::slack(notification, console_url) }),
-            ReceiverKind::Discord => json!({ "content": text::discord(notification, console_url), "allowed_mentions": { "parse": [] } }),
-            ReceiverKind::Alertmanager => alertmanager::body(notification.alerts(), self.cluster()?, console_url, self.now),
+            ReceiverKind::Discord => {
+                json!({ "content": text::discord(notification, console_url), "allowed_mentions": { "parse": [] } })
+            }
+            ReceiverKind::Alertmanager => alertmanager::body(
+                notification.alerts(),
+                self.cluster()?,
+                console_url,
+                self.now,
+            ),
             ReceiverKind::Email => {
-                let server = mail::SmtpServer::parse(&self.target()?.url, self.sender.allows_loopback())?;
-                let message =
-                    mail::message(&self.receiver.settings, &id, text::title(notification), text::mail(notification, console_url))?;
+                let server =
+                    mail::SmtpServer::parse(&self.target()?.url, self.sender.allows_loopback())?;
+                let message = mail::message(
+                    &self.receiver.settings,
+                    &id,
+                    text::title(notification),
+                    text::mail(notification, console_url),
+                )?;
                 // The SMTP session is a large future.
                 return Box::pin(server.send(&message)).await;
             }
@@ -119,11 +167,20 @@ impl Delivery {
 
     /// Sends all active alerts to Alertmanager, `batch` in each request. A rejected request does not stop the others.
     pub(super) async fn refresh(&self, batch: usize) -> Result<(), DeliveryError> {
-        let alerts: Vec<&Alert> = announced_alerts(&self.state, &self.receiver.settings.route).collect();
+        let alerts: Vec<&Alert> =
+            announced_alerts(&self.state, &self.receiver.settings.route).collect();
         let mut outcome = Ok(());
         for (n, chunk) in alerts.chunks(batch).enumerate() {
-            let body = alertmanager::body(chunk.iter().copied(), self.cluster()?, &self.console_url, self.now);
-            match self.post(&format!("{}-{}-{n}", self.name, self.now.0), body).await {
+            let body = alertmanager::body(
+                chunk.iter().copied(),
+                self.cluster()?,
+                &self.console_url,
+                self.now,
+            );
+            match self
+                .post(&format!("{}-{}-{n}", self.name, self.now.0), body)
+                .await
+            {
                 rejected @ Err(DeliveryError::Rejected(_)) => outcome = rejected,
                 other => other?,
             }
@@ -156,6 +213,10 @@ impl Delivery {
             acknowledged: None,
             silenced_until: None,
         };
-        self.send(&Notification { alerts: vec![(0, alert)], missed: false }).await
+        self.send(&Notification {
+            alerts: vec![(0, alert)],
+            missed: false,
+        })
+        .await
     }
 }

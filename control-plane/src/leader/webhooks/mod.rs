@@ -74,7 +74,12 @@ pub struct WebhookTask {
 
 impl WebhookTask {
     pub fn new(sender: WebhookSender, breakers: Arc<Breakers>) -> Self {
-        WebhookTask { sender, breakers, delivery: BTreeMap::new(), attempts: JoinSet::new() }
+        WebhookTask {
+            sender,
+            breakers,
+            delivery: BTreeMap::new(),
+            attempts: JoinSet::new(),
+        }
     }
 }
 
@@ -85,7 +90,14 @@ impl LeaderTask for WebhookTask {
     type Job = DeliveryAttempt;
 
     async fn pass(&mut self, store: &Store) -> NextPass {
-        start_deliveries(store, &self.sender, &self.breakers, &mut self.delivery, &mut self.attempts).await;
+        start_deliveries(
+            store,
+            &self.sender,
+            &self.breakers,
+            &mut self.delivery,
+            &mut self.attempts,
+        )
+        .await;
         NextPass::within(next_poll(&self.delivery, store.env.clock.monotonic()))
     }
 
@@ -113,17 +125,33 @@ impl LeaderTask for WebhookTask {
 
 /// Returns the time until the next retry is due.
 fn next_poll(delivery: &BTreeMap<Name, DeliveryState>, now: Duration) -> Duration {
-    let pauses = delivery.values().map(|delivery| delivery.not_before.saturating_sub(now)).filter(|pause| !pause.is_zero());
-    pauses.min().unwrap_or(MAX_POLL_INTERVAL).min(MAX_POLL_INTERVAL)
+    let pauses = delivery
+        .values()
+        .map(|delivery| delivery.not_before.saturating_sub(now))
+        .filter(|pause| !pause.is_zero());
+    pauses
+        .min()
+        .unwrap_or(MAX_POLL_INTERVAL)
+        .min(MAX_POLL_INTERVAL)
 }
 
 /// Returns a webhook's next events after `at`, and the position up to which the log was scanned.
-fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor, limit: usize) -> (Vec<Event>, EventCursor) {
+fn next_batch(
+    state: &State,
+    filter: Option<&Filter>,
+    at: EventCursor,
+    limit: usize,
+) -> (Vec<Event>, EventCursor) {
     let mut events = Vec::new();
     let mut up_to = at;
-    for (position, row) in state.events.range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded)) {
+    for (position, row) in state
+        .events
+        .range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded))
+    {
         let event = view::event(row);
-        let wanted = |filter: &Filter| serde_json::to_value(&event).is_ok_and(|event| filter.matches(&event));
+        let wanted = |filter: &Filter| {
+            serde_json::to_value(&event).is_ok_and(|event| filter.matches(&event))
+        };
         if filter.is_none_or(wanted) {
             events.push(event);
         }
@@ -137,7 +165,11 @@ fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor, limit: us
 
 /// Drops the state and breaker of every webhook that `should_keep` rejects, so that a new URL or a new leader starts
 /// afresh.
-fn retain_webhooks(breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, should_keep: impl Fn(&Name, &DeliveryState) -> bool) {
+fn retain_webhooks(
+    breakers: &Breakers,
+    delivery: &mut BTreeMap<Name, DeliveryState>,
+    should_keep: impl Fn(&Name, &DeliveryState) -> bool,
+) {
     for (name, _) in delivery.extract_if(.., |name, delivery| !should_keep(name, delivery)) {
         breakers.reset(&Downstream::Webhook(name));
     }
@@ -151,17 +183,34 @@ async fn start_deliveries(
     attempts: &mut JoinSet<DeliveryAttempt>,
 ) {
     let state = store.state();
-    retain_webhooks(breakers, delivery, |name, delivery| state.webhooks.get(name).is_some_and(|hook| hook.revision == delivery.revision));
+    retain_webhooks(breakers, delivery, |name, delivery| {
+        state
+            .webhooks
+            .get(name)
+            .is_some_and(|hook| hook.revision == delivery.revision)
+    });
     let now = store.env.clock.monotonic();
     for (name, hook) in &state.webhooks {
-        let delivery = delivery.entry(name.clone()).or_insert_with(|| initial_state(hook));
+        let delivery = delivery
+            .entry(name.clone())
+            .or_insert_with(|| initial_state(hook));
         if delivery.is_busy || now < delivery.not_before {
             continue;
         }
-        let (mut events, mut up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor, delivery.limit.get());
-        let fitting = if hook.format == WebhookFormat::Text { send::events_in_one_text(&events) } else { events.len() };
+        let (mut events, mut up_to) = next_batch(
+            &state,
+            delivery.filter.as_ref(),
+            delivery.cursor,
+            delivery.limit.get(),
+        );
+        let fitting = if hook.format == WebhookFormat::Text {
+            send::events_in_one_text(&events)
+        } else {
+            events.len()
+        };
         if fitting < events.len() {
-            (events, up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor, fitting);
+            (events, up_to) =
+                next_batch(&state, delivery.filter.as_ref(), delivery.cursor, fitting);
         }
         if events.is_empty() {
             delivery.limit.reset();
@@ -176,7 +225,11 @@ async fn start_deliveries(
             continue;
         }
         delivery.is_busy = true;
-        let expired = state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > delivery.cursor);
+        let expired = state.events.len() >= EVENTS_KEPT
+            && state
+                .events
+                .get_min()
+                .is_some_and(|(first, _)| *first > delivery.cursor);
         let missed = expired || delivery.has_dropped;
         let count = events.len();
         let sender = sender.clone();
@@ -185,8 +238,16 @@ async fn start_deliveries(
         let hook = hook.clone();
         let at = store.env.clock.now();
         attempts.spawn(async move {
-            let outcome = sender.send(&state, (&name, &*hook), events, missed, at).await;
-            DeliveryAttempt { revision: hook.revision, name, up_to, events: count, outcome }
+            let outcome = sender
+                .send(&state, (&name, &*hook), events, missed, at)
+                .await;
+            DeliveryAttempt {
+                revision: hook.revision,
+                name,
+                up_to,
+                events: count,
+                outcome,
+            }
         });
     }
 }
@@ -201,16 +262,38 @@ fn initial_state(hook: &Webhook) -> DeliveryState {
         not_before: Duration::ZERO,
         is_busy: false,
         limit: BatchLimit::new(BATCH),
-        has_dropped: hook.dropped.as_ref().is_some_and(|dropped| Some(dropped.last_at) > hook.last_delivered_at),
+        has_dropped: hook
+            .dropped
+            .as_ref()
+            .is_some_and(|dropped| Some(dropped.last_at) > hook.last_delivered_at),
     }
 }
 
-async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, attempt: DeliveryAttempt) {
-    let DeliveryAttempt { name, revision, up_to, events, outcome } = attempt;
-    let Some(delivery) = delivery.get_mut(&name).filter(|delivery| delivery.revision == revision) else { return };
+async fn finish_attempt(
+    store: &Store,
+    breakers: &Breakers,
+    delivery: &mut BTreeMap<Name, DeliveryState>,
+    attempt: DeliveryAttempt,
+) {
+    let DeliveryAttempt {
+        name,
+        revision,
+        up_to,
+        events,
+        outcome,
+    } = attempt;
+    let Some(delivery) = delivery
+        .get_mut(&name)
+        .filter(|delivery| delivery.revision == revision)
+    else {
+        return;
+    };
     let now = store.env.clock.monotonic();
     delivery.is_busy = false;
-    breakers.record(&Downstream::Webhook(name.clone()), !matches!(outcome, Err(DeliveryError::Unavailable { .. })));
+    breakers.record(
+        &Downstream::Webhook(name.clone()),
+        !matches!(outcome, Err(DeliveryError::Unavailable { .. })),
+    );
     match outcome {
         Ok(()) => {
             delivery.cursor = up_to;
@@ -226,9 +309,16 @@ async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTree
                 commit_drop(store, &name, revision, up_to, reason).await;
             }
         }
-        Err(DeliveryError::Unavailable { reason: why, retry_after }) => {
+        Err(DeliveryError::Unavailable {
+            reason: why,
+            retry_after,
+        }) => {
             delivery.not_before = now + RETRY_DELAY.max(retry_after);
-            let known = store.state().webhooks.get(&name).is_some_and(|hook| hook.failing.as_ref().is_some_and(|(_, known)| *known == why));
+            let known = store.state().webhooks.get(&name).is_some_and(|hook| {
+                hook.failing
+                    .as_ref()
+                    .is_some_and(|(_, known)| *known == why)
+            });
             if !known {
                 tracing::warn!(webhook = %name, why, "webhook delivery failed");
                 commit_progress(store, &name, revision, up_to, Some(why), true).await;
@@ -237,19 +327,43 @@ async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTree
     }
 }
 
-async fn commit_drop(store: &Store, name: &Name, revision: u64, cursor: EventCursor, reason: String) {
+async fn commit_drop(
+    store: &Store,
+    name: &Name,
+    revision: u64,
+    cursor: EventCursor,
+    reason: String,
+) {
     if !store.state().supports(Feature::Notifications) {
         // Older servers cannot count dropped events.
         return commit_progress(store, name, revision, cursor, None, false).await;
     }
-    let change = WebhookChange::Dropped { name: name.clone(), revision, cursor, reason };
+    let change = WebhookChange::Dropped {
+        name: name.clone(),
+        revision,
+        cursor,
+        reason,
+    };
     if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
         tracing::debug!(webhook = %name, %error, "failed to record a dropped event");
     }
 }
 
-async fn commit_progress(store: &Store, name: &Name, revision: u64, cursor: EventCursor, failed: Option<String>, attempted: bool) {
-    let change = WebhookChange::Progress { name: name.clone(), revision, cursor, failed, attempted };
+async fn commit_progress(
+    store: &Store,
+    name: &Name,
+    revision: u64,
+    cursor: EventCursor,
+    failed: Option<String>,
+    attempted: bool,
+) {
+    let change = WebhookChange::Progress {
+        name: name.clone(),
+        revision,
+        cursor,
+        failed,
+        attempted,
+    };
     if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
         // The webhook may receive some events twice.
         tracing::debug!(webhook = %name, %error, "failed to record webhook delivery progress");

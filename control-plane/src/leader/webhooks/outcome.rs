@@ -13,7 +13,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
 pub enum DeliveryError {
     /// The receiver is unavailable or misconfigured, so any other message would fail too. The message is sent again,
     /// but not before `retry_after`.
-    Unavailable { reason: String, retry_after: Duration },
+    Unavailable {
+        reason: String,
+        retry_after: Duration,
+    },
     /// The receiver refuses this message, so sending it again would block the later ones.
     Rejected(String),
     /// Some recipients refused the message. Sending it again would duplicate it for the others.
@@ -24,23 +27,37 @@ impl DeliveryError {
     /// Classifies an unsuccessful HTTP response, given its `Retry-After` header.
     pub fn from_response(status: StatusCode, retry_after: Option<&str>) -> Self {
         let reason = format!("the endpoint returned {status}");
-        if matches!(status, StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY) {
+        if matches!(
+            status,
+            StatusCode::BAD_REQUEST
+                | StatusCode::PAYLOAD_TOO_LARGE
+                | StatusCode::UNPROCESSABLE_ENTITY
+        ) {
             return DeliveryError::Rejected(reason);
         }
-        let retry_after = retry_after.and_then(|seconds| Duration::try_from_secs_f64(seconds.trim().parse().ok()?).ok());
-        DeliveryError::Unavailable { reason, retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX) }
+        let retry_after = retry_after
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds.trim().parse().ok()?).ok());
+        DeliveryError::Unavailable {
+            reason,
+            retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
+        }
     }
 }
 
 impl From<String> for DeliveryError {
     fn from(reason: String) -> Self {
-        DeliveryError::Unavailable { reason, retry_after: Duration::ZERO }
+        DeliveryError::Unavailable {
+            reason,
+            retry_after: Duration::ZERO,
+        }
     }
 }
 
 impl fmt::Display for DeliveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (DeliveryError::Unavailable { reason, .. } | DeliveryError::Rejected(reason) | DeliveryError::Partial(reason)) = self;
+        let (DeliveryError::Unavailable { reason, .. }
+        | DeliveryError::Rejected(reason)
+        | DeliveryError::Partial(reason)) = self;
         f.write_str(reason)
     }
 }
@@ -86,13 +103,29 @@ mod tests {
 
     #[test]
     fn only_faults_of_the_message_are_permanent() {
-        let retry_after = |status: u16, header| match DeliveryError::from_response(StatusCode::from_u16(status).unwrap(), header) {
+        let retry_after = |status: u16, header| match DeliveryError::from_response(
+            StatusCode::from_u16(status).unwrap(),
+            header,
+        ) {
             DeliveryError::Unavailable { retry_after, .. } => Some(retry_after.as_millis()),
             DeliveryError::Rejected(_) | DeliveryError::Partial(_) => None,
         };
-        assert_eq!([400, 413, 422].map(|status| retry_after(status, None)), [None; 3]);
-        assert_eq!([301, 401, 403, 404, 410, 429, 500].map(|status| retry_after(status, None)), [Some(0); 7]);
-        for (header, millis) in [("7", 7000), ("0.5", 500), ("86400", 900_000), ("-1", 0), ("NaN", 0), ("soon", 0)] {
+        assert_eq!(
+            [400, 413, 422].map(|status| retry_after(status, None)),
+            [None; 3]
+        );
+        assert_eq!(
+            [301, 401, 403, 404, 410, 429, 500].map(|status| retry_after(status, None)),
+            [Some(0); 7]
+        );
+        for (header, millis) in [
+            ("7", 7000),
+            ("0.5", 500),
+            ("86400", 900_000),
+            ("-1", 0),
+            ("NaN", 0),
+            ("soon", 0),
+        ] {
             assert_eq!(retry_after(429, Some(header)), Some(millis), "{header}");
         }
     }

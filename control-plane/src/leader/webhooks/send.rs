@@ -46,13 +46,18 @@ pub struct WebhookSender {
 /// Returns the URL's host and port, for display.
 pub fn host(url: &Url) -> String {
     let host = url.host_str().unwrap_or_default();
-    url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
+    url.port()
+        .map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 
 impl WebhookSender {
     /// `local` allows loopback addresses.
     pub fn new(secrets: Arc<dyn SecretBox>, local: bool) -> Self {
-        WebhookSender { secrets, client: Arc::default(), allow_loopback: local }
+        WebhookSender {
+            secrets,
+            client: Arc::default(),
+            allow_loopback: local,
+        }
     }
 
     pub fn allows_loopback(&self) -> bool {
@@ -61,13 +66,25 @@ impl WebhookSender {
 
     /// Encodes a webhook's URL and secret as one string for sealing.
     pub fn encode_secrets(url: &Url, secret: Option<&SecretValue>) -> String {
-        let sealed = WebhookSecrets { url: url.to_string(), secret: secret.map(|secret| secret.reveal().to_owned()) };
+        let sealed = WebhookSecrets {
+            url: url.to_string(),
+            secret: secret.map(|secret| secret.reveal().to_owned()),
+        };
         serde_json::to_string(&sealed).expect("webhook secrets always serialize to JSON")
     }
 
-    pub(crate) fn unseal(&self, state: &State, key: &SecretKey, sealed: &SecretVersion) -> Result<WebhookSecrets, String> {
-        let opened = self.secrets.open(state, key, sealed).map_err(|error| error.to_string())?;
-        serde_json::from_str(opened.reveal()).map_err(|_| "the stored webhook URL is corrupt".to_owned())
+    pub(crate) fn unseal(
+        &self,
+        state: &State,
+        key: &SecretKey,
+        sealed: &SecretVersion,
+    ) -> Result<WebhookSecrets, String> {
+        let opened = self
+            .secrets
+            .open(state, key, sealed)
+            .map_err(|error| error.to_string())?;
+        serde_json::from_str(opened.reveal())
+            .map_err(|_| "the stored webhook URL is corrupt".to_owned())
     }
 
     /// Rebuilds the request that would create this webhook. It contains the secret URL, so it must not leave this
@@ -75,11 +92,22 @@ impl WebhookSender {
     ///
     /// # Errors
     /// Fails if the URL cannot be unsealed.
-    pub fn to_request(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookRequest, String> {
-        let WebhookSecrets { url, secret } = self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
+    pub fn to_request(
+        &self,
+        state: &State,
+        name: &Name,
+        hook: &Webhook,
+    ) -> Result<WebhookRequest, String> {
+        let WebhookSecrets { url, secret } =
+            self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
         let text = |text: String| SecretValue::new(text).map_err(|error| error.to_string());
         let secret = secret.map(text).transpose()?;
-        Ok(WebhookRequest { url: text(url)?, form: hook.format, filter: Some(hook.filter.clone()), secret })
+        Ok(WebhookRequest {
+            url: text(url)?,
+            form: hook.format,
+            filter: Some(hook.filter.clone()),
+            secret,
+        })
     }
 
     fn client(&self) -> Result<&Client, String> {
@@ -87,7 +115,9 @@ impl WebhookSender {
             return Ok(client);
         }
         let builder = Client::builder()
-            .dns_resolver(Arc::new(FilteringResolver { local: self.allow_loopback }))
+            .dns_resolver(Arc::new(FilteringResolver {
+                local: self.allow_loopback,
+            }))
             .redirect(redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT)
@@ -109,44 +139,88 @@ impl WebhookSender {
         now: Timestamp,
     ) -> Result<(), DeliveryError> {
         let target = self.unseal(state, &Webhook::secret_key(name), &hook.sealed)?;
-        let id = events.last().map(|last| format!("{name}-{}-{}", last.index, last.n)).unwrap_or_default();
+        let id = events
+            .last()
+            .map(|last| format!("{name}-{}-{}", last.index, last.n))
+            .unwrap_or_default();
         let body = match hook.format {
             WebhookFormat::Json => {
-                let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("the cluster has not been created yet".to_owned())?;
-                serde_json::to_vec(&WebhookBody { cluster, webhook: name.clone(), events, missed })
+                let cluster = state
+                    .cluster
+                    .as_ref()
+                    .map(|cluster| cluster.id)
+                    .ok_or("the cluster has not been created yet".to_owned())?;
+                serde_json::to_vec(&WebhookBody {
+                    cluster,
+                    webhook: name.clone(),
+                    events,
+                    missed,
+                })
             }
-            WebhookFormat::Text => serde_json::to_vec(&serde_json::json!({ "text": format_text(&events, missed) })),
+            WebhookFormat::Text => {
+                serde_json::to_vec(&serde_json::json!({ "text": format_text(&events, missed) }))
+            }
         };
-        self.post(&target, &id, body.map_err(|error| error.to_string())?, now).await
+        self.post(&target, &id, body.map_err(|error| error.to_string())?, now)
+            .await
     }
 
     /// Posts a JSON body with the headers of Standard Webhooks. It is signed if the target has a secret.
-    pub(crate) async fn post(&self, target: &WebhookSecrets, id: &str, body: Vec<u8>, now: Timestamp) -> Result<(), DeliveryError> {
+    pub(crate) async fn post(
+        &self,
+        target: &WebhookSecrets,
+        id: &str,
+        body: Vec<u8>,
+        now: Timestamp,
+    ) -> Result<(), DeliveryError> {
         let seconds = now.0 / 1000;
-        let mut request = self.client()?.post(check_url(&target.url, self.allow_loopback)?).header(CONTENT_TYPE, "application/json");
+        let mut request = self
+            .client()?
+            .post(check_url(&target.url, self.allow_loopback)?)
+            .header(CONTENT_TYPE, "application/json");
         if let Some(secret) = &target.secret {
             request = request.header("webhook-signature", signature(secret, id, seconds, &body));
         }
-        execute(request.header("webhook-id", id).header("webhook-timestamp", seconds.to_string()).body(body)).await
+        execute(
+            request
+                .header("webhook-id", id)
+                .header("webhook-timestamp", seconds.to_string())
+                .body(body),
+        )
+        .await
     }
 
     pub(crate) async fn get(&self, target: &WebhookSecrets) -> Result<(), DeliveryError> {
-        let request = self.client()?.get(check_url(&target.url, self.allow_loopback)?);
+        let request = self
+            .client()?
+            .get(check_url(&target.url, self.allow_loopback)?);
         execute(request).await
     }
 }
 
 async fn execute(request: RequestBuilder) -> Result<(), DeliveryError> {
-    let response = request.send().await.map_err(|error| root_cause(&error.without_url()))?;
+    let response = request
+        .send()
+        .await
+        .map_err(|error| root_cause(&error.without_url()))?;
     if response.status().is_success() {
         return Ok(());
     }
-    Err(DeliveryError::from_response(response.status(), response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok())))
+    Err(DeliveryError::from_response(
+        response.status(),
+        response
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|value| value.to_str().ok()),
+    ))
 }
 
 /// Computes the `v1,BASE64` signature of Standard Webhooks.
 fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
-    let key = secret.strip_prefix("whsec_").and_then(|text| STANDARD.decode(text).ok()).unwrap_or_else(|| secret.as_bytes().to_vec());
+    let key = secret
+        .strip_prefix("whsec_")
+        .and_then(|text| STANDARD.decode(text).ok())
+        .unwrap_or_else(|| secret.as_bytes().to_vec());
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &key);
     let signed = [format!("{id}.{seconds}.").as_bytes(), body].concat();
     format!("v1,{}", STANDARD.encode(ring::hmac::sign(&key, &signed)))
@@ -155,7 +229,11 @@ fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
 /// Formats one line per event, for chat services.
 fn format_text(events: &[Event], missed: bool) -> String {
     let missed = missed.then(|| MISSED_NOTICE.to_owned());
-    missed.into_iter().chain(events.iter().map(text_line)).collect::<Vec<_>>().join("\n")
+    missed
+        .into_iter()
+        .chain(events.iter().map(text_line))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn text_line(event: &Event) -> String {
@@ -193,7 +271,16 @@ mod tests {
         let kind = kind.into();
         let subject = "shop/prod/web".into();
         let message = message.into();
-        Event { index: 1, n: 0, at: Timestamp(0), kind, subject, message, count: None, reason: None }
+        Event {
+            index: 1,
+            n: 0,
+            at: Timestamp(0),
+            kind,
+            subject,
+            message,
+            count: None,
+            reason: None,
+        }
     }
 
     #[test]
@@ -202,22 +289,39 @@ mod tests {
             let events = vec![event("backup", &"x".repeat(length)); 200];
             let fitting = events_in_one_text(&events);
             assert!((1..200).contains(&fitting), "{length}: {fitting}");
-            assert!(format_text(&events[..fitting], true).len() <= DISCORD_MAX, "{length}");
+            assert!(
+                format_text(&events[..fitting], true).len() <= DISCORD_MAX,
+                "{length}"
+            );
         }
     }
 
     #[test]
     fn default_filter_matches_alerts_and_missed_recovery_points() {
-        let filter = crate::filter::Filter::parse(optimus_api_types::webhooks::DEFAULT_WEBHOOK_FILTER).unwrap();
+        let filter =
+            crate::filter::Filter::parse(optimus_api_types::webhooks::DEFAULT_WEBHOOK_FILTER)
+                .unwrap();
         for (kind, message, is_expected) in [
             ("alert_firing", "", true),
             ("alert_resolved", "", true),
-            ("backup", "the latest backup is older than the RPO of 1h", true),
+            (
+                "backup",
+                "the latest backup is older than the RPO of 1h",
+                true,
+            ),
             ("backup", "the latest backup meets the RPO again", true),
-            ("backup", "database changes since noon may be lost: disk full", true),
+            (
+                "backup",
+                "database changes since noon may be lost: disk full",
+                true,
+            ),
             ("backup", "backed up", false),
         ] {
-            assert_eq!(filter.matches(&serde_json::to_value(event(kind, message)).unwrap()), is_expected, "{kind}: {message}");
+            assert_eq!(
+                filter.matches(&serde_json::to_value(event(kind, message)).unwrap()),
+                is_expected,
+                "{kind}: {message}"
+            );
         }
     }
 
@@ -228,6 +332,9 @@ mod tests {
         let body = br#"{"test": 2432232314}"#;
         let signed = signature(secret, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, body);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
-        assert_ne!(signature("plain", "a", 1, body), signature("other", "a", 1, body));
+        assert_ne!(
+            signature("plain", "a", 1, body),
+            signature("other", "a", 1, body)
+        );
     }
 }

@@ -45,7 +45,9 @@ pub enum RecoverError {
     },
     #[error(transparent)]
     Salvage(#[from] SalvageError),
-    #[error("this server is not a voter in its cluster; recover on a voting server, or restore an export")]
+    #[error(
+        "this server is not a voter in its cluster; recover on a voting server, or restore an export"
+    )]
     NoVoter,
     #[error("this server is the only voter, so no recovery is needed; start it instead")]
     Alone,
@@ -88,7 +90,10 @@ pub enum RecoverError {
 }
 
 fn list(ids: &[u64]) -> String {
-    ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+    ids.iter()
+        .map(u64::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// A state machine for offline replay, with no readers.
@@ -155,7 +160,8 @@ pub fn inspect(data_dir: &Path) -> Result<Survivor, RecoverError> {
         return Err(RecoverError::NoStore { path });
     }
     let lock = DataDirLock::acquire(data_dir)?;
-    let disk: Arc<dyn Disk> = Arc::new(HostDisk::open(&path).map_err(|source| RecoverError::Open { path, source })?);
+    let disk: Arc<dyn Disk> =
+        Arc::new(HostDisk::open(&path).map_err(|source| RecoverError::Open { path, source })?);
     let mut found = optimus_raft::salvage(disk.clone(), OfflineState::default())?;
     if found.machine.0.cluster.is_none() {
         return Err(RecoverError::NoCluster);
@@ -165,14 +171,22 @@ pub fn inspect(data_dir: &Path) -> Result<Survivor, RecoverError> {
     for row in found.machine.0.servers.values() {
         found.members.insert(row.id, row.address.clone());
     }
-    Ok(Survivor { salvaged: found, data_dir: data_dir.to_owned(), _lock: Some(lock), _disk: disk })
+    Ok(Survivor {
+        salvaged: found,
+        data_dir: data_dir.to_owned(),
+        _lock: Some(lock),
+        _disk: disk,
+    })
 }
 
 /// Probes every other server, and refuses if those that respond form a majority with this one, or may do so by now.
 ///
 /// # Errors
 /// [`RecoverError::MajorityReachable`] or [`RecoverError::MayVote`].
-pub async fn refuse_reachable_majority<M>(found: &Salvaged<M>, probe: &dyn ServerProbe) -> Result<ProbeResults, RecoverError> {
+pub async fn refuse_reachable_majority<M>(
+    found: &Salvaged<M>,
+    probe: &dyn ServerProbe,
+) -> Result<ProbeResults, RecoverError> {
     let voters: BTreeSet<u64> = found.voters.iter().flatten().copied().collect();
     if !voters.contains(&found.node_id) {
         return Err(RecoverError::NoVoter);
@@ -181,19 +195,45 @@ pub async fn refuse_reachable_majority<M>(found: &Salvaged<M>, probe: &dyn Serve
         return Err(RecoverError::Alone);
     }
     let others = found.members.iter().filter(|(id, _)| **id != found.node_id);
-    let probes = others.map(|(id, addr)| async move { (*id, probe.is_reachable(&Peer { id: *id, addr: addr.clone() }).await) });
-    let (answering, silent): (Vec<_>, Vec<_>) = futures_util::future::join_all(probes).await.into_iter().partition(|(_, answers)| *answers);
+    let probes = others.map(|(id, addr)| async move {
+        (
+            *id,
+            probe
+                .is_reachable(&Peer {
+                    id: *id,
+                    addr: addr.clone(),
+                })
+                .await,
+        )
+    });
+    let (answering, silent): (Vec<_>, Vec<_>) = futures_util::future::join_all(probes)
+        .await
+        .into_iter()
+        .partition(|(_, answers)| *answers);
     let ids = |all: Vec<(u64, bool)>| all.into_iter().map(|(id, _)| id).collect::<Vec<_>>();
-    let reached = ProbeResults { reachable: ids(answering), unreachable: ids(silent) };
+    let reached = ProbeResults {
+        reachable: ids(answering),
+        unreachable: ids(silent),
+    };
     let up = |id: &u64| *id == found.node_id || reached.reachable.contains(id);
     // During joint consensus, both sets need a majority.
-    let quorum = found.voters.iter().all(|set| set.iter().filter(|id| up(id)).count() > set.len() / 2);
+    let quorum = found
+        .voters
+        .iter()
+        .all(|set| set.iter().filter(|id| up(id)).count() > set.len() / 2);
     if quorum {
-        return Err(RecoverError::MajorityReachable { reachable: reached.reachable, voters: voters.len() });
+        return Err(RecoverError::MajorityReachable {
+            reachable: reached.reachable,
+            voters: voters.len(),
+        });
     }
     // This server's list of voters may be out of date.
-    if reached.reachable.iter().any(|id| !voters.contains(id)) && reached.reachable.len() + 1 > found.members.len() / 2 {
-        return Err(RecoverError::MayVote { reachable: reached.reachable });
+    if reached.reachable.iter().any(|id| !voters.contains(id))
+        && reached.reachable.len() + 1 > found.members.len() / 2
+    {
+        return Err(RecoverError::MayVote {
+            reachable: reached.reachable,
+        });
     }
     Ok(reached)
 }
@@ -212,10 +252,15 @@ impl Survivor {
     /// # Errors
     /// Fails if there is no key or it does not match.
     pub fn root_key(&self, given: Option<RootKey>) -> Result<RootKey, RecoverError> {
-        let fits = |key: &RootKey| super::restore::check_root_key(&self.salvaged.machine.0, key).is_ok();
+        let fits =
+            |key: &RootKey| super::restore::check_root_key(&self.salvaged.machine.0, key).is_ok();
         let key = match given {
             Some(key) => key,
-            None => RootKey::find(&self.data_dir, fits)?.ok_or_else(|| RecoverError::NoRootKey { dir: self.data_dir.clone() })?,
+            None => {
+                RootKey::find(&self.data_dir, fits)?.ok_or_else(|| RecoverError::NoRootKey {
+                    dir: self.data_dir.clone(),
+                })?
+            }
         };
         super::restore::check_root_key(&self.salvaged.machine.0, &key)?;
         Ok(key)
@@ -223,14 +268,22 @@ impl Survivor {
 
     /// The server's previous address.
     pub fn addr(&self) -> Option<&str> {
-        self.salvaged.members.get(&self.salvaged.node_id).map(String::as_str)
+        self.salvaged
+            .members
+            .get(&self.salvaged.node_id)
+            .map(String::as_str)
     }
 
     /// Makes this server the only member of its cluster. Call it after [`refuse_reachable_majority`].
     ///
     /// # Errors
     /// Returns disk errors. The message says what state the directory is in.
-    pub fn write(self, root_key: &RootKey, addr: &str, env: &Env) -> Result<Recovered, RecoverError> {
+    pub fn write(
+        self,
+        root_key: &RootKey,
+        addr: &str,
+        env: &Env,
+    ) -> Result<Recovered, RecoverError> {
         let term = self.salvaged.term;
         let index = self.salvaged.last.1;
         let timeline_start = lineage::new_timeline(index, term, env)?;
@@ -242,20 +295,42 @@ impl Survivor {
         let stamp = env.clock.now().0;
         let move_aside = |path: &Path, to: String| {
             let to = self.data_dir.join(to);
-            atomic_swap::rename_new(path, &to).map(|()| to).map_err(|source| (path.to_owned(), source))
+            atomic_swap::rename_new(path, &to)
+                .map(|()| to)
+                .map_err(|source| (path.to_owned(), source))
         };
         // A leftover from an earlier attempt may be the old store itself, so it is moved and never deleted.
         if staging.exists() {
-            move_aside(&staging, format!("raft.left-{stamp}")).map_err(|(path, source)| RecoverError::Move { path, source })?;
+            move_aside(&staging, format!("raft.left-{stamp}"))
+                .map_err(|(path, source)| RecoverError::Move { path, source })?;
         }
-        let disk = HostDisk::open(&staging).map_err(|source| RecoverError::Open { path: staging.clone(), source })?;
-        let TimelineStart { server: node_id, index, term } = timeline_start;
-        optimus_raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
+        let disk = HostDisk::open(&staging).map_err(|source| RecoverError::Open {
+            path: staging.clone(),
+            source,
+        })?;
+        let TimelineStart {
+            server: node_id,
+            index,
+            term,
+        } = timeline_start;
+        optimus_raft::seed(
+            Arc::new(disk),
+            &Seed {
+                node_id,
+                addr: addr.to_owned(),
+                term,
+                index,
+                content: state.to_bytes(),
+            },
+        )?;
         root_key.store(&self.data_dir)?;
         atomic_swap::exchange(&live, &staging).map_err(RecoverError::Exchange)?;
         let aside = move_aside(&staging, format!("raft.before-recover-{stamp}"));
         let aside = aside.map_err(|(path, source)| RecoverError::Aside { path, source })?;
-        Ok(Recovered { timeline: timeline_start, old_store: aside })
+        Ok(Recovered {
+            timeline: timeline_start,
+            old_store: aside,
+        })
     }
 }
 

@@ -54,9 +54,15 @@ struct Contents {
 impl History {
     /// Loads the indexes of the segments on `disk`, and deletes the segments that cannot be read.
     pub fn open(disk: Box<dyn Disk>, budget: u64, has_space: SpaceCheck) -> History {
-        let names = disk.list().inspect_err(|error| tracing::warn!(%error, "failed to list the metric history")).unwrap_or_default();
+        let names = disk
+            .list()
+            .inspect_err(|error| tracing::warn!(%error, "failed to list the metric history"))
+            .unwrap_or_default();
         let mut contents = Contents::default();
-        for key in names.iter().filter_map(|name| SegmentKey::from_file_name(name)) {
+        for key in names
+            .iter()
+            .filter_map(|name| SegmentKey::from_file_name(name))
+        {
             match Segment::open(&*disk, &key.file_name()) {
                 Ok(segment) => drop(contents.segments.0.insert(key, segment)),
                 Err(error) => {
@@ -65,7 +71,13 @@ impl History {
                 }
             }
         }
-        History { disk, budget, has_space, writer: Mutex::new(false), contents: RwLock::new(contents) }
+        History {
+            disk,
+            budget,
+            has_space,
+            writer: Mutex::new(false),
+            contents: RwLock::new(contents),
+        }
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Contents> {
@@ -78,8 +90,14 @@ impl History {
         if self.read().minute != now {
             self.close_minute(now, &mut is_failing);
         }
-        let nodes = observation.nodes.iter().map(|(node, gauges)| (node_id(*node), gauges));
-        let workloads = observation.workloads.iter().map(|(key, gauges)| (workload_id(key), gauges));
+        let nodes = observation
+            .nodes
+            .iter()
+            .map(|(node, gauges)| (node_id(*node), gauges));
+        let workloads = observation
+            .workloads
+            .iter()
+            .map(|(key, gauges)| (workload_id(key), gauges));
         let rows = &mut self.contents.write().open_rows;
         for (id, gauges) in nodes.chain(workloads) {
             if rows.len() < SUBJECTS_MAX || rows.contains_key(&id) {
@@ -112,7 +130,9 @@ impl History {
         }
         let result = result.and(self.prune());
         match &result {
-            Err(error) if !*is_failing => tracing::warn!(%error, "failed to write the metric history; it will have a gap"),
+            Err(error) if !*is_failing => {
+                tracing::warn!(%error, "failed to write the metric history; it will have a gap")
+            }
             Ok(()) if *is_failing => tracing::info!("writing the metric history again"),
             _ => {}
         }
@@ -124,17 +144,34 @@ impl History {
         if contents.open_rows.is_empty() {
             return Ok(None);
         }
-        let key = SegmentKey { tier: 0, start: contents.minute };
+        let key = SegmentKey {
+            tier: 0,
+            start: contents.minute,
+        };
         let existing: Vec<_> = contents.segments.0.get(&key).into_iter().collect();
-        Ok(Some((key, self.build(key, contents.segments.next_sequence(), &existing, &contents.open_rows)?)))
+        Ok(Some((
+            key,
+            self.build(
+                key,
+                contents.segments.next_sequence(),
+                &existing,
+                &contents.open_rows,
+            )?,
+        )))
     }
 
     fn downsample(&self, now: u32) -> io::Result<()> {
         loop {
             let (key, segment) = {
                 let contents = self.read();
-                let Some((key, sources)) = contents.segments.next_to_build(now) else { return Ok(()) };
-                let sequence = sources.iter().map(|source| source.sequence).max().unwrap_or(0);
+                let Some((key, sources)) = contents.segments.next_to_build(now) else {
+                    return Ok(());
+                };
+                let sequence = sources
+                    .iter()
+                    .map(|source| source.sequence)
+                    .max()
+                    .unwrap_or(0);
                 (key, self.build(key, sequence, &sources, &BTreeMap::new())?)
             };
             self.contents.write().segments.0.insert(key, segment);
@@ -142,11 +179,25 @@ impl History {
     }
 
     /// Writes the segment `key` from `sources`, and from `open_rows`, which belong to its first step.
-    fn build(&self, key: SegmentKey, sequence: u64, sources: &[&Segment], open_rows: &BTreeMap<u64, RowBuilder>) -> io::Result<Segment> {
+    fn build(
+        &self,
+        key: SegmentKey,
+        sequence: u64,
+        sources: &[&Segment],
+        open_rows: &BTreeMap<u64, RowBuilder>,
+    ) -> io::Result<Segment> {
         if !(self.has_space)() {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk is nearly full",
+            ));
         }
-        let mut ids: Vec<u64> = sources.iter().flat_map(|source| source.ids()).chain(open_rows.keys()).copied().collect();
+        let mut ids: Vec<u64> = sources
+            .iter()
+            .flat_map(|source| source.ids())
+            .chain(open_rows.keys())
+            .copied()
+            .collect();
         ids.sort_unstable();
         ids.dedup();
         ids.shrink_to_fit();
@@ -154,55 +205,100 @@ impl History {
         let mut buffer = Vec::new();
         // Single minutes are not worth a sync, which competes with the Raft log. The checksums detect a torn file.
         let durable = key.tier > 0;
-        Segment::write(&*self.disk, &key.file_name(), sequence, ids, durable, |id, into| {
-            let mut rows: BTreeMap<u32, RowBuilder> = open_rows.get(&id).map(|row| (key.start, row.clone())).into_iter().collect();
-            for source in sources {
-                for row in Row::decode_all(source.read(id, &mut buffer)) {
-                    rows.entry(row.minute - row.minute % step).or_default().merge(&row);
+        Segment::write(
+            &*self.disk,
+            &key.file_name(),
+            sequence,
+            ids,
+            durable,
+            |id, into| {
+                let mut rows: BTreeMap<u32, RowBuilder> = open_rows
+                    .get(&id)
+                    .map(|row| (key.start, row.clone()))
+                    .into_iter()
+                    .collect();
+                for source in sources {
+                    for row in Row::decode_all(source.read(id, &mut buffer)) {
+                        rows.entry(row.minute - row.minute % step)
+                            .or_default()
+                            .merge(&row);
+                    }
                 }
-            }
-            rows.iter().for_each(|(minute, row)| row.encode(*minute, into));
-        })
+                rows.iter()
+                    .for_each(|(minute, row)| row.encode(*minute, into));
+            },
+        )
     }
 
     fn prune(&self) -> io::Result<()> {
         loop {
-            let Some(key) = self.read().segments.next_to_delete(self.budget) else { return Ok(()) };
+            let Some(key) = self.read().segments.next_to_delete(self.budget) else {
+                return Ok(());
+            };
             self.contents.write().segments.0.remove(&key);
             self.disk.remove(&key.file_name())?;
         }
     }
 
     /// See [`Telemetry::history`](super::Telemetry::history).
-    pub fn query(&self, subject: &Measured, gauges: &[Gauge], from: Timestamp, to: Timestamp, step: Span) -> Vec<Vec<Sample>> {
+    pub fn query(
+        &self,
+        subject: &Measured,
+        gauges: &[Gauge],
+        from: Timestamp,
+        to: Timestamp,
+        step: Span,
+    ) -> Vec<Vec<Sample>> {
         let id = match subject {
             Measured::Workload(key) => workload_id(key),
             Measured::Node(node) => node_id(*node),
         };
-        let step = u32::try_from(step.0.div_ceil(MINUTE_MS)).unwrap_or(u32::MAX).max(1);
+        let step = u32::try_from(step.0.div_ceil(MINUTE_MS))
+            .unwrap_or(u32::MAX)
+            .max(1);
         let from = minute_of(from) / step * step;
         let to = minute_of(to);
         let mut series: Vec<Vec<(u32, Aggregate)>> = vec![Vec::new(); gauges.len()];
         // A row that is coarser than `step` counts toward every step that it covers.
         let steps = |minute: u32, length: u32| {
-            ((minute - minute % step).max(from)..=minute.saturating_add(length - 1).min(to)).step_by(step as usize)
+            ((minute - minute % step).max(from)..=minute.saturating_add(length - 1).min(to))
+                .step_by(step as usize)
         };
         let contents = self.read();
         let mut buffer = Vec::new();
         for (segment, length, until) in contents.segments.to_read(from, to, step) {
-            for row in Row::decode_all(segment.read(id, &mut buffer)).filter(|row| row.minute < until && row.minute <= to) {
+            for row in Row::decode_all(segment.read(id, &mut buffer))
+                .filter(|row| row.minute < until && row.minute <= to)
+            {
                 for start in steps(row.minute, length) {
-                    series.iter_mut().zip(gauges).for_each(|(points, gauge)| add_point(points, start, row.get(*gauge)));
+                    series
+                        .iter_mut()
+                        .zip(gauges)
+                        .for_each(|(points, gauge)| add_point(points, start, row.get(*gauge)));
                 }
             }
         }
-        if let Some(row) = contents.open_rows.get(&id).filter(|_| contents.minute <= to) {
+        if let Some(row) = contents
+            .open_rows
+            .get(&id)
+            .filter(|_| contents.minute <= to)
+        {
             for start in steps(contents.minute, 1) {
-                series.iter_mut().zip(gauges).for_each(|(points, gauge)| add_point(points, start, row.get(*gauge)));
+                series
+                    .iter_mut()
+                    .zip(gauges)
+                    .for_each(|(points, gauge)| add_point(points, start, row.get(*gauge)));
             }
         }
-        let sample = |(start, value): (u32, Aggregate)| Sample { at: u64::from(start) * MINUTE_MS, mean: value.mean(), peak: value.peak() };
-        series.into_iter().map(|points| points.into_iter().map(sample).collect()).collect()
+        let sample = |(start, value): (u32, Aggregate)| Sample {
+            at: u64::from(start) * MINUTE_MS,
+            mean: value.mean(),
+            peak: value.peak(),
+        };
+        series
+            .into_iter()
+            .map(|points| points.into_iter().map(sample).collect())
+            .collect()
     }
 }
 

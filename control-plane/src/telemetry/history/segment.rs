@@ -70,7 +70,13 @@ impl Segment {
         if durable {
             disk.sync_dir()?;
         }
-        Ok(Segment { file, ids, ends, sequence, size: written + buffer.len() as u64 })
+        Ok(Segment {
+            file,
+            ids,
+            ends,
+            sequence,
+            size: written + buffer.len() as u64,
+        })
     }
 
     /// Reads a segment's index. Fails with `InvalidData` if it is damaged.
@@ -79,15 +85,26 @@ impl Segment {
         let file = disk.open(name)?;
         let size = file.len()?;
         let mut footer = [0; FOOTER_LEN];
-        file.read_at(size.checked_sub(FOOTER_LEN as u64).ok_or_else(damaged)?, &mut footer)?;
+        file.read_at(
+            size.checked_sub(FOOTER_LEN as u64).ok_or_else(damaged)?,
+            &mut footer,
+        )?;
         let (sequence, count) = decode_pair(&footer).ok_or_else(damaged)?;
         let index_len = count as usize * ENTRY_LEN;
-        let start = size.checked_sub((index_len + FOOTER_LEN) as u64).ok_or_else(damaged)?;
+        let start = size
+            .checked_sub((index_len + FOOTER_LEN) as u64)
+            .ok_or_else(damaged)?;
         let mut tail = vec![0; index_len + FOOTER_LEN];
         file.read_at(start, &mut tail)?;
         let index = &verified(&tail).ok_or_else(damaged)?[..index_len];
         let (ids, ends) = index.chunks(ENTRY_LEN).filter_map(decode_pair).unzip();
-        Ok(Segment { file, ids, ends, sequence, size })
+        Ok(Segment {
+            file,
+            ids,
+            ends,
+            sequence,
+            size,
+        })
     }
 
     pub fn ids(&self) -> &[u64] {
@@ -96,8 +113,12 @@ impl Segment {
 
     /// Returns a subject's encoded rows. A record that is damaged or unreadable counts as empty.
     pub fn read<'b>(&self, id: u64, buffer: &'b mut Vec<u8>) -> &'b [u8] {
-        let Ok(position) = self.ids.binary_search(&id) else { return &[] };
-        let start = position.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let Ok(position) = self.ids.binary_search(&id) else {
+            return &[];
+        };
+        let start = position
+            .checked_sub(1)
+            .map_or(0, |before| self.ends[before]);
         buffer.resize(self.ends[position].saturating_sub(start) as usize, 0);
         if self.file.read_at(start.into(), buffer).is_err() {
             return &[];
@@ -108,7 +129,10 @@ impl Segment {
 
 fn decode_pair(bytes: &[u8]) -> Option<(u64, u32)> {
     let (first, rest) = bytes.split_first_chunk()?;
-    Some((u64::from_le_bytes(*first), u32::from_le_bytes(*rest.first_chunk()?)))
+    Some((
+        u64::from_le_bytes(*first),
+        u32::from_le_bytes(*rest.first_chunk()?),
+    ))
 }
 
 fn append_checksum(buffer: &mut Vec<u8>, start: usize) {

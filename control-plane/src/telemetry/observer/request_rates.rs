@@ -29,12 +29,25 @@ struct Load {
 }
 
 impl RequestTracker {
-    pub fn advance(&mut self, all: Vec<RequestCounters>, now: Duration, is_member: impl Fn(u64) -> bool) -> RequestRates {
-        self.0.retain(|server, _| is_member(*server) || all.iter().any(|counters| counters.server == *server));
-        let has_capacity = all.iter().all(|counters| counters.workloads.len() < WORKLOADS_MAX);
+    pub fn advance(
+        &mut self,
+        all: Vec<RequestCounters>,
+        now: Duration,
+        is_member: impl Fn(u64) -> bool,
+    ) -> RequestRates {
+        self.0.retain(|server, _| {
+            is_member(*server) || all.iter().any(|counters| counters.server == *server)
+        });
+        let has_capacity = all
+            .iter()
+            .all(|counters| counters.workloads.len() < WORKLOADS_MAX);
         let mut rates = RequestRates::default();
         for counters in all {
-            if let Some((read_at, baseline)) = self.0.get(&counters.server).filter(|(read_at, _)| *read_at < now) {
+            if let Some((read_at, baseline)) = self
+                .0
+                .get(&counters.server)
+                .filter(|(read_at, _)| *read_at < now)
+            {
                 rates.is_complete = has_capacity;
                 // Each server has its own period, because it may have missed observations.
                 let seconds = now.saturating_sub(*read_at).as_secs_f64();
@@ -53,13 +66,29 @@ impl RequestTracker {
 }
 
 impl RequestRates {
-    pub fn set_gauges(&self, key: &WorkloadKey, has_route: impl FnOnce() -> bool, gauges: &mut Gauges) {
+    pub fn set_gauges(
+        &self,
+        key: &WorkloadKey,
+        has_route: impl FnOnce() -> bool,
+        gauges: &mut Gauges,
+    ) {
         let load = self.workloads.get(key);
-        if let Some(Load { counts, per_second, concurrency }) = load.filter(|load| load.counts.requests() > 0) {
+        if let Some(Load {
+            counts,
+            per_second,
+            concurrency,
+        }) = load.filter(|load| load.counts.requests() > 0)
+        {
             gauges.set(Gauge::RequestRate, *per_second);
             gauges.set(Gauge::Concurrency, *concurrency);
-            gauges.set(Gauge::ErrorPercent, counts.errors() as f64 * 100.0 / counts.requests() as f64);
-            gauges.set(Gauge::LatencyP95, quantile_ms(counts, 0.95).unwrap_or(f64::NAN));
+            gauges.set(
+                Gauge::ErrorPercent,
+                counts.errors() as f64 * 100.0 / counts.requests() as f64,
+            );
+            gauges.set(
+                Gauge::LatencyP95,
+                quantile_ms(counts, 0.95).unwrap_or(f64::NAN),
+            );
         } else if (self.is_complete || load.is_some()) && has_route() {
             gauges.set(Gauge::RequestRate, 0.0);
             gauges.set(Gauge::Concurrency, 0.0);

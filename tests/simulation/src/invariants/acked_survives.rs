@@ -15,9 +15,17 @@ pub struct AckedSurvives {
 
 impl AckedSurvives {
     fn missing(&self, state: &State) -> Option<String> {
-        let lost = self.acked.iter().find(|(id, answer)| state.requests.get(*id).is_none_or(|stored| stored.result != **answer));
+        let lost = self.acked.iter().find(|(id, answer)| {
+            state
+                .requests
+                .get(*id)
+                .is_none_or(|stored| stored.result != **answer)
+        });
         lost.map(|(id, answer)| {
-            format!("request {id} was answered {answer:?}, the state has {:?}", state.requests.get(id).map(|a| &a.result))
+            format!(
+                "request {id} was answered {answer:?}, the state has {:?}",
+                state.requests.get(id).map(|a| &a.result)
+            )
         })
     }
 }

@@ -13,7 +13,9 @@ impl Invariant for AppliedMonotonic {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, index, first) = match *event {
-            Event::Applied { server, index, n, .. } => (server, index, n == 0),
+            Event::Applied {
+                server, index, n, ..
+            } => (server, index, n == 0),
             Event::Restored { server, state } => (server, state.index, false),
             _ => return Ok(()),
         };

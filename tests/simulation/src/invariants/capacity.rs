@@ -17,7 +17,16 @@ impl Invariant for Capacity {
     }
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
-        let Event::Applied { index, n, before, after, .. } = *event else { return Ok(()) };
+        let Event::Applied {
+            index,
+            n,
+            before,
+            after,
+            ..
+        } = *event
+        else {
+            return Ok(());
+        };
         if (index, n) <= self.checked || before.allocs == after.allocs {
             return Ok(());
         }
@@ -34,12 +43,18 @@ impl Invariant for Capacity {
                 cpu += u64::from(release.spec.resources.cpu.0);
                 for (_, port) in &alloc.ports {
                     if !ports.insert(*port) {
-                        return Err(format!("port {port} of {} is promised twice at {index}", node.facts.name));
+                        return Err(format!(
+                            "port {port} of {} is promised twice at {index}",
+                            node.facts.name
+                        ));
                     }
                 }
             }
             if memory > node.facts.memory.0 || cpu > u64::from(node.facts.cpu.0) {
-                return Err(format!("{} has promised {memory} bytes and {cpu} millicores at {index}", node.facts.name));
+                return Err(format!(
+                    "{} has promised {memory} bytes and {cpu} millicores at {index}",
+                    node.facts.name
+                ));
             }
         }
         Ok(())

@@ -14,10 +14,19 @@ impl Invariant for CommitMonotonic {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Stored { server, what: StoreEvent::Committed(upto) } = *event else { return Ok(()) };
+        let Event::Stored {
+            server,
+            what: StoreEvent::Committed(upto),
+        } = *event
+        else {
+            return Ok(());
+        };
         let before = model.server(server).committed;
         if upto.index < before {
-            return Err(format!("server {server} went from {before} to {}", upto.index));
+            return Err(format!(
+                "server {server} went from {before} to {}",
+                upto.index
+            ));
         }
         Ok(())
     }

@@ -15,21 +15,38 @@ impl Invariant for CommittedImmutable {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
-            Event::Stored { server, what: StoreEvent::Committed(upto) } => {
+            Event::Stored {
+                server,
+                what: StoreEvent::Committed(upto),
+            } => {
                 let server_model = model.server(server);
                 for index in server_model.committed + 1..=upto.index {
-                    let (Some(local), Some(first)) = (server_model.log.get(&index), model.committed.get(&index)) else { continue };
+                    let (Some(local), Some(first)) =
+                        (server_model.log.get(&index), model.committed.get(&index))
+                    else {
+                        continue;
+                    };
                     if local != first {
-                        return Err(format!("entry {index} is committed as {local:?} on server {server}, it was as {first:?}"));
+                        return Err(format!(
+                            "entry {index} is committed as {local:?} on server {server}, it was as {first:?}"
+                        ));
                     }
                 }
                 Ok(())
             }
-            Event::Stored { server, what: StoreEvent::Truncating(from) } => {
+            Event::Stored {
+                server,
+                what: StoreEvent::Truncating(from),
+            } => {
                 let server_model = model.server(server);
-                let lost = server_model.log.range(from..).find(|(index, leader)| model.committed.get(index) == Some(leader));
+                let lost = server_model
+                    .log
+                    .range(from..)
+                    .find(|(index, leader)| model.committed.get(index) == Some(leader));
                 match lost {
-                    Some((index, leader)) => Err(format!("server {server} removes entry {index} of {leader:?}, which is committed")),
+                    Some((index, leader)) => Err(format!(
+                        "server {server} removes entry {index} of {leader:?}, which is committed"
+                    )),
                     None => Ok(()),
                 }
             }

@@ -12,13 +12,18 @@ impl Invariant for Converged {
     }
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
-        let Event::End(end) = event else { return Ok(()) };
+        let Event::End(end) = event else {
+            return Ok(());
+        };
         let mut states = end.states.iter();
-        let Some((first, state)) = states.next() else { return Err("no server runs at the end".to_owned()) };
+        let Some((first, state)) = states.next() else {
+            return Err("no server runs at the end".to_owned());
+        };
         match states.find(|(_, other)| *other != state) {
-            Some((other, other_state)) => {
-                Err(format!("servers {first} (at {}) and {other} (at {}) differ", state.index, other_state.index))
-            }
+            Some((other, other_state)) => Err(format!(
+                "servers {first} (at {}) and {other} (at {}) differ",
+                state.index, other_state.index
+            )),
             None => Ok(()),
         }
     }

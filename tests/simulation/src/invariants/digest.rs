@@ -15,7 +15,9 @@ impl Invariant for Digest {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::End(end) = event else { return Ok(()) };
+        let Event::End(end) = event else {
+            return Ok(());
+        };
         let half = model.canon.len() / 2;
         let mut replayed = State::default();
         for (at, (index, canon)) in model.canon.iter().enumerate() {
@@ -24,16 +26,26 @@ impl Invariant for Digest {
             }
             if at == half {
                 // Continue from a state restored from a snapshot.
-                replayed = State::from_bytes(&replayed.to_bytes()).map_err(|e| format!("a snapshot of {index} cannot be read: {e}"))?;
+                replayed = State::from_bytes(&replayed.to_bytes())
+                    .map_err(|e| format!("a snapshot of {index} cannot be read: {e}"))?;
             }
         }
         let digest = replayed.digest();
-        if model.newest().is_some_and(|newest| newest.digest() != digest) {
-            return Err(format!("replaying the log to {} gives another state than the servers hold", replayed.index));
+        if model
+            .newest()
+            .is_some_and(|newest| newest.digest() != digest)
+        {
+            return Err(format!(
+                "replaying the log to {} gives another state than the servers hold",
+                replayed.index
+            ));
         }
         for (server, state) in &end.states {
             if state.index == replayed.index && state.digest() != digest {
-                return Err(format!("server {server} ended with another digest at {}", state.index));
+                return Err(format!(
+                    "server {server} ended with another digest at {}",
+                    state.index
+                ));
             }
         }
         Ok(())

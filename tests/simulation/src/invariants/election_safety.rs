@@ -18,11 +18,15 @@ impl Invariant for ElectionSafety {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::BecameLeader { server, term } = *event else { return Ok(()) };
+        let Event::BecameLeader { server, term } = *event else {
+            return Ok(());
+        };
         let incarnation = model.server(server).incarnation;
         let first = *self.led.entry((term, server)).or_insert(incarnation);
         if first != incarnation {
-            return Err(format!("server {server} leads term {term} in its lives {first} and {incarnation}, without an election between"));
+            return Err(format!(
+                "server {server} leads term {term} in its lives {first} and {incarnation}, without an election between"
+            ));
         }
         Ok(())
     }

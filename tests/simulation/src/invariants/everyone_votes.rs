@@ -13,7 +13,12 @@ impl Invariant for EveryoneVotes {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::End(end) = event else { return Ok(()) };
-        end.states.iter().find_map(|(server, state)| model.pending_membership_change(*server, state)).map_or(Ok(()), Err)
+        let Event::End(end) = event else {
+            return Ok(());
+        };
+        end.states
+            .iter()
+            .find_map(|(server, state)| model.pending_membership_change(*server, state))
+            .map_or(Ok(()), Err)
     }
 }

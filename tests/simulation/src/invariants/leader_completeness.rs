@@ -12,12 +12,18 @@ impl Invariant for LeaderCompleteness {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::BecameLeader { server, term } = *event else { return Ok(()) };
+        let Event::BecameLeader { server, term } = *event else {
+            return Ok(());
+        };
         let server_model = model.server(server);
-        match model.committed.iter().find(|(index, leader)| leader.0 < term && !server_model.holds(**index, **leader)) {
-            Some((index, leader)) => {
-                Err(format!("server {server} leads term {term} without entry {index} of {leader:?}, which is committed"))
-            }
+        match model
+            .committed
+            .iter()
+            .find(|(index, leader)| leader.0 < term && !server_model.holds(**index, **leader))
+        {
+            Some((index, leader)) => Err(format!(
+                "server {server} leads term {term} without entry {index} of {leader:?}, which is committed"
+            )),
             None => Ok(()),
         }
     }

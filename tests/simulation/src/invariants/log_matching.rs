@@ -16,14 +16,26 @@ impl Invariant for LogMatching {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, entries, mut before) = match *event {
-            Event::Stored { server, what: StoreEvent::Appended(entries) } => {
+            Event::Stored {
+                server,
+                what: StoreEvent::Appended(entries),
+            } => {
                 let server_model = model.server(server);
-                (server, entries, entries.first().and_then(|e| server_model.log.get(&e.index.checked_sub(1)?).copied()))
+                (
+                    server,
+                    entries,
+                    entries
+                        .first()
+                        .and_then(|e| server_model.log.get(&e.index.checked_sub(1)?).copied()),
+                )
             }
             // The log as recovered after a crash.
-            Event::Stored { server, what: StoreEvent::Opened { entries, purged, .. } } => {
-                (server, entries, purged.as_ref().map(|p| p.leader))
-            }
+            Event::Stored {
+                server,
+                what: StoreEvent::Opened {
+                    entries, purged, ..
+                },
+            } => (server, entries, purged.as_ref().map(|p| p.leader)),
             _ => return Ok(()),
         };
         for entry in entries {

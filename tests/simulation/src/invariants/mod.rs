@@ -65,26 +65,64 @@ pub enum Event<'a> {
     /// A server's disk was corrupted deliberately.
     Damaged { server: u64 },
     /// A server refused to start.
-    Refused { server: u64, reason: &'a str, expected: bool },
+    Refused {
+        server: u64,
+        reason: &'a str,
+        expected: bool,
+    },
     /// A server applied a proposal; `before` and `after` are its states.
-    Applied { server: u64, index: u64, n: usize, proposal: &'a Proposal, before: &'a State, after: &'a State },
+    Applied {
+        server: u64,
+        index: u64,
+        n: usize,
+        proposal: &'a Proposal,
+        before: &'a State,
+        after: &'a State,
+    },
     /// A server's state was replaced from a snapshot.
     Restored { server: u64, state: &'a State },
     /// A client received the response to its request.
-    Acked { request: RequestId, answer: &'a ApplyResult },
+    Acked {
+        request: RequestId,
+        answer: &'a ApplyResult,
+    },
     /// An allocation's process started or ended on a simulated host.
-    Process { node: NodeId, alloc: AllocId, ports: &'a [u16], runs: bool },
+    Process {
+        node: NodeId,
+        alloc: AllocId,
+        ports: &'a [u16],
+        runs: bool,
+    },
     /// The leader declared a node down. `heard_by` is a server that receives the node's heartbeats and has been in
     /// contact with the leader.
     NodeDown { node: NodeId, heard_by: Option<u64> },
     /// An agent stopped an allocation because of the desired set of this generation.
-    Stopped { node: NodeId, alloc: AllocId, generation: u64 },
+    Stopped {
+        node: NodeId,
+        alloc: AllocId,
+        generation: u64,
+    },
     /// A node received the value of a secret in the desired set of this generation.
-    Secret { node: NodeId, generation: u64, name: &'a str, value: &'a str },
+    Secret {
+        node: NodeId,
+        generation: u64,
+        name: &'a str,
+        value: &'a str,
+    },
     /// A reader of the event stream received these positions, having seen everything up to `after`.
-    Streamed { reader: u64, after: (u64, u32), places: &'a [(u64, u32)], upto: u64 },
+    Streamed {
+        reader: u64,
+        after: (u64, u32),
+        places: &'a [(u64, u32)],
+        upto: u64,
+    },
     /// A measurement of a resource that must stay within `bound`.
-    Size { what: &'static str, server: u64, size: u64, bound: u64 },
+    Size {
+        what: &'static str,
+        server: u64,
+        size: u64,
+        bound: u64,
+    },
     /// The run ended with this final state.
     End(&'a FinalState),
 }
@@ -165,7 +203,11 @@ impl Default for Checks {
             Box::<converged::Converged>::default(),
             Box::<linearizable::Linearizable>::default(),
         ];
-        Self { model: Model::default(), invariants, violations: Vec::new() }
+        Self {
+            model: Model::default(),
+            invariants,
+            violations: Vec::new(),
+        }
     }
 }
 
@@ -205,7 +247,9 @@ impl Checks {
 
     /// See [`Invariant::times_exercised`].
     pub fn exercise_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.invariants.iter().filter_map(|i| Some((i.name(), i.times_exercised()?)))
+        self.invariants
+            .iter()
+            .filter_map(|i| Some((i.name(), i.times_exercised()?)))
     }
 
     fn update_model(&mut self, event: &Event<'_>) {
@@ -225,13 +269,20 @@ impl Checks {
                     let log = &server_model.log;
                     for entry in entries {
                         if let Some(before) = entry.index.checked_sub(1).and_then(|i| log.get(&i)) {
-                            model.predecessor.entry((entry.index, entry.leader)).or_insert(*before);
+                            model
+                                .predecessor
+                                .entry((entry.index, entry.leader))
+                                .or_insert(*before);
                         }
                     }
                 }
             }
-            Event::BecameLeader { server, .. } => model.servers.entry(server).or_default().is_leader = true,
-            Event::SteppedDown { server } => model.servers.entry(server).or_default().is_leader = false,
+            Event::BecameLeader { server, .. } => {
+                model.servers.entry(server).or_default().is_leader = true
+            }
+            Event::SteppedDown { server } => {
+                model.servers.entry(server).or_default().is_leader = false
+            }
             Event::Started { server } => {
                 let server_model = model.servers.entry(server).or_default();
                 server_model.incarnation += 1;
@@ -243,15 +294,27 @@ impl Checks {
                 server_model.is_leader = false;
             }
             Event::Damaged { server } => model.servers.entry(server).or_default().damaged = true,
-            Event::Applied { server, index, n, proposal, after, .. } => {
+            Event::Applied {
+                server,
+                index,
+                n,
+                proposal,
+                after,
+                ..
+            } => {
                 model.servers.entry(server).or_default().applied = index;
-                let canon = model.canon.entry(index).or_insert_with(|| CanonicalEntry { proposals: Vec::new(), states: Vec::new() });
+                let canon = model.canon.entry(index).or_insert_with(|| CanonicalEntry {
+                    proposals: Vec::new(),
+                    states: Vec::new(),
+                });
                 if canon.proposals.len() == n {
                     canon.proposals.push(proposal.clone());
                     canon.states.push(after.clone());
                 }
             }
-            Event::Restored { server, state } => model.servers.entry(server).or_default().applied = state.index,
+            Event::Restored { server, state } => {
+                model.servers.entry(server).or_default().applied = state.index
+            }
             _ => {}
         }
     }

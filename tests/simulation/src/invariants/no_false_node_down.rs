@@ -19,8 +19,14 @@ impl Invariant for NoFalseNodeDown {
     }
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
-        let Event::NodeDown { node, heard_by } = *event else { return Ok(()) };
+        let Event::NodeDown { node, heard_by } = *event else {
+            return Ok(());
+        };
         self.declared_down += 1;
-        heard_by.map_or(Ok(()), |server| Err(format!("{node} was declared down, and server {server} hears it")))
+        heard_by.map_or(Ok(()), |server| {
+            Err(format!(
+                "{node} was declared down, and server {server} hears it"
+            ))
+        })
     }
 }

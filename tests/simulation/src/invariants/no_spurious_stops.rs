@@ -19,11 +19,25 @@ impl Invariant for NoSpuriousStops {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Stopped { node, alloc, generation } = *event else { return Ok(()) };
+        let Event::Stopped {
+            node,
+            alloc,
+            generation,
+        } = *event
+        else {
+            return Ok(());
+        };
         self.stops += 1;
-        let state = model.canon.range(..=generation).next_back().and_then(|(_, c)| c.states.last());
+        let state = model
+            .canon
+            .range(..=generation)
+            .next_back()
+            .and_then(|(_, c)| c.states.last());
         match state.and_then(|state| state.allocs.get(&alloc)) {
-            Some(row) if row.run => Err(format!("{node} was made to stop {} by the set of {generation}, where it should run", row.name())),
+            Some(row) if row.run => Err(format!(
+                "{node} was made to stop {} by the set of {generation}, where it should run",
+                row.name()
+            )),
             _ => Ok(()),
         }
     }

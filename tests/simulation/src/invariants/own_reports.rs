@@ -15,15 +15,35 @@ impl Invariant for OwnReports {
     }
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
-        let Event::Applied { index, proposal, before, after, .. } = *event else { return Ok(()) };
-        let Command::Report { node, .. } = &proposal.command else { return Ok(()) };
-        let mut touched = before.allocs.diff(&after.allocs).filter_map(|change| match change {
-            DiffItem::Update { old: (_, old), new: (_, new) } => (old.status != new.status).then_some(old),
-            DiffItem::Remove(_, old) => Some(old),
-            DiffItem::Add(..) => None,
-        });
+        let Event::Applied {
+            index,
+            proposal,
+            before,
+            after,
+            ..
+        } = *event
+        else {
+            return Ok(());
+        };
+        let Command::Report { node, .. } = &proposal.command else {
+            return Ok(());
+        };
+        let mut touched = before
+            .allocs
+            .diff(&after.allocs)
+            .filter_map(|change| match change {
+                DiffItem::Update {
+                    old: (_, old),
+                    new: (_, new),
+                } => (old.status != new.status).then_some(old),
+                DiffItem::Remove(_, old) => Some(old),
+                DiffItem::Add(..) => None,
+            });
         match touched.find(|a| a.node != *node) {
-            Some(alloc) => Err(format!("{node} was believed about {} of another node at {index}", alloc.name())),
+            Some(alloc) => Err(format!(
+                "{node} was believed about {} of another node at {index}",
+                alloc.name()
+            )),
             None => Ok(()),
         }
     }

@@ -22,18 +22,37 @@ impl Invariant for RequestOnce {
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
         match *event {
-            Event::Applied { server, index, n, proposal, before, after } => {
-                let Some((id, _)) = &proposal.request else { return Ok(()) };
+            Event::Applied {
+                server,
+                index,
+                n,
+                proposal,
+                before,
+                after,
+            } => {
+                let Some((id, _)) = &proposal.request else {
+                    return Ok(());
+                };
                 let first = *self.first.entry(*id).or_insert((index, n));
-                if (index, n) > first && (before.requests != after.requests || before.workloads != after.workloads) {
-                    return Err(format!("request {id}, applied at {first:?}, has an effect again at {:?} on server {server}", (index, n)));
+                if (index, n) > first
+                    && (before.requests != after.requests || before.workloads != after.workloads)
+                {
+                    return Err(format!(
+                        "request {id}, applied at {first:?}, has an effect again at {:?} on server {server}",
+                        (index, n)
+                    ));
                 }
                 Ok(())
             }
             Event::Acked { request, answer } => {
-                let first = self.responses.entry(request).or_insert_with(|| answer.clone());
+                let first = self
+                    .responses
+                    .entry(request)
+                    .or_insert_with(|| answer.clone());
                 if first != answer {
-                    return Err(format!("request {request} was answered {first:?}, then {answer:?}"));
+                    return Err(format!(
+                        "request {request} was answered {first:?}, then {answer:?}"
+                    ));
                 }
                 Ok(())
             }

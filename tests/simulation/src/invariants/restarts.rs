@@ -13,15 +13,30 @@ impl Invariant for Restarts {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Refused { server, reason, expected } = *event else { return Ok(()) };
+        let Event::Refused {
+            server,
+            reason,
+            expected,
+        } = *event
+        else {
+            return Ok(());
+        };
         if model.server(server).damaged {
-            let names_file = reason.contains("raft.redb") || reason.contains("raft.journal") || reason.contains("snapshot-");
+            let names_file = reason.contains("raft.redb")
+                || reason.contains("raft.journal")
+                || reason.contains("snapshot-");
             return if names_file {
                 Ok(())
             } else {
-                Err(format!("server {server} refuses its damaged disk without naming the file: {reason}"))
+                Err(format!(
+                    "server {server} refuses its damaged disk without naming the file: {reason}"
+                ))
             };
         }
-        if expected { Ok(()) } else { Err(format!("server {server} cannot start: {reason}")) }
+        if expected {
+            Ok(())
+        } else {
+            Err(format!("server {server} cannot start: {reason}"))
+        }
     }
 }

@@ -22,18 +22,30 @@ impl Invariant for SingleInstance {
     }
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
-        let Event::Process { node, alloc, ports, runs } = *event else { return Ok(()) };
+        let Event::Process {
+            node,
+            alloc,
+            ports,
+            runs,
+        } = *event
+        else {
+            return Ok(());
+        };
         if !runs {
             self.runs.remove(&alloc);
             self.ports.retain(|_, holder| *holder != alloc);
             return Ok(());
         }
         if let Some(other) = self.runs.insert(alloc, node) {
-            return Err(format!("copy {alloc} starts on {node} while it runs on {other}"));
+            return Err(format!(
+                "copy {alloc} starts on {node} while it runs on {other}"
+            ));
         }
         for port in ports {
             if let Some(other) = self.ports.insert((node, *port), alloc) {
-                return Err(format!("copies {other} and {alloc} hold port {port} of {node}"));
+                return Err(format!(
+                    "copies {other} and {alloc} hold port {port} of {node}"
+                ));
             }
         }
         Ok(())

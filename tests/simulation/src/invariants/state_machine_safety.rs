@@ -20,23 +20,55 @@ impl Invariant for StateMachineSafety {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
-            Event::Applied { server, index, n, proposal, after, .. } => {
+            Event::Applied {
+                server,
+                index,
+                n,
+                proposal,
+                after,
+                ..
+            } => {
                 let canon = model.canon.get(&index);
-                if let Some(other) = canon.and_then(|c| c.proposals.get(n)).filter(|other| *other != proposal) {
-                    return Err(format!("server {server} applied another command {n} at {index}: {proposal:?}, others {other:?}"));
+                if let Some(other) = canon
+                    .and_then(|c| c.proposals.get(n))
+                    .filter(|other| *other != proposal)
+                {
+                    return Err(format!(
+                        "server {server} applied another command {n} at {index}: {proposal:?}, others {other:?}"
+                    ));
                 }
                 let Some(other) = canon.and_then(|c| c.states.get(n)) else {
                     self.comparers.insert(server, StateComparator::new(after)); // this server is the first to apply it
                     return Ok(());
                 };
-                if !self.comparers.entry(server).or_default().are_equal(after, other) {
-                    return Err(format!("server {server} has another state after command {n} at {index}; {}", difference(other, after)));
+                if !self
+                    .comparers
+                    .entry(server)
+                    .or_default()
+                    .are_equal(after, other)
+                {
+                    return Err(format!(
+                        "server {server} has another state after command {n} at {index}; {}",
+                        difference(other, after)
+                    ));
                 }
             }
             Event::Restored { server, state } if state.index > 0 => {
-                let Some(canon) = model.canon.get(&state.index).and_then(|c| c.states.last()) else { return Ok(()) };
-                if !self.comparers.entry(server).or_default().are_equal(state, canon) {
-                    return Err(format!("server {server} restored another state at {}; {}", state.index, difference(canon, state)));
+                let Some(canon) = model.canon.get(&state.index).and_then(|c| c.states.last())
+                else {
+                    return Ok(());
+                };
+                if !self
+                    .comparers
+                    .entry(server)
+                    .or_default()
+                    .are_equal(state, canon)
+                {
+                    return Err(format!(
+                        "server {server} restored another state at {}; {}",
+                        state.index,
+                        difference(canon, state)
+                    ));
                 }
             }
             _ => {}
@@ -59,6 +91,10 @@ fn difference(a: &optimus_core::state::State, b: &optimus_core::state::State) ->
         ("secrets", a.secrets == b.secrets),
         ("audit", a.audit == b.audit),
     ];
-    let differ: Vec<&str> = tables.iter().filter(|(_, same)| !same).map(|(name, _)| *name).collect();
+    let differ: Vec<&str> = tables
+        .iter()
+        .filter(|(_, same)| !same)
+        .map(|(name, _)| *name)
+        .collect();
     format!("tables that differ: {differ:?}")
 }

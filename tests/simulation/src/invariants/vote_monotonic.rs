@@ -16,14 +16,22 @@ impl Invariant for VoteMonotonic {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, new_vote) = match *event {
-            Event::Stored { server, what: StoreEvent::Vote(term, candidate, _) } => (server, Some((*term, *candidate))),
-            Event::Stored { server, what: StoreEvent::Opened { vote, .. } } => (server, vote.map(|v| (v.0, v.1))),
+            Event::Stored {
+                server,
+                what: StoreEvent::Vote(term, candidate, _),
+            } => (server, Some((*term, *candidate))),
+            Event::Stored {
+                server,
+                what: StoreEvent::Opened { vote, .. },
+            } => (server, vote.map(|v| (v.0, v.1))),
             _ => return Ok(()),
         };
         let server_model = model.server(server);
         let previous_vote = server_model.vote.map(|v| (v.0, v.1));
         if previous_vote > new_vote && !server_model.damaged {
-            return Err(format!("server {server} had voted for {previous_vote:?}, now {new_vote:?}"));
+            return Err(format!(
+                "server {server} had voted for {previous_vote:?}, now {new_vote:?}"
+            ));
         }
         Ok(())
     }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use optimus_agent::alloc::machine::{Action, Event as Happened, Machine, Now, Policy, State as CopyState};
+use optimus_agent::alloc::machine::{
+    Action, Event as Happened, Machine, Now, Policy, State as CopyState,
+};
 use optimus_agent::alloc::status::describe;
 use optimus_agent::manager::reconcile::{HeldState, Step, diff};
 use optimus_common::env::Clock;
@@ -69,7 +71,11 @@ where
         let response = response.await.ok()?;
         let (lost, delay) = world.net.sample_delivery();
         sleep(delay).await;
-        if lost { std::future::pending().await } else { Some(response) }
+        if lost {
+            std::future::pending().await
+        } else {
+            Some(response)
+        }
     };
     timeout(time_limit, work).await.ok().flatten()
 }
@@ -93,13 +99,22 @@ impl AgentConnection for Link {
 /// Mirrors how `gateway/session.rs` handles a message from an agent. On first contact, the node is marked up and gets a
 /// session. `None` means that the agent is rejected.
 async fn accept_agent(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
-    let Process { store, leases, hooks, .. } = process;
+    let Process {
+        store,
+        leases,
+        hooks,
+        ..
+    } = process;
     let clock = &store.env.clock;
     leases.serving_since(clock.monotonic(), &store.status())?;
     if link.is_closed() {
         return None;
     }
-    if let Some(session) = leases.sessions.get(host.node).filter(|session| Arc::ptr_eq(&session.connection.0, &link.0)) {
+    if let Some(session) = leases
+        .sessions
+        .get(host.node)
+        .filter(|session| Arc::ptr_eq(&session.connection.0, &link.0))
+    {
         session.heard.touch(clock.monotonic());
         return Some(());
     }
@@ -113,7 +128,10 @@ async fn accept_agent(process: &Process, host: &Arc<Host>, link: &Link) -> Optio
     let now = clock.monotonic();
     let session = leases.sessions.register(host.node, link.clone(), now);
     leases.session_opened(host.node, now);
-    spawn_in(hooks.clone(), run_session(process.clone(), host.clone(), session));
+    spawn_in(
+        hooks.clone(),
+        run_session(process.clone(), host.clone(), session),
+    );
     Some(())
 }
 
@@ -125,10 +143,17 @@ async fn run_session(process: Process, host: Arc<Host>, session: Session<Link>) 
         clock.sleep(HEARTBEAT).await;
         let now = clock.monotonic();
         let is_silent = now.saturating_sub(session.heard.at()) > LEASE;
-        if is_silent || session.connection.is_closed() || leases.serving_since(now, &store.status()).is_none() {
+        if is_silent
+            || session.connection.is_closed()
+            || leases.serving_since(now, &store.status()).is_none()
+        {
             break;
         }
-        let is_up = store.state().nodes.get(&host.node).is_some_and(|node| node.up);
+        let is_up = store
+            .state()
+            .nodes
+            .get(&host.node)
+            .is_some_and(|node| node.up);
         if !is_up {
             // The node was declared down just as it reconnected.
             let _ = timeout(HEARTBEAT, store.propose(host.node_up_command())).await;
@@ -165,9 +190,14 @@ struct SpecCache(BTreeMap<AllocId, (Blob, WorkloadSpec)>);
 impl SpecCache {
     /// Returns the spec of an allocation. Specs are resent constantly, so one is decoded only when it changes.
     fn read(&mut self, alloc: &DesiredAlloc) -> Option<&WorkloadSpec> {
-        if self.0.get(&alloc.id).is_none_or(|(sent, _)| *sent != alloc.spec) {
+        if self
+            .0
+            .get(&alloc.id)
+            .is_none_or(|(sent, _)| *sent != alloc.spec)
+        {
             self.0.remove(&alloc.id);
-            self.0.insert(alloc.id, (alloc.spec.clone(), alloc.spec().ok()?));
+            self.0
+                .insert(alloc.id, (alloc.spec.clone(), alloc.spec().ok()?));
         }
         self.0.get(&alloc.id).map(|(_, spec)| spec)
     }
@@ -201,12 +231,29 @@ struct SimAlloc {
 
 impl Host {
     pub fn new(world: &World, number: u64, rng: Rng) -> Arc<Self> {
-        let clock = SimClock::new(world.start, number as i64 * 130 - 300, number as i64 * 2000 - 5000);
+        let clock = SimClock::new(
+            world.start,
+            number as i64 * 130 - 300,
+            number as i64 * 2000 - 5000,
+        );
         let sim_allocs = BTreeMap::new();
         let specs = SpecCache::default();
-        let inner = Inner { rng, allocs: sim_allocs, generation: 0, specs, gone: Vec::new(), cut_off: false, connected: None };
+        let inner = Inner {
+            rng,
+            allocs: sim_allocs,
+            generation: 0,
+            specs,
+            gone: Vec::new(),
+            cut_off: false,
+            connected: None,
+        };
         let node = NodeId(uuid::Uuid::from_u128(0x100 + u128::from(number)));
-        Arc::new(Self { node, name: format!("host-{number}"), clock, inner: Mutex::new(inner) })
+        Arc::new(Self {
+            node,
+            name: format!("host-{number}"),
+            clock,
+            inner: Mutex::new(inner),
+        })
     }
 
     pub fn facts(&self) -> NodeFingerprint {
@@ -222,7 +269,10 @@ impl Host {
     }
 
     fn node_up_command(&self) -> Command {
-        Command::NodeUp { node: self.node, facts: self.facts() }
+        Command::NodeUp {
+            node: self.node,
+            facts: self.facts(),
+        }
     }
 
     /// Disconnects the agent from all servers, or reconnects it.
@@ -232,11 +282,20 @@ impl Host {
 
     /// Returns the allocations whose process is running.
     pub fn running(&self) -> Vec<AllocId> {
-        self.inner.lock().allocs.iter().filter(|(_, c)| c.running_attempt.is_some()).map(|(id, _)| *id).collect()
+        self.inner
+            .lock()
+            .allocs
+            .iter()
+            .filter(|(_, c)| c.running_attempt.is_some())
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     fn time(&self) -> Now {
-        Now { wall: self.clock.now(), mono: self.clock.monotonic() }
+        Now {
+            wall: self.clock.now(),
+            mono: self.clock.monotonic(),
+        }
     }
 
     /// Simulates an instant power cycle: all processes die, and the agent restarts its allocations.
@@ -246,17 +305,33 @@ impl Host {
         if let Some(connected) = inner.connected.take() {
             connected.link.disconnect(0, "");
         }
-        let Inner { allocs: sim_allocs, rng, .. } = &mut *inner;
+        let Inner {
+            allocs: sim_allocs,
+            rng,
+            ..
+        } = &mut *inner;
         for (id, sim_alloc) in sim_allocs.iter_mut() {
             if sim_alloc.running_attempt.take().is_some() {
-                world.observe(&Event::Process { node: self.node, alloc: *id, ports: &sim_alloc.ports, runs: false });
+                world.observe(&Event::Process {
+                    node: self.node,
+                    alloc: *id,
+                    ports: &sim_alloc.ports,
+                    runs: false,
+                });
             }
             sim_alloc.due.clear();
             if sim_alloc.machine.is_final() {
                 continue;
             }
-            sim_alloc.machine = Machine::new(sim_alloc.policy.clone(), sim_alloc.machine.restart_streak());
-            let event = if sim_alloc.stopping { Happened::StopRequested } else { Happened::Launch { attempt: sim_alloc.attempt + 1 } };
+            sim_alloc.machine =
+                Machine::new(sim_alloc.policy.clone(), sim_alloc.machine.restart_streak());
+            let event = if sim_alloc.stopping {
+                Happened::StopRequested
+            } else {
+                Happened::Launch {
+                    attempt: sim_alloc.attempt + 1,
+                }
+            };
             sim_alloc.handle_event(event, now, rng, world.is_healed());
         }
     }
@@ -265,33 +340,67 @@ impl Host {
     fn tick(&self, world: &World) {
         let now = self.time();
         let mut inner = self.inner.lock();
-        let Inner { allocs: sim_allocs, rng, .. } = &mut *inner;
+        let Inner {
+            allocs: sim_allocs,
+            rng,
+            ..
+        } = &mut *inner;
         let healed = world.is_healed();
         // Deliver exits first, so that a process has released its port when another starts at the same instant.
         for exits_only in [true, false] {
             for (id, sim_alloc) in sim_allocs.iter_mut() {
                 let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut sim_alloc.due)
                     .into_iter()
-                    .partition(|(at, e)| *at <= now.mono && matches!(e, Happened::Ended { .. }) == exits_only);
+                    .partition(|(at, e)| {
+                        *at <= now.mono && matches!(e, Happened::Ended { .. }) == exits_only
+                    });
                 sim_alloc.due = later;
                 for (_, event) in due {
                     match &event {
-                        Happened::Ended { attempt, .. } if sim_alloc.running_attempt != Some(*attempt) => continue,
+                        Happened::Ended { attempt, .. }
+                            if sim_alloc.running_attempt != Some(*attempt) =>
+                        {
+                            continue;
+                        }
                         Happened::Ended { .. } => {
                             sim_alloc.running_attempt = None;
-                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &sim_alloc.ports, runs: false });
+                            world.observe(&Event::Process {
+                                node: self.node,
+                                alloc: *id,
+                                ports: &sim_alloc.ports,
+                                runs: false,
+                            });
                         }
                         Happened::Started { attempt }
-                            if sim_alloc.machine.live_attempt() == Some(*attempt) && sim_alloc.running_attempt.is_none() =>
+                            if sim_alloc.machine.live_attempt() == Some(*attempt)
+                                && sim_alloc.running_attempt.is_none() =>
                         {
                             sim_alloc.running_attempt = Some(*attempt);
                             if sim_alloc.policy.run_once {
                                 let code = i32::from(!healed && rng.chance(15.0));
-                                let exit = Exit { code: Some(code), signal: None, oom: None, at: now.wall, ran_for: Span(10) };
-                                let ended = Happened::Ended { attempt: *attempt, reason: Reason::Exited { exit }, jitter: 0.5 };
-                                sim_alloc.due.push((now.mono + Duration::from_millis(rng.range(10..1500)), ended));
+                                let exit = Exit {
+                                    code: Some(code),
+                                    signal: None,
+                                    oom: None,
+                                    at: now.wall,
+                                    ran_for: Span(10),
+                                };
+                                let ended = Happened::Ended {
+                                    attempt: *attempt,
+                                    reason: Reason::Exited { exit },
+                                    jitter: 0.5,
+                                };
+                                sim_alloc.due.push((
+                                    now.mono + Duration::from_millis(rng.range(10..1500)),
+                                    ended,
+                                ));
                             }
-                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &sim_alloc.ports, runs: true });
+                            world.observe(&Event::Process {
+                                node: self.node,
+                                alloc: *id,
+                                ports: &sim_alloc.ports,
+                                runs: true,
+                            });
                         }
                         Happened::Started { .. } => continue,
                         _ => {}
@@ -299,11 +408,19 @@ impl Host {
                     sim_alloc.handle_event(event, now, rng, healed);
                 }
                 // The kernel may reject new limits now and accept them later.
-                if !exits_only && sim_alloc.limits.0 != sim_alloc.limits.1 && (healed || rng.chance(20.0)) {
+                if !exits_only
+                    && sim_alloc.limits.0 != sim_alloc.limits.1
+                    && (healed || rng.chance(20.0))
+                {
                     sim_alloc.limits.0 = sim_alloc.limits.1;
                     sim_alloc.update_status(now);
                 }
-                if !exits_only && sim_alloc.machine.deadline().is_some_and(|at| at <= now.mono) {
+                if !exits_only
+                    && sim_alloc
+                        .machine
+                        .deadline()
+                        .is_some_and(|at| at <= now.mono)
+                {
                     sim_alloc.handle_event(Happened::Tick, now, rng, healed);
                 }
             }
@@ -314,7 +431,14 @@ impl Host {
     fn apply_desired_set(&self, world: &World, generation: u64, allocs: &[DesiredAlloc]) {
         let now = self.time();
         let mut inner = self.inner.lock();
-        let Inner { allocs: sim_allocs, rng, generation: current_generation, specs, gone, .. } = &mut *inner;
+        let Inner {
+            allocs: sim_allocs,
+            rng,
+            generation: current_generation,
+            specs,
+            gone,
+            ..
+        } = &mut *inner;
         if generation < *current_generation {
             world.mark_reached("older desired set refused");
             return;
@@ -322,12 +446,30 @@ impl Host {
         *current_generation = generation;
         let healed = world.is_healed();
         let wanted: BTreeMap<AllocId, bool> = allocs.iter().map(|a| (a.id, a.run)).collect();
-        let states = sim_allocs.iter().map(|(id, c)| (*id, HeldState { stopping: c.stopping, ended: c.machine.is_final() })).collect();
+        let states = sim_allocs
+            .iter()
+            .map(|(id, c)| {
+                (
+                    *id,
+                    HeldState {
+                        stopping: c.stopping,
+                        ended: c.machine.is_final(),
+                    },
+                )
+            })
+            .collect();
         specs.0.retain(|id, _| wanted.contains_key(id));
         for alloc in allocs {
-            let Some(spec) = specs.read(alloc) else { continue };
+            let Some(spec) = specs.read(alloc) else {
+                continue;
+            };
             for (name, value) in &spec.secret_values {
-                world.observe(&Event::Secret { node: self.node, generation, name, value: value.reveal() });
+                world.observe(&Event::Secret {
+                    node: self.node,
+                    generation,
+                    name,
+                    value: value.reveal(),
+                });
             }
             if let Some(sim_alloc) = sim_allocs.get_mut(&alloc.id) {
                 sim_alloc.limits.1 = spec.resources;
@@ -336,8 +478,12 @@ impl Host {
         for step in diff(&wanted, &states) {
             match step {
                 Step::Adopt { alloc, run } => {
-                    let Some(desired) = allocs.iter().find(|a| a.id == alloc) else { continue };
-                    let Some(spec) = specs.read(desired) else { continue };
+                    let Some(desired) = allocs.iter().find(|a| a.id == alloc) else {
+                        continue;
+                    };
+                    let Some(spec) = specs.read(desired) else {
+                        continue;
+                    };
                     let policy = Policy::from_spec(spec);
                     let mut sim_alloc = SimAlloc {
                         machine: Machine::new(policy.clone(), 0),
@@ -351,11 +497,24 @@ impl Host {
                         status: AllocStatus::unknown(alloc),
                         acked_seq: 0,
                     };
-                    sim_alloc.handle_event(if run { Happened::Launch { attempt: 1 } } else { Happened::StopRequested }, now, rng, healed);
+                    sim_alloc.handle_event(
+                        if run {
+                            Happened::Launch { attempt: 1 }
+                        } else {
+                            Happened::StopRequested
+                        },
+                        now,
+                        rng,
+                        healed,
+                    );
                     sim_allocs.insert(alloc, sim_alloc);
                 }
                 Step::Stop(alloc) => {
-                    world.observe(&Event::Stopped { node: self.node, alloc, generation });
+                    world.observe(&Event::Stopped {
+                        node: self.node,
+                        alloc,
+                        generation,
+                    });
                     if let Some(sim_alloc) = sim_allocs.get_mut(&alloc) {
                         sim_alloc.stopping = true;
                         sim_alloc.handle_event(Happened::StopRequested, now, rng, healed);
@@ -371,7 +530,15 @@ impl Host {
 
     fn pending_reports(&self) -> (Vec<AllocStatus>, Vec<AllocId>) {
         let inner = self.inner.lock();
-        (inner.allocs.values().filter(|c| c.status.seq > c.acked_seq).map(|c| c.status.clone()).collect(), inner.gone.clone())
+        (
+            inner
+                .allocs
+                .values()
+                .filter(|c| c.status.seq > c.acked_seq)
+                .map(|c| c.status.clone())
+                .collect(),
+            inner.gone.clone(),
+        )
     }
 
     fn acknowledge(&self, statuses: &[AllocStatus], gone: &[AllocId]) {
@@ -389,7 +556,10 @@ impl Host {
         while !world.is_done() {
             let (pause, cut_off) = {
                 let mut inner = self.inner.lock();
-                (Duration::from_millis(inner.rng.range(80..250)), inner.cut_off)
+                (
+                    Duration::from_millis(inner.rng.range(80..250)),
+                    inner.cut_off,
+                )
             };
             sleep(pause).await;
             self.tick(&world);
@@ -403,13 +573,30 @@ impl Host {
     async fn sync_with_server(self: &Arc<Self>, world: &Arc<World>) {
         let servers = world.servers();
         let existing = self.inner.lock().connected.clone();
-        let time_limit = if existing.is_some() { RESPONSE_TIMEOUT } else { CONNECT_TIMEOUT };
+        let time_limit = if existing.is_some() {
+            RESPONSE_TIMEOUT
+        } else {
+            CONNECT_TIMEOUT
+        };
         let new_connection = || {
             let server = self.inner.lock().rng.pick(&servers)?.id;
-            Some(ServerConnection { server, link: Link::default(), unanswered: UNANSWERED_MAX })
+            Some(ServerConnection {
+                server,
+                link: Link::default(),
+                unanswered: UNANSWERED_MAX,
+            })
         };
-        let Some(ServerConnection { server: id, link, unanswered }) = existing.or_else(new_connection) else { return };
-        let Some(server) = world.server(id) else { return };
+        let Some(ServerConnection {
+            server: id,
+            link,
+            unanswered,
+        }) = existing.or_else(new_connection)
+        else {
+            return;
+        };
+        let Some(server) = world.server(id) else {
+            return;
+        };
         let host = self.clone();
         let server_link = link.clone();
         let server_world = world.clone();
@@ -418,20 +605,40 @@ impl Host {
             server_world.record_heartbeat(id, host.node);
             let state = process.store.state();
             // Simulated servers have no root key, so "sealed" values are plain text.
-            let open =
-                |_: &SecretKey, version: &SecretVersion| SecretValue::new(String::from_utf8_lossy(&version.sealed).into_owned()).ok();
-            Some((state.index, encode_desired(&state, desired_allocs(&state, host.node), &open)?))
+            let open = |_: &SecretKey, version: &SecretVersion| {
+                SecretValue::new(String::from_utf8_lossy(&version.sealed).into_owned()).ok()
+            };
+            Some((
+                state.index,
+                encode_desired(&state, desired_allocs(&state, host.node), &open)?,
+            ))
         });
         let (connected, desired_set) = match response.await {
-            Some(Some(desired_set)) => (Some(ServerConnection { server: id, link, unanswered: 0 }), Some(desired_set)),
-            None if unanswered < UNANSWERED_MAX => (Some(ServerConnection { server: id, link, unanswered: unanswered + 1 }), None),
+            Some(Some(desired_set)) => (
+                Some(ServerConnection {
+                    server: id,
+                    link,
+                    unanswered: 0,
+                }),
+                Some(desired_set),
+            ),
+            None if unanswered < UNANSWERED_MAX => (
+                Some(ServerConnection {
+                    server: id,
+                    link,
+                    unanswered: unanswered + 1,
+                }),
+                None,
+            ),
             _ => {
                 link.disconnect(0, "");
                 (None, None)
             }
         };
         self.inner.lock().connected = connected;
-        let Some((generation, allocs)) = desired_set else { return };
+        let Some((generation, allocs)) = desired_set else {
+            return;
+        };
         self.apply_desired_set(world, generation, &allocs);
         self.report(world, &server).await;
     }
@@ -451,12 +658,33 @@ impl Host {
             let store = &process.store;
             let state = process.store.state();
             // A cloned or confused machine reports on allocations that are not its own.
-            if let Some(other) = state.allocs.values().find(|a| a.node != node && !a.has_ended()).filter(|_| confused) {
+            if let Some(other) = state
+                .allocs
+                .values()
+                .find(|a| a.node != node && !a.has_ended())
+                .filter(|_| confused)
+            {
                 let seq = other.status.as_ref().map_or(1, |s| s.seq + 1);
-                let foreign = AllocStatus { seq, phase: Phase::Failed, ..AllocStatus::unknown(other.id) };
-                let _ = store.propose(Command::Report { node, statuses: vec![foreign], gone: vec![other.id] }).await;
+                let foreign = AllocStatus {
+                    seq,
+                    phase: Phase::Failed,
+                    ..AllocStatus::unknown(other.id)
+                };
+                let _ = store
+                    .propose(Command::Report {
+                        node,
+                        statuses: vec![foreign],
+                        gone: vec![other.id],
+                    })
+                    .await;
             }
-            let done = store.propose(Command::Report { node, statuses: report, gone: ended }).await;
+            let done = store
+                .propose(Command::Report {
+                    node,
+                    statuses: report,
+                    gone: ended,
+                })
+                .await;
             matches!(done, Ok(applied) if !matches!(applied, ApplyResult::Refused(_)))
         });
         if accepted.await == Some(true) {
@@ -469,32 +697,72 @@ impl SimAlloc {
     /// Feeds an event to the real state machine and simulates the actions it returns.
     fn handle_event(&mut self, event: Happened, now: Now, rng: &mut Rng, healed: bool) {
         // The state machine rejects events from a run it has abandoned. The agent's worker drops them too.
-        let Ok(actions) = self.machine.handle(event, now) else { return };
+        let Ok(actions) = self.machine.handle(event, now) else {
+            return;
+        };
         for action in actions {
             let jitter = 0.5;
-            let exit = |code| Exit { code: Some(code), signal: None, oom: None, at: now.wall, ran_for: Span(10) };
+            let exit = |code| Exit {
+                code: Some(code),
+                signal: None,
+                oom: None,
+                at: now.wall,
+                ran_for: Span(10),
+            };
             let after = |ms| now.mono + Duration::from_millis(ms);
             match action {
                 Action::Start { attempt } => {
                     self.attempt = attempt;
                     let up = after(rng.range(20..400));
                     if !healed && rng.chance(4.0) {
-                        let reason = Reason::StartFailed { step: "start the process".into(), error: "simulated".into() };
-                        self.due.push((up, Happened::StartFailed { attempt, reason, elsewhere: rng.chance(50.0), jitter }));
+                        let reason = Reason::StartFailed {
+                            step: "start the process".into(),
+                            error: "simulated".into(),
+                        };
+                        self.due.push((
+                            up,
+                            Happened::StartFailed {
+                                attempt,
+                                reason,
+                                elsewhere: rng.chance(50.0),
+                                jitter,
+                            },
+                        ));
                     } else {
                         self.due.push((up, Happened::Started { attempt }));
                         if !healed && rng.chance(8.0) {
                             let end = up + Duration::from_millis(rng.range(10..8000));
-                            self.due.push((end, Happened::Ended { attempt, reason: Reason::Exited { exit: exit(1) }, jitter }));
+                            self.due.push((
+                                end,
+                                Happened::Ended {
+                                    attempt,
+                                    reason: Reason::Exited { exit: exit(1) },
+                                    jitter,
+                                },
+                            ));
                         }
                     }
                 }
                 Action::Stop { attempt } => {
                     let took = after(rng.range(5..600));
-                    self.due.push((took, Happened::Ended { attempt, reason: Reason::Exited { exit: exit(0) }, jitter }));
+                    self.due.push((
+                        took,
+                        Happened::Ended {
+                            attempt,
+                            reason: Reason::Exited { exit: exit(0) },
+                            jitter,
+                        },
+                    ));
                 }
                 Action::Kill { attempt } => {
-                    self.due.push((after(5), Happened::Ended { attempt, reason: Reason::Exited { exit: exit(0) }, jitter }));
+                    self.due.push((
+                        after(5),
+                        Happened::Ended {
+                            attempt,
+                            reason: Reason::Exited { exit: exit(0) },
+                            jitter,
+                        },
+                    ));
                 }
             }
         }
@@ -507,11 +775,20 @@ impl SimAlloc {
         let ready = matches!(self.machine.state(), CopyState::Running { .. });
         let restarts = self.attempt.saturating_sub(1);
         let limits = Some(self.limits.0);
-        let previous = (self.status.phase, self.status.ready, self.status.restarts, self.status.limits);
+        let previous = (
+            self.status.phase,
+            self.status.ready,
+            self.status.restarts,
+            self.status.limits,
+        );
         if previous != (phase, ready, restarts, limits) || self.status.seq == 0 {
             self.status.seq += 1;
             self.status.limits = limits;
-            self.status.started_at = if phase == Phase::Running { self.status.started_at.or(Some(now.wall)) } else { None };
+            self.status.started_at = if phase == Phase::Running {
+                self.status.started_at.or(Some(now.wall))
+            } else {
+                None
+            };
             self.status.phase = phase;
             self.status.ready = ready;
             self.status.reason = reason;

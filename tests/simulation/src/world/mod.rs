@@ -95,7 +95,8 @@ impl World {
 
     /// Adds a line to the trace.
     pub fn log(&self, line: impl AsRef<str>) {
-        self.trace.line(format!("{:>9} {}", self.now(), line.as_ref()));
+        self.trace
+            .line(format!("{:>9} {}", self.now(), line.as_ref()));
     }
 
     /// Checks an event against all invariants.
@@ -173,14 +174,21 @@ impl World {
     /// Starts all admitted servers and returns their IDs. This includes a server that missed the response: a real one
     /// retries with its key and gets its ID.
     pub fn start_admitted(self: &Arc<Self>) -> BTreeSet<u64> {
-        let admitted: BTreeSet<u64> = self.newest(|state| state.servers.keys().copied().collect()).unwrap_or_default();
+        let admitted: BTreeSet<u64> = self
+            .newest(|state| state.servers.keys().copied().collect())
+            .unwrap_or_default();
         admitted.iter().for_each(|id| self.start_server(*id));
         admitted
     }
 
     /// Returns all servers that have not been retired.
     pub fn servers(&self) -> Vec<Arc<Server>> {
-        self.servers.lock().values().filter(|s| !s.is_retired()).cloned().collect()
+        self.servers
+            .lock()
+            .values()
+            .filter(|s| !s.is_retired())
+            .cloned()
+            .collect()
     }
 
     pub fn server(&self, id: u64) -> Option<Arc<Server>> {
@@ -215,13 +223,27 @@ impl World {
     pub fn heartbeat_witness(&self, leader: u64, node: NodeId) -> Option<u64> {
         let now = self.start.elapsed();
         let disturbed = self.disturbed.lock().clone();
-        let is_undisturbed = |server: u64| disturbed.get(&server).is_none_or(|at| now.saturating_sub(*at) > UNDISTURBED_MIN);
-        let is_in_touch = |server: u64| is_undisturbed(server) && !self.net.is_cut(server, leader) && !self.net.is_cut(leader, server);
+        let is_undisturbed = |server: u64| {
+            disturbed
+                .get(&server)
+                .is_none_or(|at| now.saturating_sub(*at) > UNDISTURBED_MIN)
+        };
+        let is_in_touch = |server: u64| {
+            is_undisturbed(server)
+                && !self.net.is_cut(server, leader)
+                && !self.net.is_cut(leader, server)
+        };
         let heartbeat_times = self.heartbeats.lock();
-        let witnesses = heartbeat_times.iter().filter(|((_, sender), (since, last))| {
-            *sender == node && now.saturating_sub(*last) <= HEARTBEAT_GAP_MAX && now.saturating_sub(*since) > HEARTBEAT_STREAK_MIN
-        });
-        witnesses.map(|((server, _), _)| *server).find(|server| is_undisturbed(leader) && is_in_touch(*server))
+        let witnesses = heartbeat_times
+            .iter()
+            .filter(|((_, sender), (since, last))| {
+                *sender == node
+                    && now.saturating_sub(*last) <= HEARTBEAT_GAP_MAX
+                    && now.saturating_sub(*since) > HEARTBEAT_STREAK_MIN
+            });
+        witnesses
+            .map(|((server, _), _)| *server)
+            .find(|server| is_undisturbed(leader) && is_in_touch(*server))
     }
 
     /// Drops a server's heartbeat records, which are lost with its process.

@@ -54,7 +54,10 @@ impl Net {
             duplicate: fault_percent,
             slow: 1.0 + fault_percent,
         };
-        Self { world, inner: Mutex::new(inner) }
+        Self {
+            world,
+            inner: Mutex::new(inner),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -63,7 +66,10 @@ impl Net {
 
     /// Returns the peer transport of a server.
     pub fn transport(&self, from: u64) -> Arc<dyn PeerTransport> {
-        Arc::new(SimTransport { from, world: self.world.clone() })
+        Arc::new(SimTransport {
+            from,
+            world: self.world.clone(),
+        })
     }
 
     pub fn connect(&self, node: RaftNode<CoreMachine>, hooks: Arc<NodeHooks>) {
@@ -85,8 +91,13 @@ impl Net {
     }
 
     fn disturb(&self, links: impl IntoIterator<Item = (u64, u64)>) {
-        let Some(world) = self.world.upgrade() else { return };
-        links.into_iter().flat_map(|(from, to)| [from, to]).for_each(|server| world.disturb(server));
+        let Some(world) = self.world.upgrade() else {
+            return;
+        };
+        links
+            .into_iter()
+            .flat_map(|(from, to)| [from, to])
+            .for_each(|server| world.disturb(server));
     }
 
     pub fn is_cut(&self, from: u64, to: u64) -> bool {
@@ -112,7 +123,11 @@ impl Net {
         let drop = inner.drop;
         let slow = inner.slow;
         let lost = inner.rng.chance(drop);
-        let micros = if inner.rng.chance(slow) { inner.rng.range(10_000..120_000) } else { inner.rng.range(100..3_000) };
+        let micros = if inner.rng.chance(slow) {
+            inner.rng.range(10_000..120_000)
+        } else {
+            inner.rng.range(100..3_000)
+        };
         (lost, Duration::from_micros(micros))
     }
 
@@ -123,8 +138,17 @@ impl Net {
     }
 
     /// Delivers one request and its response. Dropping `reply` simulates a lost message.
-    async fn deliver(&self, from: u64, to: u64, kind: PeerRpc, body: Bytes, reply: oneshot::Sender<Result<Bytes, PeerError>>) {
-        let Some(world) = self.world.upgrade() else { return };
+    async fn deliver(
+        &self,
+        from: u64,
+        to: u64,
+        kind: PeerRpc,
+        body: Bytes,
+        reply: oneshot::Sender<Result<Bytes, PeerError>>,
+    ) {
+        let Some(world) = self.world.upgrade() else {
+            return;
+        };
         let (lost, delay) = self.sample_delivery();
         let duplicated = self.should_duplicate();
         sleep(delay).await;
@@ -176,25 +200,38 @@ impl fmt::Debug for SimTransport {
 }
 
 impl PeerTransport for SimTransport {
-    fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn call(
+        &self,
+        to: Peer,
+        kind: PeerRpc,
+        body: Bytes,
+        ttl: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let from = self.from;
         let world = self.world.clone();
         Box::pin(async move {
-            let world = world.upgrade().ok_or_else(|| PeerError::Unreachable("the world is gone".to_owned()))?;
+            let world = world
+                .upgrade()
+                .ok_or_else(|| PeerError::Unreachable("the world is gone".to_owned()))?;
             let (reply_tx, reply_rx) = oneshot::channel();
             {
                 let mut inner = world.net.lock();
                 if inner.in_flight >= IN_FLIGHT_MAX {
                     drop(inner);
                     world.checks(|c| c.add(format!("bounded (I11): more than {IN_FLIGHT_MAX} messages between servers under way")));
-                    return Err(PeerError::Unreachable("too many messages under way".to_owned()));
+                    return Err(PeerError::Unreachable(
+                        "too many messages under way".to_owned(),
+                    ));
                 }
                 inner.in_flight += 1;
             }
             let delivery_world = world.clone();
             // A sent message is delivered even if its sender has died since.
             tokio::spawn(async move {
-                delivery_world.net.deliver(from, to.id, kind, body, reply_tx).await;
+                delivery_world
+                    .net
+                    .deliver(from, to.id, kind, body, reply_tx)
+                    .await;
                 delivery_world.net.lock().in_flight -= 1;
             });
             match tokio::time::timeout(ttl, reply_rx).await {

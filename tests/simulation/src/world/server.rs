@@ -54,7 +54,13 @@ pub fn tuning() -> Tuning {
 /// Returns the facts that every server announces. They can be identical, because this network routes by server ID.
 pub fn facts() -> ServerFacts {
     let text = || "server:1".to_owned();
-    ServerFacts { name: text(), address: text(), api: text(), version: text(), level: LEVEL }
+    ServerFacts {
+        name: text(),
+        address: text(),
+        api: text(),
+        version: text(),
+        level: LEVEL,
+    }
 }
 
 /// A server, up or down. Its disk and clock outlive its process.
@@ -88,8 +94,17 @@ pub struct Process {
 impl Server {
     pub fn new(world: &World, id: u64) -> Arc<Self> {
         let mut rng = Rng::new(world.seed, part::SERVERS + id * 10_000); // each incarnation uses one of the following numbers
-        let clock = SimClock::new(world.start, rng.range(0..400) as i64 - 200, rng.range(0..20_000) as i64 - 10_000);
-        Arc::new(Self { id, disk: MemDisk::new(), clock, inner: Mutex::default() })
+        let clock = SimClock::new(
+            world.start,
+            rng.range(0..400) as i64 - 200,
+            rng.range(0..20_000) as i64 - 10_000,
+        );
+        Arc::new(Self {
+            id,
+            disk: MemDisk::new(),
+            clock,
+            inner: Mutex::default(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -144,7 +159,10 @@ impl Server {
                 return;
             }
             inner.incarnation += 1;
-            let rng = Rng::new(world.seed, part::SERVERS + self.id * 10_000 + inner.incarnation);
+            let rng = Rng::new(
+                world.seed,
+                part::SERVERS + self.id * 10_000 + inner.incarnation,
+            );
             let hooks = NodeHooks::new(world, self, inner.incarnation, rng);
             inner.hooks = Some(hooks.clone());
             hooks
@@ -169,7 +187,11 @@ impl Server {
             if let Err(reason) = result {
                 let expected = server.lock().failure_expected;
                 world.log(format!("s{} refuses to start: {reason}", server.id));
-                world.observe(&Event::Refused { server: server.id, reason: &reason, expected });
+                world.observe(&Event::Refused {
+                    server: server.id,
+                    reason: &reason,
+                    expected,
+                });
                 let damaged = world.checks(|c| c.model.server(server.id).damaged);
                 server.lock().refused = damaged;
                 hooks.kill(&world, Crash::KeepAll, "refused to start");
@@ -178,35 +200,80 @@ impl Server {
     }
 
     /// Starts the server's components in the same order as the control plane's `server.rs`, without the sockets.
-    async fn boot(self: &Arc<Self>, world: &Arc<World>, hooks: Arc<NodeHooks>) -> Result<(), String> {
+    async fn boot(
+        self: &Arc<Self>,
+        world: &Arc<World>,
+        hooks: Arc<NodeHooks>,
+    ) -> Result<(), String> {
         let env = Env {
             clock: Arc::new(self.clock.clone()),
             entropy: Arc::new(SimEntropy::new(hooks.rng_for_env())),
             spawn: Arc::new(ServerSpawner(hooks.clone())),
         };
-        let seen: Arc<dyn Observer> = Arc::new(ApplyObserver { world: Arc::downgrade(world), server: self.id, state: Mutex::default() });
+        let seen: Arc<dyn Observer> = Arc::new(ApplyObserver {
+            world: Arc::downgrade(world),
+            server: self.id,
+            state: Mutex::default(),
+        });
         let (machine, finish) = RaftConsensus::machine_with_observer(Some(seen));
-        let config =
-            RaftConfig { node_id: self.id, disk: hooks.disk(self), machine, tuning: tuning(), network: world.net.transport(self.id) };
-        let node = RaftNode::start(config).await.map_err(|e| format!("{:#}", anyhow::Error::new(e)))?;
+        let config = RaftConfig {
+            node_id: self.id,
+            disk: hooks.disk(self),
+            machine,
+            tuning: tuning(),
+            network: world.net.transport(self.id),
+        };
+        let node = RaftNode::start(config)
+            .await
+            .map_err(|e| format!("{:#}", anyhow::Error::new(e)))?;
         if self.id == BOOTSTRAP_SERVER && hooks.incarnation == 1 {
-            node.initialize_single(&facts().address).await.map_err(|e| e.to_string())?;
+            node.initialize_single(&facts().address)
+                .await
+                .map_err(|e| e.to_string())?;
         }
-        let own = ServerRegistration { server: self.id, facts: facts(), key_fingerprint: [0; 32], sole_voter: node.is_sole_voter().await };
+        let own = ServerRegistration {
+            server: self.id,
+            facts: facts(),
+            key_fingerprint: [0; 32],
+            sole_voter: node.is_sole_voter().await,
+        };
         let store = Store::new(Arc::new(finish(node.clone())), env);
         world.net.connect(node.clone(), hooks.clone());
-        let leases: Arc<Leases<Link>> = Leases::new(store.clone(), Arc::default(), CancellationToken::new());
+        let leases: Arc<Leases<Link>> =
+            Leases::new(store.clone(), Arc::default(), CancellationToken::new());
         leases.set_peers(Arc::new(node.clone()));
         node.set_handler(leases.handler());
-        self.lock().process = Some(Process { node: node.clone(), store: store.clone(), leases: leases.clone(), hooks: hooks.clone() });
+        self.lock().process = Some(Process {
+            node: node.clone(),
+            store: store.clone(),
+            leases: leases.clone(),
+            hooks: hooks.clone(),
+        });
         world.log(format!("s{} is up", self.id));
         // These tokens are never cancelled: a simulated server stops only by dying.
-        spawn_in(hooks.clone(), driver::run(store.clone(), ReconcileTask::new(store.clone(), None), CancellationToken::new()));
-        spawn_in(hooks.clone(), driver::run(store.clone(), MembershipTask::new(node.clone()), CancellationToken::new()));
+        spawn_in(
+            hooks.clone(),
+            driver::run(
+                store.clone(),
+                ReconcileTask::new(store.clone(), None),
+                CancellationToken::new(),
+            ),
+        );
+        spawn_in(
+            hooks.clone(),
+            driver::run(
+                store.clone(),
+                MembershipTask::new(node.clone()),
+                CancellationToken::new(),
+            ),
+        );
         let server = self.clone();
         let seen = world.clone();
         spawn_in(hooks.clone(), async move {
-            if self_registration::run(store, own, CancellationToken::new()).await.is_some() {
+            if self_registration::run(store, own, CancellationToken::new())
+                .await
+                .is_some()
+            {
                 server.retire(&seen, "has left");
             }
         });
@@ -231,11 +298,17 @@ impl Server {
 impl World {
     /// Handles a fatal error of a server. This is a violation unless a disk fault was injected.
     fn fatal(&self, server: u64, reason: &str) {
-        let excused = self.server(server).is_some_and(|s| s.lock().failure_expected);
+        let excused = self
+            .server(server)
+            .is_some_and(|s| s.lock().failure_expected);
         let damaged = self.checks(|c| c.model.server(server).damaged);
         if !excused && !damaged {
             self.log(format!("VIOLATION s{server} failed: {reason}"));
-            self.checks(|c| c.add(format!("fatal: server {server} failed without a fault of its disk: {reason}")));
+            self.checks(|c| {
+                c.add(format!(
+                    "fatal: server {server} failed without a fault of its disk: {reason}"
+                ))
+            });
         }
     }
 }
@@ -248,7 +321,10 @@ async fn watch_leadership(world: Arc<World>, node: RaftNode<CoreMachine>) {
         if is_leading {
             let term = node.status().term;
             world.log(format!("s{} leads term {term}", node.id()));
-            world.observe(&Event::BecameLeader { server: node.id(), term });
+            world.observe(&Event::BecameLeader {
+                server: node.id(),
+                term,
+            });
         } else {
             world.observe(&Event::SteppedDown { server: node.id() });
         }
@@ -274,7 +350,11 @@ fn variant_name(value: &impl fmt::Debug) -> String {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             let end = text.find([' ', '{', '(']);
             self.0.push_str(&text[..end.unwrap_or(text.len())]);
-            if end.is_some() { Err(fmt::Error) } else { Ok(()) }
+            if end.is_some() {
+                Err(fmt::Error)
+            } else {
+                Ok(())
+            }
         }
     }
     let mut name = Name(String::new());
@@ -292,28 +372,50 @@ struct ApplyObserver {
 
 impl Observer for ApplyObserver {
     fn applied(&self, index: u64, proposal: &Proposal, result: &ApplyResult, after: &State) {
-        let Some(world) = self.world.upgrade() else { return };
+        let Some(world) = self.world.upgrade() else {
+            return;
+        };
         let mut previous = self.state.lock();
         let n = if previous.1 == index { previous.2 } else { 0 };
         let command = match &proposal.command {
             Command::Audited { command, .. } => &**command,
             command => command,
         };
-        world.log(format!("s{} applies {index}.{n} {}: {}", self.server, variant_name(command), variant_name(result)));
-        world.observe(&Event::Applied { server: self.server, index, n, proposal, before: &previous.0, after });
+        world.log(format!(
+            "s{} applies {index}.{n} {}: {}",
+            self.server,
+            variant_name(command),
+            variant_name(result)
+        ));
+        world.observe(&Event::Applied {
+            server: self.server,
+            index,
+            n,
+            proposal,
+            before: &previous.0,
+            after,
+        });
         if let Command::NodeDown { node } = command
             && previous.0.nodes.get(node).is_some_and(|node| node.up)
             && world.checks(|c| c.model.server(self.server).is_leader)
         {
-            world.observe(&Event::NodeDown { node: *node, heard_by: world.heartbeat_witness(self.server, *node) });
+            world.observe(&Event::NodeDown {
+                node: *node,
+                heard_by: world.heartbeat_witness(self.server, *node),
+            });
         }
         *previous = (after.clone(), index, n + 1);
     }
 
     fn restored(&self, state: &State) {
-        let Some(world) = self.world.upgrade() else { return };
+        let Some(world) = self.world.upgrade() else {
+            return;
+        };
         world.log(format!("s{} restores {}", self.server, state.index));
-        world.observe(&Event::Restored { server: self.server, state });
+        world.observe(&Event::Restored {
+            server: self.server,
+            state,
+        });
         *self.state.lock() = (state.clone(), 0, 0);
     }
 }
@@ -346,9 +448,20 @@ impl fmt::Debug for NodeHooks {
 }
 
 impl NodeHooks {
-    fn new(world: &Arc<World>, server: &Arc<Server>, incarnation_number: u64, rng: Rng) -> Arc<Self> {
-        let state =
-            HookState { rng, tasks: Vec::new(), paused: false, waiting: Vec::new(), crash_after: None, on_power_loss: Crash::LoseAll };
+    fn new(
+        world: &Arc<World>,
+        server: &Arc<Server>,
+        incarnation_number: u64,
+        rng: Rng,
+    ) -> Arc<Self> {
+        let state = HookState {
+            rng,
+            tasks: Vec::new(),
+            paused: false,
+            waiting: Vec::new(),
+            crash_after: None,
+            on_power_loss: Crash::LoseAll,
+        };
         Arc::new(Self {
             world: Arc::downgrade(world),
             server: Arc::downgrade(server),
@@ -376,7 +489,11 @@ impl NodeHooks {
                 hooks.kill(&world, crash, "loses power in the middle of a write");
             }
         });
-        Arc::new(SimDisk::new(server.disk.clone(), self.dead.clone(), on_power_loss))
+        Arc::new(SimDisk::new(
+            server.disk.clone(),
+            self.dead.clone(),
+            on_power_loss,
+        ))
     }
 
     /// Kills this incarnation. None of its tasks takes another step, and `crash` decides which unsynced writes survive.
@@ -384,12 +501,17 @@ impl NodeHooks {
         if self.dead.swap(true, Ordering::Relaxed) {
             return;
         }
-        let Some(server) = self.server.upgrade() else { return };
+        let Some(server) = self.server.upgrade() else {
+            return;
+        };
         let pending = server.disk.pending();
         server.disk.crash(crash);
         let (tasks, waiting) = {
             let mut state = self.lock();
-            (std::mem::take(&mut state.tasks), std::mem::take(&mut state.waiting))
+            (
+                std::mem::take(&mut state.tasks),
+                std::mem::take(&mut state.waiting),
+            )
         };
         for task in tasks {
             task.abort();
@@ -403,7 +525,10 @@ impl NodeHooks {
             inner.process = None;
             inner.failure_expected = false;
         }
-        world.log(format!("s{} {why} ({pending} writes unsynced, {crash:?})", self.id));
+        world.log(format!(
+            "s{} {why} ({pending} writes unsynced, {crash:?})",
+            self.id
+        ));
         world.observe(&Event::Ended { server: self.id });
     }
 
@@ -425,7 +550,11 @@ impl NodeHooks {
         let waiting = {
             let mut state = self.lock();
             state.paused = paused;
-            if paused { Vec::new() } else { std::mem::take(&mut state.waiting) }
+            if paused {
+                Vec::new()
+            } else {
+                std::mem::take(&mut state.waiting)
+            }
         };
         waiting.into_iter().for_each(Waker::wake);
     }
@@ -451,7 +580,12 @@ impl Hooks for NodeHooks {
             state.tasks.len() as u64
         };
         if let Some(world) = self.world.upgrade() {
-            world.observe(&Event::Size { what: "tasks", server: self.id, size, bound: TASKS_MAX });
+            world.observe(&Event::Size {
+                what: "tasks",
+                server: self.id,
+                size,
+                bound: TASKS_MAX,
+            });
         }
     }
 
@@ -474,7 +608,9 @@ impl Hooks for NodeHooks {
                 None => None,
             }
         };
-        let Some(crash) = due_crash else { return Poll::Ready(()) };
+        let Some(crash) = due_crash else {
+            return Poll::Ready(());
+        };
         if let (Some(world), Some(server)) = (self.world.upgrade(), self.server.upgrade())
             && let Some(hooks) = server.hooks().filter(|h| h.incarnation == self.incarnation)
         {
@@ -484,25 +620,42 @@ impl Hooks for NodeHooks {
     }
 
     fn disk_delay(&self) -> Duration {
-        let Some(world) = self.world.upgrade() else { return Duration::ZERO };
+        let Some(world) = self.world.upgrade() else {
+            return Duration::ZERO;
+        };
         let mut state = self.lock();
         let slow = !world.is_healed() && state.rng.chance(2.0);
-        Duration::from_micros(if slow { state.rng.range(20_000..200_000) } else { state.rng.range(200..3_000) })
+        Duration::from_micros(if slow {
+            state.rng.range(20_000..200_000)
+        } else {
+            state.rng.range(200..3_000)
+        })
     }
 
     fn on_store_event(&self, event: StoreEvent) {
-        let Some(world) = self.world.upgrade() else { return };
+        let Some(world) = self.world.upgrade() else {
+            return;
+        };
         if self.dead.load(Ordering::Relaxed) {
             return;
         }
         world.log(format!("s{} {}", self.id, describe_store_event(&event)));
-        world.observe(&Event::Stored { server: self.id, what: &event });
+        world.observe(&Event::Stored {
+            server: self.id,
+            what: &event,
+        });
     }
 }
 
 fn describe_store_event(event: &StoreEvent) -> String {
     match event {
-        StoreEvent::Opened { vote, purged, entries, committed, snapshot } => format!(
+        StoreEvent::Opened {
+            vote,
+            purged,
+            entries,
+            committed,
+            snapshot,
+        } => format!(
             "opened: vote {vote:?}, purged {:?}, entries {:?}..{:?}, committed {:?}, snapshot {:?}",
             purged.as_ref().map(|p| p.index),
             entries.first().map(|e| e.index),
@@ -510,12 +663,24 @@ fn describe_store_event(event: &StoreEvent) -> String {
             committed.as_ref().map(|c| c.index),
             snapshot.as_ref().map(|s| s.index)
         ),
-        StoreEvent::Vote(term, candidate, granted) => format!("vote T{term}-N{candidate} {granted}"),
-        StoreEvent::Appended(entries) => format!("appended {:?}", entries.iter().map(|e| (e.index, e.leader)).collect::<Vec<_>>()),
+        StoreEvent::Vote(term, candidate, granted) => {
+            format!("vote T{term}-N{candidate} {granted}")
+        }
+        StoreEvent::Appended(entries) => format!(
+            "appended {:?}",
+            entries
+                .iter()
+                .map(|e| (e.index, e.leader))
+                .collect::<Vec<_>>()
+        ),
         StoreEvent::Truncating(from) => format!("truncates from {from}"),
         StoreEvent::Purging(upto) => format!("purges to {}", upto.index),
         StoreEvent::Committed(upto) => format!("committed {}", upto.index),
-        StoreEvent::Snapshot { last, installed } => format!("snapshot {} {}", last.index, if *installed { "installed" } else { "built" }),
+        StoreEvent::Snapshot { last, installed } => format!(
+            "snapshot {} {}",
+            last.index,
+            if *installed { "installed" } else { "built" }
+        ),
     }
 }
 

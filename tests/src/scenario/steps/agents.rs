@@ -13,7 +13,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "all copies of a release (`web@2`), now and later",
         run: |world, args| {
             let release = release(args.get("RELEASE")?)?;
-            world.agents.by_release.insert(release, Behaviour::named(args.get("HOW")?)?);
+            world
+                .agents
+                .by_release
+                .insert(release, Behaviour::named(args.get("HOW")?)?);
             Ok(())
         },
     },
@@ -24,7 +27,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         run: |world, args| {
             let (name, number) = release(args.get("RELEASE")?)?;
             let key = (name, number, world.node(args.get("NODE")?)?);
-            world.agents.by_release_and_node.insert(key, Behaviour::named(args.get("HOW")?)?);
+            world
+                .agents
+                .by_release_and_node
+                .insert(key, Behaviour::named(args.get("HOW")?)?);
             Ok(())
         },
     },
@@ -34,7 +40,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "whatever runs on a node, unless something more special is said",
         run: |world, args| {
             let node = world.node(args.get("NODE")?)?;
-            world.agents.by_node.insert(node, Behaviour::named(args.get("HOW")?)?);
+            world
+                .agents
+                .by_node
+                .insert(node, Behaviour::named(args.get("HOW")?)?);
             Ok(())
         },
     },
@@ -55,8 +64,15 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Act,
         help: "its agent says it has no trace of the newest copy of the slot",
         run: |world, args| {
-            let alloc = world.slot_allocs(args.get("SLOT")?)?.pop().context("it has no copy")?;
-            world.apply(Command::Report { node: alloc.node, statuses: vec![], gone: vec![alloc.id] });
+            let alloc = world
+                .slot_allocs(args.get("SLOT")?)?
+                .pop()
+                .context("it has no copy")?;
+            world.apply(Command::Report {
+                node: alloc.node,
+                statuses: vec![],
+                gone: vec![alloc.id],
+            });
             Ok(())
         },
     },
@@ -85,5 +101,8 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
 /// Parses a release reference such as `web@2`.
 fn release(text: &str) -> anyhow::Result<(String, u64)> {
     let (name, number) = text.split_once('@').context("a release is written web@2")?;
-    Ok((name.to_owned(), number.parse().context("a release is written web@2")?))
+    Ok((
+        name.to_owned(),
+        number.parse().context("a release is written web@2")?,
+    ))
 }

@@ -11,7 +11,11 @@ use super::super::parse::expect_contains;
 use super::super::world::key;
 use super::{Setting, StepDef, StepKind, Vocabulary};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: &[], workload: SETTINGS };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: &[],
+    workload: SETTINGS,
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -38,7 +42,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "a proxy reports a request or connection for a service that scales to zero",
         run: |world, args| {
-            if let Some(change) = autoscaler::on_use(&world.state, &key(args.get("NAME")?)?, world.now) {
+            if let Some(change) =
+                autoscaler::on_use(&world.state, &key(args.get("NAME")?)?, world.now)
+            {
                 world.submit(Command::Autoscale(change));
             }
             Ok(())
@@ -49,8 +55,13 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "its range, with its hold or its latest decision",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
-            let status = view::workload(&world.state, row, world.now).autoscaling.context("it is not autoscaled")?;
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
+            let status = view::workload(&world.state, row, world.now)
+                .autoscaling
+                .context("it is not autoscaled")?;
             expect_contains(&status.summary, args.get("TEXT")?)
         },
     },
@@ -94,8 +105,15 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "min-during",
         help: "a daily minimum, such as `4@08:01-08:03`; a scenario starts at 08:00",
         set: |spec, value| {
-            let (min, window) = value.split_once('@').context("a daily minimum is written 4@08:01-08:03")?;
-            let schedule = ScaleSchedule { window: window.parse()?, days: "*".into(), timezone: "UTC".into(), min: min.parse()? };
+            let (min, window) = value
+                .split_once('@')
+                .context("a daily minimum is written 4@08:01-08:03")?;
+            let schedule = ScaleSchedule {
+                window: window.parse()?,
+                days: "*".into(),
+                timezone: "UTC".into(),
+                min: min.parse()?,
+            };
             policy(spec)?.schedules.push(schedule);
             Ok(())
         },

@@ -10,7 +10,11 @@ use super::super::world::key;
 use super::operations::parse_variant;
 use super::{Setting, StepDef, StepKind, Vocabulary};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: &[], workload: SETTINGS };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: &[],
+    workload: SETTINGS,
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -19,8 +23,15 @@ const STEPS: &[StepDef] = &[
         help: "somebody wants a backup now",
         run: |world, args| {
             let id = RunId(world.next_id());
-            let step = BackupStep::Request { id, task: BackupTask::Backup, trigger: Trigger::Request };
-            world.submit(Command::Backup { key: key(args.get("NAME")?)?, step });
+            let step = BackupStep::Request {
+                id,
+                task: BackupTask::Backup,
+                trigger: Trigger::Request,
+            };
+            world.submit(Command::Backup {
+                key: key(args.get("NAME")?)?,
+                step,
+            });
             Ok(())
         },
     },
@@ -29,7 +40,11 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "since the beginning",
         run: |world, args| {
-            let row = world.state.backups.get(&key(args.get("NAME")?)?).context("it has no backups")?;
+            let row = world
+                .state
+                .backups
+                .get(&key(args.get("NAME")?)?)
+                .context("it has no backups")?;
             expect_eq(&row.points.len().to_string(), args.get("COUNT")?)
         },
     },
@@ -40,7 +55,8 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "backup",
         help: "when it is backed up, as a schedule with `_` for spaces",
         set: |spec, value| {
-            spec.backup.get_or_insert_default().schedule = Some(Schedule::from_cron(value.replace('_', " ")));
+            spec.backup.get_or_insert_default().schedule =
+                Some(Schedule::from_cron(value.replace('_', " ")));
             Ok(())
         },
     },
@@ -64,7 +80,11 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "backup-missed",
         help: "`skip` or `run_once`; after `backup`",
         set: |spec, value| {
-            policy(spec)?.schedule.as_mut().context("`backup` comes first")?.missed = parse_variant(value)?;
+            policy(spec)?
+                .schedule
+                .as_mut()
+                .context("`backup` comes first")?
+                .missed = parse_variant(value)?;
             Ok(())
         },
     },

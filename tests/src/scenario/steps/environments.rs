@@ -21,7 +21,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
                     "max-copies" => rules.maximum.replicas = Some(value.parse()?),
                     "frozen-for" => {
                         let frozen: Span = value.parse()?;
-                        rules.frozen = Some(FrozenUntil { until: world.now + frozen, why: None });
+                        rules.frozen = Some(FrozenUntil {
+                            until: world.now + frozen,
+                            why: None,
+                        });
                     }
                     other => anyhow::bail!("there is no setting `{other}`"),
                 }
@@ -35,7 +38,13 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "again and again: `\"0 18 * * 5 for 62h\"`. Scenarios begin on a Friday at 08:00 UTC",
         run: |world, args| {
             let windows = vec![args.get("WINDOW")?.parse().map_err(anyhow::Error::msg)?];
-            set(world, EnvironmentRules { windows, ..EnvironmentRules::default() })
+            set(
+                world,
+                EnvironmentRules {
+                    windows,
+                    ..EnvironmentRules::default()
+                },
+            )
         },
     },
     StepDef {
@@ -57,6 +66,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
 ]);
 
 fn set(world: &mut World, rules: EnvironmentRules) -> anyhow::Result<()> {
-    world.submit(Command::SetEnvironment { key: EnvironmentKey::for_workload(&key("any")?), rules, if_revision: None });
+    world.submit(Command::SetEnvironment {
+        key: EnvironmentKey::for_workload(&key("any")?),
+        rules,
+        if_revision: None,
+    });
     Ok(())
 }

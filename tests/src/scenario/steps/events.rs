@@ -13,7 +13,11 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Check,
         help: "there was one: `event copy_failed web-0`",
         run: |world, args| {
-            ensure!(count(world, args.get("KIND")?, args.get("SUBJECT")?) > 0, "no such event among {:?}", all(world));
+            ensure!(
+                count(world, args.get("KIND")?, args.get("SUBJECT")?) > 0,
+                "no such event among {:?}",
+                all(world)
+            );
             Ok(())
         },
     },
@@ -21,7 +25,12 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         pattern: "events KIND SUBJECT COUNT",
         kind: StepKind::Check,
         help: "so many of them, over all",
-        run: |world, args| expect_eq(&count(world, args.get("KIND")?, args.get("SUBJECT")?).to_string(), args.get("COUNT")?),
+        run: |world, args| {
+            expect_eq(
+                &count(world, args.get("KIND")?, args.get("SUBJECT")?).to_string(),
+                args.get("COUNT")?,
+            )
+        },
     },
     StepDef {
         pattern: "event KIND SUBJECT says \"TEXT\"",
@@ -37,18 +46,37 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
                 .values()
                 .map(|e| view::event(e))
                 .filter(|e| e.kind == kind && e.subject.ends_with(subject))
-                .map(|e| format!("{}: {}", e.message, e.reason.map_or_else(String::new, |r| r.message)))
+                .map(|e| {
+                    format!(
+                        "{}: {}",
+                        e.message,
+                        e.reason.map_or_else(String::new, |r| r.message)
+                    )
+                })
                 .collect();
-            ensure!(found.iter().any(|m| m.contains(text)), "none of them says `{text}`: {found:?}");
+            ensure!(
+                found.iter().any(|m| m.contains(text)),
+                "none of them says `{text}`: {found:?}"
+            );
             Ok(())
         },
     },
 ]);
 
 fn count(world: &World, kind: &str, subject: &str) -> usize {
-    world.state.events.values().filter(|e| view::event(e).kind == kind && e.subject.ends_with(subject)).count()
+    world
+        .state
+        .events
+        .values()
+        .filter(|e| view::event(e).kind == kind && e.subject.ends_with(subject))
+        .count()
 }
 
 fn all(world: &World) -> Vec<(String, String)> {
-    world.state.events.values().map(|e| (view::event(e).kind, e.subject.clone())).collect()
+    world
+        .state
+        .events
+        .values()
+        .map(|e| (view::event(e).kind, e.subject.clone()))
+        .collect()
 }

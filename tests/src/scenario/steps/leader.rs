@@ -63,10 +63,16 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Act,
         help: "a plan made earlier is applied to the state as it is now",
         run: |world, args| {
-            let plan = world.plans.remove(args.get("PLAN")?).context("no such plan")?;
+            let plan = world
+                .plans
+                .remove(args.get("PLAN")?)
+                .context("no such plan")?;
             let answer = world.apply(Command::Plan(plan));
             world.answer = Some(answer);
-            ensure!(!matches!(world.answer, Some(ApplyResult::Refused(_))), "a plan is never refused as a whole");
+            ensure!(
+                !matches!(world.answer, Some(ApplyResult::Refused(_))),
+                "a plan is never refused as a whole"
+            );
             Ok(())
         },
     },
@@ -82,7 +88,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "it has nothing to do now",
         run: |world, _| {
             let plan = world.reconcile().plan;
-            ensure!(plan.is_empty(), "the leader still has something to do: {plan:?}");
+            ensure!(
+                plan.is_empty(),
+                "the leader still has something to do: {plan:?}"
+            );
             Ok(())
         },
     },
@@ -92,7 +101,9 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "when it looks again though nothing happens; `never` if it need not",
         run: |world, args| {
             world.reconcile();
-            let found = world.wake_at.map_or("never".to_owned(), |at| at.since(world.now).to_string());
+            let found = world
+                .wake_at
+                .map_or("never".to_owned(), |at| at.since(world.now).to_string());
             expect_eq(&found, args.get("SPAN")?)
         },
     },
@@ -102,7 +113,11 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         help: "so many plans since the beginning",
         run: |world, args| {
             let most: usize = args.parse("COUNT")?;
-            ensure!(world.decisions <= most, "it took {} decisions", world.decisions);
+            ensure!(
+                world.decisions <= most,
+                "it took {} decisions",
+                world.decisions
+            );
             Ok(())
         },
     },

@@ -64,7 +64,11 @@ pub struct Vocabulary {
 
 impl Vocabulary {
     pub const fn from_steps(step_defs: &'static [StepDef]) -> Self {
-        Vocabulary { steps: step_defs, node: &[], workload: &[] }
+        Vocabulary {
+            steps: step_defs,
+            node: &[],
+            workload: &[],
+        }
     }
 }
 
@@ -96,18 +100,27 @@ pub struct Setting<T> {
 pub fn run(world: &mut World, section: Option<Section>, line: &str) -> anyhow::Result<()> {
     let (step, args) = find(&parse::tokens(line)?)?;
     match (step.kind, section) {
-        (StepKind::Act, Some(Section::Then)) => bail!("nothing is done under `then`; it belongs under `when`"),
-        (StepKind::Check, Some(Section::Given | Section::When)) => bail!("what must be so belongs under `then`"),
+        (StepKind::Act, Some(Section::Then)) => {
+            bail!("nothing is done under `then`; it belongs under `when`")
+        }
+        (StepKind::Check, Some(Section::Given | Section::When)) => {
+            bail!("what must be so belongs under `then`")
+        }
         _ => (step.run)(world, &args),
     }
 }
 
 fn find(line: &[Token]) -> anyhow::Result<(&'static StepDef, Args)> {
     let step_defs = ALL.iter().flat_map(|(_, vocabulary)| vocabulary.steps);
-    let mut candidates: Vec<(usize, &StepDef, Args)> =
-        step_defs.filter_map(|step| parse::matches(step.pattern, line).map(|(literal, args)| (literal, step, args))).collect();
+    let mut candidates: Vec<(usize, &StepDef, Args)> = step_defs
+        .filter_map(|step| {
+            parse::matches(step.pattern, line).map(|(literal, args)| (literal, step, args))
+        })
+        .collect();
     candidates.sort_by_key(|(literal, ..)| *literal);
-    let Some((literal, step, args)) = candidates.pop() else { bail!("no such line{}", hint(line)) };
+    let Some((literal, step, args)) = candidates.pop() else {
+        bail!("no such line{}", hint(line))
+    };
     if let Some((_, other, _)) = candidates.last().filter(|(second, ..)| *second == literal) {
         bail!("it can mean `{}` and `{}`", step.pattern, other.pattern);
     }
@@ -116,13 +129,22 @@ fn find(line: &[Token]) -> anyhow::Result<(&'static StepDef, Args)> {
 
 /// Suggests the patterns that share the most words with an unrecognized line.
 fn hint(line: &[Token]) -> String {
-    let shared = |step: &&StepDef| step.pattern.split_whitespace().filter(|p| line.iter().any(|t| t.text == *p)).count();
+    let shared = |step: &&StepDef| {
+        step.pattern
+            .split_whitespace()
+            .filter(|p| line.iter().any(|t| t.text == *p))
+            .count()
+    };
     let step_defs = || ALL.iter().flat_map(|(_, vocabulary)| vocabulary.steps);
     let best_overlap = step_defs().map(|w| shared(&w)).max().unwrap_or(0);
     if best_overlap == 0 {
         return "; `scenario --words` lists all".into();
     }
-    let near: Vec<String> = step_defs().filter(|w| shared(w) == best_overlap).take(3).map(|w| format!("`{}`", w.pattern)).collect();
+    let near: Vec<String> = step_defs()
+        .filter(|w| shared(w) == best_overlap)
+        .take(3)
+        .map(|w| format!("`{}`", w.pattern))
+        .collect();
     format!("; the nearest: {}", near.join(", "))
 }
 
@@ -134,18 +156,36 @@ fn set<T: 'static>(
     settings: &[(&str, &str)],
 ) -> anyhow::Result<()> {
     for (key, value) in settings {
-        let Some(setting) = tables.clone().find(|s| s.key == *key) else { bail!("a {what} has no `{key}`") };
+        let Some(setting) = tables.clone().find(|s| s.key == *key) else {
+            bail!("a {what} has no `{key}`")
+        };
         (setting.set)(target, value).map_err(|e| e.context(format!("{key}={value}")))?;
     }
     Ok(())
 }
 
-pub(super) fn set_node(facts: &mut NodeFingerprint, settings: &[(&str, &str)]) -> anyhow::Result<()> {
-    set("node", facts, ALL.iter().flat_map(|(_, v)| v.node), settings)
+pub(super) fn set_node(
+    facts: &mut NodeFingerprint,
+    settings: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    set(
+        "node",
+        facts,
+        ALL.iter().flat_map(|(_, v)| v.node),
+        settings,
+    )
 }
 
-pub(super) fn set_workload(spec: &mut WorkloadSpec, settings: &[(&str, &str)]) -> anyhow::Result<()> {
-    set("workload", spec, ALL.iter().flat_map(|(_, v)| v.workload), settings)
+pub(super) fn set_workload(
+    spec: &mut WorkloadSpec,
+    settings: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    set(
+        "workload",
+        spec,
+        ALL.iter().flat_map(|(_, v)| v.workload),
+        settings,
+    )
 }
 
 /// Formats the reference of all steps and settings.
@@ -158,11 +198,15 @@ pub fn list() -> String {
             format!("  {left:42}  {right}\n")
         });
     };
-    for (kind, heading) in [(StepKind::Act, "given, when: what is done"), (StepKind::Check, "then: what must be so")] {
+    for (kind, heading) in [
+        (StepKind::Act, "given, when: what is done"),
+        (StepKind::Check, "then: what must be so"),
+    ] {
         row("", "");
         row(&heading.to_uppercase(), "");
         for (topic, vocabulary) in ALL {
-            let step_defs: Vec<&StepDef> = vocabulary.steps.iter().filter(|w| w.kind == kind).collect();
+            let step_defs: Vec<&StepDef> =
+                vocabulary.steps.iter().filter(|w| w.kind == kind).collect();
             if !step_defs.is_empty() {
                 row("", "");
                 row(&format!("[{topic}]"), "");
@@ -187,7 +231,11 @@ pub fn list() -> String {
     for (plural, singular, _, help) in BEHAVIOURS {
         row(&format!("{plural} | {singular}"), help);
     }
-    text.trim_start().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
+    text.trim_start()
+        .lines()
+        .map(str::trim_end)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Parses a slot list: `all`, `3`, `0,2` or `2-9`.
@@ -201,7 +249,10 @@ fn slots(text: &str, replicas: u32) -> anyhow::Result<Vec<u32>> {
             Some((first, last)) => {
                 let first: u32 = first.parse()?;
                 let last: u32 = last.parse()?;
-                ensure!(first <= last && last < 100_000, "`{part}` is no range of slots");
+                ensure!(
+                    first <= last && last < 100_000,
+                    "`{part}` is no range of slots"
+                );
                 slots.extend(first..=last);
             }
             None => slots.push(part.parse()?),
@@ -219,15 +270,31 @@ mod tests {
         let step_defs: Vec<&StepDef> = ALL.iter().flat_map(|(_, v)| v.steps).collect();
         for (at, step) in step_defs.iter().enumerate() {
             assert!(!step.help.is_empty(), "{} has no help", step.pattern);
-            let shape = |p: &str| p.split_whitespace().map(|w| if w == w.to_uppercase() { "*" } else { w }).collect::<Vec<_>>().join(" ");
-            let twin = step_defs[at + 1..].iter().find(|w| shape(w.pattern) == shape(step.pattern));
-            assert!(twin.is_none(), "the patterns `{}` and `{}` are ambiguous", step.pattern, twin.map_or("", |w| w.pattern));
+            let shape = |p: &str| {
+                p.split_whitespace()
+                    .map(|w| if w == w.to_uppercase() { "*" } else { w })
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            };
+            let twin = step_defs[at + 1..]
+                .iter()
+                .find(|w| shape(w.pattern) == shape(step.pattern));
+            assert!(
+                twin.is_none(),
+                "the patterns `{}` and `{}` are ambiguous",
+                step.pattern,
+                twin.map_or("", |w| w.pattern)
+            );
         }
     }
 
     #[test]
     fn setting_keys_are_unique() {
-        let mut keys: Vec<&str> = ALL.iter().flat_map(|(_, v)| v.workload).map(|s| s.key).collect();
+        let mut keys: Vec<&str> = ALL
+            .iter()
+            .flat_map(|(_, v)| v.workload)
+            .map(|s| s.key)
+            .collect();
         let all = keys.len();
         keys.sort_unstable();
         keys.dedup();

@@ -12,7 +12,11 @@ use super::super::parse::expect_eq;
 use super::super::world::World;
 use super::{Setting, StepDef, StepKind, Vocabulary, set_node};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: NODE, workload: &[] };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: NODE,
+    workload: &[],
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -27,7 +31,11 @@ const STEPS: &[StepDef] = &[
         help: "COUNT hosts alike: PREFIX-1 to PREFIX-COUNT",
         run: |world, args| {
             for number in 1..=args.parse::<u32>("COUNT")? {
-                add(world, &format!("{}-{number}", args.get("PREFIX")?), &args.settings()?)?;
+                add(
+                    world,
+                    &format!("{}-{number}", args.get("PREFIX")?),
+                    &args.settings()?,
+                )?;
             }
             Ok(())
         },
@@ -48,7 +56,13 @@ const STEPS: &[StepDef] = &[
         help: "its agent is connected again, perhaps with other facts",
         run: |world, args| {
             let node = world.node(args.get("NODE")?)?;
-            let mut facts = world.state.nodes.get(&node).context("no such node")?.facts.clone();
+            let mut facts = world
+                .state
+                .nodes
+                .get(&node)
+                .context("no such node")?
+                .facts
+                .clone();
             set_node(&mut facts, &args.settings()?)?;
             world.submit(Command::NodeUp { node, facts });
             Ok(())
@@ -70,7 +84,12 @@ const STEPS: &[StepDef] = &[
         help: "so many copies take room on the node",
         run: |world, args| {
             let node = world.node(args.get("NODE")?)?;
-            expect_eq(&scheduler::allocated_resources(&world.state, node).allocs.to_string(), args.get("COUNT")?)
+            expect_eq(
+                &scheduler::allocated_resources(&world.state, node)
+                    .allocs
+                    .to_string(),
+                args.get("COUNT")?,
+            )
         },
     },
     StepDef {
@@ -121,7 +140,9 @@ const NODE: &[Setting<NodeFingerprint>] = &[
         key: "ports",
         help: "for copies: `20000-20009`",
         set: |facts, value| {
-            let (first, last) = value.split_once('-').context("ports are written 20000-20009")?;
+            let (first, last) = value
+                .split_once('-')
+                .context("ports are written 20000-20009")?;
             facts.ports = (first.parse()?, last.parse()?);
             Ok(())
         },
@@ -130,7 +151,11 @@ const NODE: &[Setting<NodeFingerprint>] = &[
         key: "drivers",
         help: "`process,container` or `none`",
         set: |facts, value| {
-            facts.drivers = value.split(',').filter(|d| *d != "none").map(str::to_owned).collect();
+            facts.drivers = value
+                .split(',')
+                .filter(|d| *d != "none")
+                .map(str::to_owned)
+                .collect();
             Ok(())
         },
     },
@@ -139,7 +164,9 @@ const NODE: &[Setting<NodeFingerprint>] = &[
         help: "`zone:a,disk:ssd`",
         set: |facts, value| {
             for label in value.split(',') {
-                let (key, value) = label.split_once(':').context("labels are written zone:a,disk:ssd")?;
+                let (key, value) = label
+                    .split_once(':')
+                    .context("labels are written zone:a,disk:ssd")?;
                 facts.labels.insert(key.into(), value.into());
             }
             Ok(())
@@ -162,9 +189,21 @@ fn add(world: &mut World, name: &str, settings: &[(&str, &str)]) -> anyhow::Resu
     let node = NodeId(Uuid::from_u128(number));
     let token = TokenId(Uuid::from_u128(number));
     let expires_at = world.now + Span::secs(60);
-    world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: 1, role: Role::Agent });
+    world.apply(Command::CreateToken {
+        id: token,
+        secret_hash: vec![],
+        expires_at,
+        uses: 1,
+        role: Role::Agent,
+    });
     let key_fingerprint = name.as_bytes().to_vec();
-    world.apply(Command::AdmitNode { token, node, name: name.into(), key_fingerprint, certificate_expires_at: expires_at });
+    world.apply(Command::AdmitNode {
+        token,
+        node,
+        name: name.into(),
+        key_fingerprint,
+        certificate_expires_at: expires_at,
+    });
     world.nodes.insert(name.into(), node);
     world.submit(Command::NodeUp { node, facts });
     Ok(())

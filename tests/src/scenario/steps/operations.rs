@@ -14,7 +14,11 @@ use super::super::world::{World, key};
 use super::workloads::{deploy, set_spec};
 use super::{Setting, StepDef, StepKind, Vocabulary};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: &[], workload: SETTINGS };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: &[],
+    workload: SETTINGS,
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -51,7 +55,12 @@ const STEPS: &[StepDef] = &[
         run: |world, args| {
             let key = key(args.get("NAME")?)?;
             let id = RunId(world.next_id());
-            world.submit(Command::StartRun(JobRunRequest { key, id, params: BTreeMap::new(), payload: None }));
+            world.submit(Command::StartRun(JobRunRequest {
+                key,
+                id,
+                params: BTreeMap::new(),
+                payload: None,
+            }));
             Ok(())
         },
     },
@@ -60,7 +69,10 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "calls a run of a job off",
         run: |world, args| {
-            world.submit(Command::CancelRun { key: key(args.get("NAME")?)?, number: args.parse("NUMBER")? });
+            world.submit(Command::CancelRun {
+                key: key(args.get("NAME")?)?,
+                number: args.parse("NUMBER")?,
+            });
             Ok(())
         },
     },
@@ -81,7 +93,10 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "how long it works, and its exit status",
         run: |world, args| {
-            world.agents.work.insert(format!("{}-release", args.get("NAME")?), (args.parse("SPAN")?, args.parse("CODE")?));
+            world.agents.work.insert(
+                format!("{}-release", args.get("NAME")?),
+                (args.parse("SPAN")?, args.parse("CODE")?),
+            );
             Ok(())
         },
     },
@@ -110,7 +125,12 @@ const STEPS: &[StepDef] = &[
                 }
             }
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::Resize { key: key(args.get("NAME")?)?, limits, replicas: None, deployment });
+            world.submit(Command::Resize {
+                key: key(args.get("NAME")?)?,
+                limits,
+                replicas: None,
+                deployment,
+            });
             Ok(())
         },
     },
@@ -149,8 +169,22 @@ const STEPS: &[StepDef] = &[
                 }
             }
             match move_volumes {
-                true => change(world, args, NodeChange::DrainWithVolumes { deadline, keep_daemons }),
-                false => change(world, args, NodeChange::Drain { deadline, keep_daemons }),
+                true => change(
+                    world,
+                    args,
+                    NodeChange::DrainWithVolumes {
+                        deadline,
+                        keep_daemons,
+                    },
+                ),
+                false => change(
+                    world,
+                    args,
+                    NodeChange::Drain {
+                        deadline,
+                        keep_daemons,
+                    },
+                ),
             }
         },
     },
@@ -177,8 +211,11 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "the phases of a job's runs, by number",
         run: |world, args| {
-            let found: Vec<String> =
-                world.state.runs_of(&key(args.get("NAME")?)?).map(|run| format!("{:?}", run.phase).to_lowercase()).collect();
+            let found: Vec<String> = world
+                .state
+                .runs_of(&key(args.get("NAME")?)?)
+                .map(|run| format!("{:?}", run.phase).to_lowercase())
+                .collect();
             expect_eq(&found.join(" "), &args.rest().join(" "))
         },
     },
@@ -189,7 +226,9 @@ const STEPS: &[StepDef] = &[
         run: |world, args| {
             let of = key(args.get("NAME")?)?;
             let on = world.state.allocs_on(world.node(args.get("NODE")?)?);
-            let count = on.filter(|a| a.key == of && a.run && !a.phase().is_terminal()).count();
+            let count = on
+                .filter(|a| a.key == of && a.run && !a.phase().is_terminal())
+                .count();
             expect_eq(&count.to_string(), args.get("COUNT")?)
         },
     },
@@ -199,7 +238,11 @@ const STEPS: &[StepDef] = &[
         help: "copies there that are being replaced elsewhere",
         run: |world, args| {
             let of = key(args.get("NAME")?)?;
-            let count = world.state.allocs_on(world.node(args.get("NODE")?)?).filter(|a| a.key == of && a.run && a.migrate).count();
+            let count = world
+                .state
+                .allocs_on(world.node(args.get("NODE")?)?)
+                .filter(|a| a.key == of && a.run && a.migrate)
+                .count();
             expect_eq(&count.to_string(), args.get("COUNT")?)
         },
     },
@@ -251,7 +294,11 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
     Setting {
         key: "retries",
         help: "of a job's run",
-        set: |spec, value| runs(spec, |runs| runs.retries = value.parse().unwrap_or_default()),
+        set: |spec, value| {
+            runs(spec, |runs| {
+                runs.retries = value.parse().unwrap_or_default()
+            })
+        },
     },
     Setting {
         key: "active",
@@ -261,7 +308,11 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
     Setting {
         key: "waiting",
         help: "runs that may wait",
-        set: |spec, value| runs(spec, |runs| runs.waiting = value.parse().unwrap_or_default()),
+        set: |spec, value| {
+            runs(spec, |runs| {
+                runs.waiting = value.parse().unwrap_or_default()
+            })
+        },
     },
 ];
 
@@ -277,7 +328,9 @@ fn runs(spec: &mut WorkloadSpec, set: impl FnOnce(&mut RunPolicy)) -> anyhow::Re
 }
 
 pub(super) fn parse_variant<T: serde::de::DeserializeOwned>(text: &str) -> anyhow::Result<T> {
-    Ok(serde_json::from_value(serde_json::Value::String(text.to_owned()))?)
+    Ok(serde_json::from_value(serde_json::Value::String(
+        text.to_owned(),
+    ))?)
 }
 
 fn spec_of<'w>(world: &'w mut World, name: &str) -> anyhow::Result<&'w mut WorkloadSpec> {
@@ -291,7 +344,10 @@ fn submit_deploy(world: &mut World, name: &str) -> anyhow::Result<()> {
 }
 
 fn set_job_outcome(world: &mut World, args: &Args, code: i32) -> anyhow::Result<()> {
-    world.agents.work.insert(args.get("NAME")?.to_owned(), (args.parse("SPAN")?, code));
+    world
+        .agents
+        .work
+        .insert(args.get("NAME")?.to_owned(), (args.parse("SPAN")?, code));
     Ok(())
 }
 

@@ -5,13 +5,19 @@ use optimus_common::protocol::{DeviceGroup, NodeFingerprint};
 use optimus_common::spec::{Placement, WorkloadSpec};
 use optimus_common::{Name, Reason};
 use optimus_core::scheduler;
-use optimus_core::state::{Command, NodeChange, PlacementStrategy, Pool, Quota, QuotaKey, Volume, VolumeKey};
+use optimus_core::state::{
+    Command, NodeChange, PlacementStrategy, Pool, Quota, QuotaKey, Volume, VolumeKey,
+};
 
 use super::super::parse::{expect_contains, expect_eq};
 use super::super::world::{World, key};
 use super::{Setting, StepDef, StepKind, Vocabulary};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: NODE, workload: WORKLOAD };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: NODE,
+    workload: WORKLOAD,
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -19,9 +25,16 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "an operator labels a node: `zone=a`; `zone=none` takes the label away",
         run: |world, args| {
-            let labels = args.settings()?.into_iter().map(|(k, v)| (k.to_owned(), (v != "none").then(|| v.to_owned()))).collect();
+            let labels = args
+                .settings()?
+                .into_iter()
+                .map(|(k, v)| (k.to_owned(), (v != "none").then(|| v.to_owned())))
+                .collect();
             let node = world.node(args.get("NODE")?)?;
-            world.submit(Command::ChangeNode { node, change: NodeChange::Labels(labels) });
+            world.submit(Command::ChangeNode {
+                node,
+                change: NodeChange::Labels(labels),
+            });
             Ok(())
         },
     },
@@ -33,7 +46,10 @@ const STEPS: &[StepDef] = &[
             let node = world.node(args.get("NODE")?)?;
             let pool = Name::new(args.get("POOL")?)?;
             let pool = (pool.as_str() != "default").then_some(pool);
-            world.submit(Command::ChangeNode { node, change: NodeChange::Pool(pool) });
+            world.submit(Command::ChangeNode {
+                node,
+                change: NodeChange::Pool(pool),
+            });
             Ok(())
         },
     },
@@ -47,7 +63,12 @@ const STEPS: &[StepDef] = &[
                 "spread" => PlacementStrategy::Spread,
                 other => bail!("no layout `{other}`"),
             };
-            world.submit(Command::SetPool { pool: Pool { name: Name::new(args.get("POOL")?)?, strategy: layout } });
+            world.submit(Command::SetPool {
+                pool: Pool {
+                    name: Name::new(args.get("POOL")?)?,
+                    strategy: layout,
+                },
+            });
             Ok(())
         },
     },
@@ -67,7 +88,10 @@ const STEPS: &[StepDef] = &[
                     other => bail!("a quota has no `{other}`"),
                 }
             }
-            world.submit(Command::SetQuota { key: scope(args.get("SCOPE")?)?, quota });
+            world.submit(Command::SetQuota {
+                key: scope(args.get("SCOPE")?)?,
+                quota,
+            });
             Ok(())
         },
     },
@@ -76,7 +100,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "takes the quota of the `project` or `environment` away",
         run: |world, args| {
-            world.submit(Command::RemoveQuota { key: scope(args.get("SCOPE")?)? });
+            world.submit(Command::RemoveQuota {
+                key: scope(args.get("SCOPE")?)?,
+            });
             Ok(())
         },
     },
@@ -86,7 +112,12 @@ const STEPS: &[StepDef] = &[
         help: "a volume exists there from now on",
         run: |world, args| {
             let node = world.node(args.get("NODE")?)?;
-            world.submit(Command::SetVolume { volume: Volume { key: volume(args.get("VOLUME")?)?, node } });
+            world.submit(Command::SetVolume {
+                volume: Volume {
+                    key: volume(args.get("VOLUME")?)?,
+                    node,
+                },
+            });
             Ok(())
         },
     },
@@ -106,7 +137,8 @@ const STEPS: &[StepDef] = &[
         pattern: "node NODE suits NAME",
         kind: StepKind::Check,
         help: "one copy more could run there",
-        run: |world, args| match evaluate_node(world, args.get("NAME")?, args.get("NODE")?)?.result {
+        run: |world, args| match evaluate_node(world, args.get("NAME")?, args.get("NODE")?)?.result
+        {
             Ok(_) => Ok(()),
             Err(refusal) => bail!("it refuses it: {refusal}"),
         },
@@ -118,8 +150,10 @@ const STEPS: &[StepDef] = &[
         run: |world, args| {
             let key = key(args.get("NAME")?)?;
             let spec = newest_spec(world, args.get("NAME")?)?;
-            let first =
-                scheduler::explain_placement(&world.state, &key, &spec, world.now).into_iter().next().context("there are no nodes")?;
+            let first = scheduler::explain_placement(&world.state, &key, &spec, world.now)
+                .into_iter()
+                .next()
+                .context("there are no nodes")?;
             expect_eq(&first.name, args.get("NODE")?)
         },
     },
@@ -129,7 +163,10 @@ const STEPS: &[StepDef] = &[
         help: "so many records of its copies say that they gave way to something more important",
         run: |world, args| {
             let of = key(args.get("NAME")?)?;
-            let gave_way = world.state.allocs_of(&of).filter(|a| matches!(a.stop_reason, Some(Reason::Preempted { .. })));
+            let gave_way = world
+                .state
+                .allocs_of(&of)
+                .filter(|a| matches!(a.stop_reason, Some(Reason::Preempted { .. })));
             expect_eq(&gave_way.count().to_string(), args.get("COUNT")?)
         },
     },
@@ -140,9 +177,14 @@ const STEPS: &[StepDef] = &[
         run: |world, args| {
             let in_zone = |node| {
                 let row = world.state.nodes.get(&node);
-                row.and_then(|n| n.facts.labels.get("zone")).is_some_and(|zone| args.get("ZONE").is_ok_and(|wanted| wanted == zone))
+                row.and_then(|n| n.facts.labels.get("zone"))
+                    .is_some_and(|zone| args.get("ZONE").is_ok_and(|wanted| wanted == zone))
             };
-            let count = world.running(args.get("NAME")?)?.iter().filter(|a| in_zone(a.node)).count();
+            let count = world
+                .running(args.get("NAME")?)?
+                .iter()
+                .filter(|a| in_zone(a.node))
+                .count();
             expect_eq(&count.to_string(), args.get("COUNT")?)
         },
     },
@@ -154,7 +196,12 @@ const STEPS: &[StepDef] = &[
             let alloc = world.desired_alloc(args.get("SLOT")?)?;
             let mut found: Vec<&str> = alloc.devices.iter().map(|d| d.1.as_str()).collect();
             found.sort_unstable();
-            let wanted: Vec<&str> = args.rest().iter().map(String::as_str).filter(|w| *w != "none").collect();
+            let wanted: Vec<&str> = args
+                .rest()
+                .iter()
+                .map(String::as_str)
+                .filter(|w| *w != "none")
+                .collect();
             expect_eq(&found.join(" "), &wanted.join(" "))
         },
     },
@@ -190,7 +237,9 @@ const NODE: &[Setting<NodeFingerprint>] = &[
         help: "found out by its agent: `kernel.version:6.1;os.name:debian`",
         set: |facts, value| {
             for attribute in value.split(';') {
-                let (key, value) = attribute.split_once(':').context("attributes are written os.name:debian")?;
+                let (key, value) = attribute
+                    .split_once(':')
+                    .context("attributes are written os.name:debian")?;
                 facts.attributes.insert(key.into(), value.into());
             }
             Ok(())
@@ -226,8 +275,12 @@ const NODE: &[Setting<NodeFingerprint>] = &[
         set: |facts, value| {
             for group in value.split(';') {
                 let parts: Vec<&str> = group.split('/').collect();
-                let [vendor, kind, name, attribute, ids] = parts[..] else { bail!("`{group}` has not five parts") };
-                let (key, value) = attribute.split_once(':').context("an attribute is written memory:40G")?;
+                let [vendor, kind, name, attribute, ids] = parts[..] else {
+                    bail!("`{group}` has not five parts")
+                };
+                let (key, value) = attribute
+                    .split_once(':')
+                    .context("an attribute is written memory:40G")?;
                 facts.devices.push(DeviceGroup {
                     vendor: vendor.into(),
                     kind: kind.into(),
@@ -248,7 +301,11 @@ const WORKLOAD: &[Setting<WorkloadSpec>] = &[
         help: "`label.zone_=_a`, with `_` for spaces; each adds one, `none` takes all away",
         set: |spec, value| add(&mut spec.placement.constraints, value),
     },
-    Setting { key: "affinity", help: "`+50_label.disk_=_ssd`; likewise", set: |spec, value| add(&mut spec.placement.affinity, value) },
+    Setting {
+        key: "affinity",
+        help: "`+50_label.disk_=_ssd`; likewise",
+        set: |spec, value| add(&mut spec.placement.affinity, value),
+    },
     Setting {
         key: "spread",
         help: "`label.zone` or `label.zone_a_70%,_b_30%`; likewise",
@@ -264,7 +321,11 @@ const WORKLOAD: &[Setting<WorkloadSpec>] = &[
         help: "a workload whose copies it keeps away from where it can; likewise",
         set: |spec, value| add(&mut spec.placement.anti_affinity, value),
     },
-    Setting { key: "volume", help: "the name of one that exists; likewise", set: |spec, value| add(&mut spec.placement.volumes, value) },
+    Setting {
+        key: "volume",
+        help: "the name of one that exists; likewise",
+        set: |spec, value| add(&mut spec.placement.volumes, value),
+    },
     Setting {
         key: "distinct-hosts",
         help: "`yes`: at most one copy on a node",
@@ -325,38 +386,66 @@ const WORKLOAD: &[Setting<WorkloadSpec>] = &[
 ];
 
 /// Parses `text` and appends it to the list. `none` clears the list.
-fn add<T: std::str::FromStr<Err: std::fmt::Display>>(list: &mut Vec<T>, text: &str) -> anyhow::Result<()> {
+fn add<T: std::str::FromStr<Err: std::fmt::Display>>(
+    list: &mut Vec<T>,
+    text: &str,
+) -> anyhow::Result<()> {
     if text == "none" {
         list.clear();
         return Ok(());
     }
-    list.push(text.replace('_', " ").parse().map_err(|e: T::Err| anyhow::anyhow!("{e}"))?);
+    list.push(
+        text.replace('_', " ")
+            .parse()
+            .map_err(|e: T::Err| anyhow::anyhow!("{e}"))?,
+    );
     Ok(())
 }
 
 fn scope(text: &str) -> anyhow::Result<QuotaKey> {
     let of = key("any")?;
     match text {
-        "project" => Ok(QuotaKey { project: of.project, environment: None }),
-        "environment" => Ok(QuotaKey { project: of.project, environment: Some(of.environment) }),
+        "project" => Ok(QuotaKey {
+            project: of.project,
+            environment: None,
+        }),
+        "environment" => Ok(QuotaKey {
+            project: of.project,
+            environment: Some(of.environment),
+        }),
         other => bail!("a quota is of the `project` or the `environment`, not of `{other}`"),
     }
 }
 
 fn volume(name: &str) -> anyhow::Result<VolumeKey> {
     let of = key("any")?;
-    Ok(VolumeKey { project: of.project, environment: of.environment, name: Name::new(name)? })
+    Ok(VolumeKey {
+        project: of.project,
+        environment: of.environment,
+        name: Name::new(name)?,
+    })
 }
 
 fn newest_spec(world: &World, name: &str) -> anyhow::Result<std::sync::Arc<WorkloadSpec>> {
     let key = key(name)?;
     let row = world.state.workload(&key).context("no such workload")?;
-    Ok(world.state.release(&key, row.release).context("it has no release")?.spec.clone())
+    Ok(world
+        .state
+        .release(&key, row.release)
+        .context("it has no release")?
+        .spec
+        .clone())
 }
 
-fn evaluate_node(world: &World, name: &str, node: &str) -> anyhow::Result<scheduler::NodeEvaluation> {
+fn evaluate_node(
+    world: &World,
+    name: &str,
+    node: &str,
+) -> anyhow::Result<scheduler::NodeEvaluation> {
     let spec = newest_spec(world, name)?;
     let node = world.node(node)?;
     let all = scheduler::explain_placement(&world.state, &key(name)?, &spec, world.now);
-    all.into_iter().find(|j| j.node == node).context("nobody judged the node")
+    all.into_iter()
+        .find(|j| j.node == node)
+        .context("nobody judged the node")
 }

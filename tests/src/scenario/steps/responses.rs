@@ -27,7 +27,9 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Check,
         help: "why it was refused",
         run: |world, args| match &world.answer {
-            Some(ApplyResult::Refused(refusal)) => expect_contains(&refusal.to_string(), args.get("TEXT")?),
+            Some(ApplyResult::Refused(refusal)) => {
+                expect_contains(&refusal.to_string(), args.get("TEXT")?)
+            }
             other => bail!("it was not refused: {other:?}"),
         },
     },

@@ -1,7 +1,9 @@
 //! Steps for rollout strategies and deployment actions such as promote, pause and rollback.
 
 use anyhow::{Context, bail};
-use optimus_common::spec::{CanaryStep, CountOrPercent, DisconnectPolicy, ReconnectKeep, Strategy, WorkloadSpec};
+use optimus_common::spec::{
+    CanaryStep, CountOrPercent, DisconnectPolicy, ReconnectKeep, Strategy, WorkloadSpec,
+};
 use optimus_common::{DeploymentId, Span};
 use optimus_core::state::{Command, DeploymentAction};
 
@@ -9,7 +11,11 @@ use super::super::parse::{Args, expect_eq};
 use super::super::world::{World, key};
 use super::{Setting, StepDef, StepKind, Vocabulary};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: &[], workload: SETTINGS };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: &[],
+    workload: SETTINGS,
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -52,7 +58,15 @@ const STEPS: &[StepDef] = &[
         pattern: "rollback NAME to NUMBER",
         kind: StepKind::Act,
         help: "to a release",
-        run: |world, args| submit_action(world, args, DeploymentAction::RollBack { to: Some(args.parse("NUMBER")?) }),
+        run: |world, args| {
+            submit_action(
+                world,
+                args,
+                DeploymentAction::RollBack {
+                    to: Some(args.parse("NUMBER")?),
+                },
+            )
+        },
     },
     StepDef {
         pattern: "router ROUTER knows",
@@ -70,9 +84,18 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "of the traffic that the newer release is given; `unset` when none is set",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
-            let newest = row.deployment.and_then(|id| world.state.deployments.get(&id)).context("it has no deployment")?;
-            expect_eq(&newest.weight.map_or("unset".into(), |w| w.to_string()), args.get("PERCENT")?)
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
+            let newest = row
+                .deployment
+                .and_then(|id| world.state.deployments.get(&id))
+                .context("it has no deployment")?;
+            expect_eq(
+                &newest.weight.map_or("unset".into(), |w| w.to_string()),
+                args.get("PERCENT")?,
+            )
         },
     },
     StepDef {
@@ -80,7 +103,10 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "the release it wants, whatever still runs",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
             expect_eq(&row.release.to_string(), args.get("NUMBER")?)
         },
     },
@@ -92,7 +118,10 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         help: "`rolling` (unless said), `blue-green` or `canary`",
         set: |spec, value| {
             let all = [Strategy::Rolling, Strategy::BlueGreen, Strategy::Canary];
-            spec.update.strategy = all.into_iter().find(|s| s.as_str() == value).context("no such strategy")?;
+            spec.update.strategy = all
+                .into_iter()
+                .find(|s| s.as_str() == value)
+                .context("no such strategy")?;
             Ok(())
         },
     },
@@ -110,7 +139,10 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         set: |spec, value| {
             let step = |text: &str| {
                 let (weight, bake) = text.split_once("%@").context("a step is written 10%@5s")?;
-                anyhow::Ok(CanaryStep { weight: weight.parse()?, bake: bake.parse()? })
+                anyhow::Ok(CanaryStep {
+                    weight: weight.parse()?,
+                    bake: bake.parse()?,
+                })
             };
             spec.update.steps = value.split(',').map(step).collect::<Result<_, _>>()?;
             Ok(())
@@ -140,7 +172,11 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
             Ok(())
         },
     },
-    Setting { key: "auto-promote", help: "`no`: a person promotes", set: |spec, value| set_flag(&mut spec.update.auto_promote, value) },
+    Setting {
+        key: "auto-promote",
+        help: "`no`: a person promotes",
+        set: |spec, value| set_flag(&mut spec.update.auto_promote, value),
+    },
     Setting {
         key: "auto-rollback",
         help: "`no`: a release that fails stays",
@@ -150,7 +186,10 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "lost-after",
         help: "a copy on a silent node is given up only then; meanwhile another stands in for it",
         set: |spec, value| {
-            spec.disconnect = Some(DisconnectPolicy { lost_after: value.parse()?, keep: ReconnectKeep::Original });
+            spec.disconnect = Some(DisconnectPolicy {
+                lost_after: value.parse()?,
+                keep: ReconnectKeep::Original,
+            });
             Ok(())
         },
     },
@@ -158,7 +197,10 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "keep",
         help: "after `lost-after`: `original` (unless said) or `newest` when the silent node is back",
         set: |spec, value| {
-            let disconnect = spec.disconnect.as_mut().context("`lost-after` comes first")?;
+            let disconnect = spec
+                .disconnect
+                .as_mut()
+                .context("`lost-after` comes first")?;
             disconnect.keep = match value {
                 "original" => ReconnectKeep::Original,
                 "newest" => ReconnectKeep::Newest,
@@ -171,7 +213,12 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
 
 fn submit_action(world: &mut World, args: &Args, action: DeploymentAction) -> anyhow::Result<()> {
     let deployment = DeploymentId(world.next_id());
-    world.submit(Command::ControlDeployment { key: key(args.get("NAME")?)?, action, reason: None, deployment });
+    world.submit(Command::ControlDeployment {
+        key: key(args.get("NAME")?)?,
+        action,
+        reason: None,
+        deployment,
+    });
     Ok(())
 }
 

@@ -9,7 +9,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Act,
         help: "copies that should run, on nodes that answer",
         run: |world, args| {
-            world.rules.push(Rule::NeverMore { max: args.parse("COUNT")?, of: args.get("NAME")?.into() });
+            world.rules.push(Rule::NeverMore {
+                max: args.parse("COUNT")?,
+                of: args.get("NAME")?.into(),
+            });
             Ok(())
         },
     },
@@ -18,7 +21,10 @@ pub const VOCABULARY: Vocabulary = Vocabulary::from_steps(&[
         kind: StepKind::Act,
         help: "say it once there are so many",
         run: |world, args| {
-            world.rules.push(Rule::NeverFewer { min: args.parse("COUNT")?, of: args.get("NAME")?.into() });
+            world.rules.push(Rule::NeverFewer {
+                min: args.parse("COUNT")?,
+                of: args.get("NAME")?.into(),
+            });
             Ok(())
         },
     },

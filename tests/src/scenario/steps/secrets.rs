@@ -9,7 +9,11 @@ use super::super::parse::expect_eq;
 use super::super::world::{World, key};
 use super::{Setting, StepDef, StepKind, Vocabulary};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: &[], workload: WORKLOAD };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: &[],
+    workload: WORKLOAD,
+};
 
 fn secret(name: &str) -> anyhow::Result<SecretKey> {
     Ok(SecretKey::for_workload(&key("any")?, name))
@@ -21,8 +25,16 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "a new version of a secret of the environment",
         run: |world, args| {
-            let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
-            world.submit(Command::SetSecret { key: secret(args.get("SECRET")?)?, sealed: vec![2; 100], data_key: vault });
+            let vault = WrappedDataKey {
+                id: vec![1; 16],
+                key_sealed: vec![1; 80],
+                root_key: vec![],
+            };
+            world.submit(Command::SetSecret {
+                key: secret(args.get("SECRET")?)?,
+                sealed: vec![2; 100],
+                data_key: vault,
+            });
             Ok(())
         },
     },
@@ -31,7 +43,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "with all its versions",
         run: |world, args| {
-            world.submit(Command::RemoveSecret { key: secret(args.get("SECRET")?)? });
+            world.submit(Command::RemoveSecret {
+                key: secret(args.get("SECRET")?)?,
+            });
             Ok(())
         },
     },
@@ -41,7 +55,10 @@ const STEPS: &[StepDef] = &[
         help: "it goes on with their newest versions",
         run: |world, args| {
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::RefreshSecrets { key: key(args.get("NAME")?)?, deployment });
+            world.submit(Command::RefreshSecrets {
+                key: key(args.get("NAME")?)?,
+                deployment,
+            });
             Ok(())
         },
     },
@@ -55,8 +72,14 @@ const STEPS: &[StepDef] = &[
             let copies: Vec<_> = world.state.allocs_of(&name).filter(|a| a.run).collect();
             anyhow::ensure!(!copies.is_empty(), "no copy of {name} should run");
             for copy in copies {
-                let release = world.state.release(&name, copy.release).context("no such release")?;
-                let found = world.state.secret_of(release, args.get("SECRET")?).map_or(0, |(_, version)| version.number);
+                let release = world
+                    .state
+                    .release(&name, copy.release)
+                    .context("no such release")?;
+                let found = world
+                    .state
+                    .secret_of(release, args.get("SECRET")?)
+                    .map_or(0, |(_, version)| version.number);
                 expect_eq(&found.to_string(), &wanted.to_string())?;
             }
             Ok(())
@@ -69,7 +92,11 @@ const WORKLOAD: &[Setting<optimus_common::spec::WorkloadSpec>] = &[
         key: "secrets",
         help: "names of secrets, by commas, or `none` (unless said)",
         set: |spec, value| {
-            spec.secrets = value.split(',').filter(|name| *name != "none").map(str::to_owned).collect();
+            spec.secrets = value
+                .split(',')
+                .filter(|name| *name != "none")
+                .map(str::to_owned)
+                .collect();
             Ok(())
         },
     },
@@ -77,8 +104,15 @@ const WORKLOAD: &[Setting<optimus_common::spec::WorkloadSpec>] = &[
         key: "signalled-for",
         help: "a secret that its copies read from a file, and are signalled for",
         set: |spec, value| {
-            let file = ConfigFile::from_template(format!("{{{{ secret.{value} }}}}")).map_err(anyhow::Error::msg)?;
-            spec.runtime.files.insert("file".into(), ConfigFile { on_change: OnChange::Hup, ..file });
+            let file = ConfigFile::from_template(format!("{{{{ secret.{value} }}}}"))
+                .map_err(anyhow::Error::msg)?;
+            spec.runtime.files.insert(
+                "file".into(),
+                ConfigFile {
+                    on_change: OnChange::Hup,
+                    ..file
+                },
+            );
             Ok(())
         },
     },

@@ -29,9 +29,19 @@ const STEPS: &[StepDef] = &[
                 }
             }
             let key = volume(args)?;
-            let request = MoveRequest { id: RunId(world.next_id()), to: world.node(args.get("NODE")?)?, source, deadline };
-            let row = volume_moves::plan_move(&world.state, &key, request, world.now).map_err(|refusal| anyhow::anyhow!(refusal.detail))?;
-            world.submit(Command::MoveVolume { key, id: row.id, step: VolumeMoveStep::Begin(Box::new(row)) });
+            let request = MoveRequest {
+                id: RunId(world.next_id()),
+                to: world.node(args.get("NODE")?)?,
+                source,
+                deadline,
+            };
+            let row = volume_moves::plan_move(&world.state, &key, request, world.now)
+                .map_err(|refusal| anyhow::anyhow!(refusal.detail))?;
+            world.submit(Command::MoveVolume {
+                key,
+                id: row.id,
+                step: VolumeMoveStep::Begin(Box::new(row)),
+            });
             Ok(())
         },
     },
@@ -41,7 +51,8 @@ const STEPS: &[StepDef] = &[
         help: "cancels the volume's move",
         run: |world, args| {
             let state = world.state.clone();
-            let command = volume_moves::cancel(&state, &volume(args)?, &mut || world.next_id()).context("it is not being moved")?;
+            let command = volume_moves::cancel(&state, &volume(args)?, &mut || world.next_id())
+                .context("it is not being moved")?;
             world.submit(command);
             Ok(())
         },
@@ -57,7 +68,11 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "the node that the volume is assigned to",
         run: |world, args| {
-            let row = world.state.volumes.get(&volume(args)?).context("there is no such volume")?;
+            let row = world
+                .state
+                .volumes
+                .get(&volume(args)?)
+                .context("there is no such volume")?;
             expect_eq(world.node_name(row.node), args.get("NODE")?)
         },
     },
@@ -67,20 +82,38 @@ const STEPS: &[StepDef] = &[
         help: "the progress or result of the volume's last move",
         run: |world, args| {
             let key = volume(args)?;
-            let row = world.state.volume_moves.get(&key).context("it was never moved")?;
-            expect_contains(&volume_moves::status(&world.state, &key, row), args.get("TEXT")?)
+            let row = world
+                .state
+                .volume_moves
+                .get(&key)
+                .context("it was never moved")?;
+            expect_contains(
+                &volume_moves::status(&world.state, &key, row),
+                args.get("TEXT")?,
+            )
         },
     },
 ];
 
 fn volume(args: &Args) -> anyhow::Result<VolumeKey> {
     let scope = key("any")?;
-    Ok(VolumeKey { project: scope.project, environment: scope.environment, name: Name::new(args.get("VOLUME")?)? })
+    Ok(VolumeKey {
+        project: scope.project,
+        environment: scope.environment,
+        name: Name::new(args.get("VOLUME")?)?,
+    })
 }
 
 fn refusal(world: &mut World, args: &Args) -> anyhow::Result<MoveRefusal> {
     let to = world.node(args.get("NODE")?)?;
     let source = parse_variant(args.get("SOURCE")?)?;
-    let request = MoveRequest { id: RunId(world.next_id()), to, source, deadline: DEFAULT_DEADLINE };
-    volume_moves::plan_move(&world.state, &volume(args)?, request, world.now).err().context("the move is possible")
+    let request = MoveRequest {
+        id: RunId(world.next_id()),
+        to,
+        source,
+        deadline: DEFAULT_DEADLINE,
+    };
+    volume_moves::plan_move(&world.state, &volume(args)?, request, world.now)
+        .err()
+        .context("the move is possible")
 }

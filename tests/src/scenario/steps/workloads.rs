@@ -15,7 +15,11 @@ use super::super::parse::{expect_contains, expect_eq};
 use super::super::world::{World, key};
 use super::{Setting, StepDef, StepKind, Vocabulary, set_workload};
 
-pub const VOCABULARY: Vocabulary = Vocabulary { steps: STEPS, node: &[], workload: SETTINGS };
+pub const VOCABULARY: Vocabulary = Vocabulary {
+    steps: STEPS,
+    node: &[],
+    workload: SETTINGS,
+};
 
 const STEPS: &[StepDef] = &[
     StepDef {
@@ -57,13 +61,20 @@ const STEPS: &[StepDef] = &[
             set_spec(world, name, &settings)?;
             let command = match verb {
                 "deploy" => deploy(world, &[name])?,
-                "restart" => Command::Restart { key: key(name)?, deployment: DeploymentId(world.next_id()) },
+                "restart" => Command::Restart {
+                    key: key(name)?,
+                    deployment: DeploymentId(world.next_id()),
+                },
                 other => bail!("no request `{other}`"),
             };
             // As in the API, the digest covers the request body, so a retry has the same digest.
             let digest = format!("{verb} {name} {settings:?}").into_bytes();
             let id = RequestId(Uuid::from_u128(hash_request_id(args.get("ID")?)));
-            world.answer = Some(world.propose(Proposal { at: world.now, request: Some((id, digest)), command }));
+            world.answer = Some(world.propose(Proposal {
+                at: world.now,
+                request: Some((id, digest)),
+                command,
+            }));
             Ok(())
         },
     },
@@ -73,7 +84,11 @@ const STEPS: &[StepDef] = &[
         help: "changes how many copies there should be",
         run: |world, args| {
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::Scale { key: key(args.get("NAME")?)?, replicas: args.parse("COPIES")?, deployment });
+            world.submit(Command::Scale {
+                key: key(args.get("NAME")?)?,
+                replicas: args.parse("COPIES")?,
+                deployment,
+            });
             Ok(())
         },
     },
@@ -83,7 +98,10 @@ const STEPS: &[StepDef] = &[
         help: "a rolling restart: a new release with the same spec",
         run: |world, args| {
             let deployment = DeploymentId(world.next_id());
-            world.submit(Command::Restart { key: key(args.get("NAME")?)?, deployment });
+            world.submit(Command::Restart {
+                key: key(args.get("NAME")?)?,
+                deployment,
+            });
             Ok(())
         },
     },
@@ -92,7 +110,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "stops all copies; a later deploy or restart starts them again",
         run: |world, args| {
-            world.submit(Command::StopWorkload { key: key(args.get("NAME")?)? });
+            world.submit(Command::StopWorkload {
+                key: key(args.get("NAME")?)?,
+            });
             Ok(())
         },
     },
@@ -101,7 +121,9 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Act,
         help: "stops all copies, then forgets the workload",
         run: |world, args| {
-            world.submit(Command::RemoveWorkload { key: key(args.get("NAME")?)? });
+            world.submit(Command::RemoveWorkload {
+                key: key(args.get("NAME")?)?,
+            });
             Ok(())
         },
     },
@@ -110,10 +132,16 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "its copies as `optimus status` counts them",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
             let shown = view::workload(&world.state, row, world.now);
             let expected = format!("{} of {}", args.get("READY")?, args.get("WANTED")?);
-            expect_eq(&format!("{} of {}", shown.copies_ready, shown.copies_wanted), &expected)
+            expect_eq(
+                &format!("{} of {}", shown.copies_ready, shown.copies_wanted),
+                &expected,
+            )
         },
     },
     StepDef {
@@ -121,8 +149,14 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "`ready`, `deploying`, `degraded`, `stopped` or `gone`",
         run: |world, args| {
-            let shown = world.state.workload(&key(args.get("NAME")?)?).map(|row| view::workload(&world.state, row, world.now).phase);
-            expect_eq(&shown.map_or("gone".into(), |phase| format!("{phase:?}").to_lowercase()), args.get("PHASE")?)
+            let shown = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .map(|row| view::workload(&world.state, row, world.now).phase);
+            expect_eq(
+                &shown.map_or("gone".into(), |phase| format!("{phase:?}").to_lowercase()),
+                args.get("PHASE")?,
+            )
         },
     },
     StepDef {
@@ -130,9 +164,15 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "why it has not all its copies ready",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
             let reason = view::workload(&world.state, row, world.now).reason;
-            expect_contains(&reason.map_or_else(|| "nothing".to_owned(), |r| r.message), args.get("TEXT")?)
+            expect_contains(
+                &reason.map_or_else(|| "nothing".to_owned(), |r| r.message),
+                args.get("TEXT")?,
+            )
         },
     },
     StepDef {
@@ -140,9 +180,15 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "`optimus explain`: its summary and evidence, in one text",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
             let shown = view::explain_workload(&world.state, row, world.now);
-            expect_contains(&format!("{}; {}", shown.summary, shown.evidence.join("; ")), args.get("TEXT")?)
+            expect_contains(
+                &format!("{}; {}", shown.summary, shown.evidence.join("; ")),
+                args.get("TEXT")?,
+            )
         },
     },
     StepDef {
@@ -151,9 +197,17 @@ const STEPS: &[StepDef] = &[
         help: "it wants this release, and no copy of another one should run",
         run: |world, args| {
             let name = args.get("NAME")?;
-            let row = world.state.workload(&key(name)?).context("no such workload")?;
+            let row = world
+                .state
+                .workload(&key(name)?)
+                .context("no such workload")?;
             expect_eq(&row.release.to_string(), args.get("NUMBER")?)?;
-            let others: Vec<u64> = world.running(name)?.into_iter().map(|a| a.release).filter(|r| *r != row.release).collect();
+            let others: Vec<u64> = world
+                .running(name)?
+                .into_iter()
+                .map(|a| a.release)
+                .filter(|r| *r != row.release)
+                .collect();
             if !others.is_empty() {
                 bail!("copies of other releases run: {others:?}");
             }
@@ -165,8 +219,12 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "so many of its slots have no copy because there is no place or no time yet",
         run: |world, args| {
-            let row = world.state.workload(&key(args.get("NAME")?)?).context("no such workload")?;
-            let waiting = reconciler::unplaced_slots(&world.state, row, world.now, usize::MAX).len();
+            let row = world
+                .state
+                .workload(&key(args.get("NAME")?)?)
+                .context("no such workload")?;
+            let waiting =
+                reconciler::unplaced_slots(&world.state, row, world.now, usize::MAX).len();
             expect_eq(&waiting.to_string(), args.get("COUNT")?)
         },
     },
@@ -175,7 +233,15 @@ const STEPS: &[StepDef] = &[
         kind: StepKind::Check,
         help: "the one line about the whole cluster",
         run: |world, args| {
-            let status = view::status(&world.state, None, 0, 1, &view::SummaryCache::default(), |_| true).context("no cluster")?;
+            let status = view::status(
+                &world.state,
+                None,
+                0,
+                1,
+                &view::SummaryCache::default(),
+                |_| true,
+            )
+            .context("no cluster")?;
             expect_contains(&status.summary, args.get("TEXT")?)
         },
     },
@@ -194,7 +260,11 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "copies",
         help: "1 unless said; `unset` leaves the number to `scale`",
         set: |spec, value| {
-            spec.replicas = if value == "unset" { None } else { Some(value.parse()?) };
+            spec.replicas = if value == "unset" {
+                None
+            } else {
+                Some(value.parse()?)
+            };
             Ok(())
         },
     },
@@ -226,8 +296,19 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "port",
         help: "`auto`, a fixed one like `8080`, or `none` (unless said)",
         set: |spec, value| {
-            let fixed = if value == "auto" || value == "none" { None } else { Some(value.parse()?) };
-            spec.ports = if value == "none" { vec![] } else { vec![Port { name: Name::new("http")?, fixed }] };
+            let fixed = if value == "auto" || value == "none" {
+                None
+            } else {
+                Some(value.parse()?)
+            };
+            spec.ports = if value == "none" {
+                vec![]
+            } else {
+                vec![Port {
+                    name: Name::new("http")?,
+                    fixed,
+                }]
+            };
             Ok(())
         },
     },
@@ -259,7 +340,10 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "after",
         help: "workloads that must be ready before, by commas, or `none` (unless said)",
         set: |spec, value| {
-            let names = value.split(',').filter(|name| *name != "none").map(Name::new);
+            let names = value
+                .split(',')
+                .filter(|name| *name != "none")
+                .map(Name::new);
             spec.update.after = names.collect::<Result<_, _>>()?;
             Ok(())
         },
@@ -268,8 +352,15 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         key: "release-command",
         help: "the timeout of a command that runs once in each deployment, or `none` (unless said)",
         set: |spec, value| {
-            let step = |timeout| ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout };
-            spec.update.release = if value == "none" { None } else { Some(step(value.parse()?)) };
+            let step = |timeout| ReleaseStep {
+                run: CommandLine::Argv(vec!["migrate".into()]),
+                timeout,
+            };
+            spec.update.release = if value == "none" {
+                None
+            } else {
+                Some(step(value.parse()?))
+            };
             Ok(())
         },
     },
@@ -302,11 +393,27 @@ fn default_spec() -> WorkloadSpec {
             pids: 100,
             io: Default::default(),
         },
-        health: Health { readiness: None, liveness: None },
-        restart: Restart { delay: Span::secs(1), delay_max: Span::secs(60), reset_after: Span::secs(60) },
-        stop: Stop { signal: "TERM".into(), grace: Span::secs(10) },
-        update: UpdatePolicy { deadline: Span::secs(60), ..UpdatePolicy::default() },
-        logs: Logs { size: Bytes(1 << 20), age: None },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
+        restart: Restart {
+            delay: Span::secs(1),
+            delay_max: Span::secs(60),
+            reset_after: Span::secs(60),
+        },
+        stop: Stop {
+            signal: "TERM".into(),
+            grace: Span::secs(10),
+        },
+        update: UpdatePolicy {
+            deadline: Span::secs(60),
+            ..UpdatePolicy::default()
+        },
+        logs: Logs {
+            size: Bytes(1 << 20),
+            age: None,
+        },
         secrets: vec![],
         secret_values: BTreeMap::new(),
         runtime: Default::default(),
@@ -324,19 +431,40 @@ fn default_spec() -> WorkloadSpec {
     }
 }
 
-pub(super) fn set_spec(world: &mut World, name: &str, settings: &[(&str, &str)]) -> anyhow::Result<()> {
-    set_workload(world.specs.entry(name.into()).or_insert_with(default_spec), settings)
+pub(super) fn set_spec(
+    world: &mut World,
+    name: &str,
+    settings: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    set_workload(
+        world.specs.entry(name.into()).or_insert_with(default_spec),
+        settings,
+    )
 }
 
 pub(super) fn deploy(world: &mut World, names: &[&str]) -> anyhow::Result<Command> {
     let mut items = vec![];
     for name in names {
-        let spec = Arc::new(world.specs.get(*name).with_context(|| format!("no spec of {name}"))?.clone());
-        items.push(DeployItem { key: key(name)?, spec, source: None, file: None, deployment: DeploymentId(world.next_id()) });
+        let spec = Arc::new(
+            world
+                .specs
+                .get(*name)
+                .with_context(|| format!("no spec of {name}"))?
+                .clone(),
+        );
+        items.push(DeployItem {
+            key: key(name)?,
+            spec,
+            source: None,
+            file: None,
+            deployment: DeploymentId(world.next_id()),
+        });
     }
     Ok(Command::Deploy { items })
 }
 
 fn hash_request_id(text: &str) -> u128 {
-    text.bytes().fold(7, |sum: u128, b| sum.wrapping_mul(131).wrapping_add(u128::from(b)))
+    text.bytes().fold(7, |sum: u128, b| {
+        sum.wrapping_mul(131).wrapping_add(u128::from(b))
+    })
 }

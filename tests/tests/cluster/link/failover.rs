@@ -51,11 +51,16 @@ struct ServerView {
 }
 
 impl Consensus for ServerView {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             tokio::task::yield_now().await;
             if self.shared.cut.lock().contains(&self.id) {
-                return Err(ProposeError::NoLeader { retry_after: optimus_common::Span::millis(10) });
+                return Err(ProposeError::NoLeader {
+                    retry_after: optimus_common::Span::millis(10),
+                });
             }
             if matches!(proposal.command, Command::NodeDown { .. }) {
                 self.shared.node_down_count.fetch_add(1, Ordering::Relaxed);
@@ -64,7 +69,14 @@ impl Consensus for ServerView {
         })
     }
     fn state(&self) -> Arc<State> {
-        Arc::new(self.shared.lagging.lock().get(&self.id).cloned().unwrap_or_else(|| self.shared.store.now()))
+        Arc::new(
+            self.shared
+                .lagging
+                .lock()
+                .get(&self.id)
+                .cloned()
+                .unwrap_or_else(|| self.shared.store.now()),
+        )
     }
     fn applied(&self) -> watch::Receiver<u64> {
         self.shared.store.applied()
@@ -78,7 +90,13 @@ impl Consensus for ServerView {
     fn status(&self) -> ConsensusStatus {
         let leader = self.shared.leader.load(Ordering::Relaxed);
         let members = self.shared.members.lock().clone();
-        ConsensusStatus { server: self.id, leader: Some(leader), is_leader: leader == self.id, members, ..ConsensusStatus::default() }
+        ConsensusStatus {
+            server: self.id,
+            leader: Some(leader),
+            is_leader: leader == self.id,
+            members,
+            ..ConsensusStatus::default()
+        }
     }
 }
 
@@ -116,7 +134,9 @@ impl UdpRelay {
             let mut reply_tasks = tokio::task::JoinSet::new();
             let mut packet = vec![0; 2048];
             loop {
-                let Ok((length, from)) = front.recv_from(&mut packet).await else { continue };
+                let Ok((length, from)) = front.recv_from(&mut packet).await else {
+                    continue;
+                };
                 if let std::collections::btree_map::Entry::Vacant(new) = upstreams.entry(from) {
                     let upstream = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
                     upstream.connect(to).await.unwrap();
@@ -126,7 +146,9 @@ impl UdpRelay {
                     reply_tasks.spawn(async move {
                         let mut packet = vec![0; 2048];
                         loop {
-                            let Ok(length) = upstream.recv(&mut packet).await else { continue };
+                            let Ok(length) = upstream.recv(&mut packet).await else {
+                                continue;
+                            };
                             if !dropped.load(Ordering::Relaxed) {
                                 let _ = front.send_to(&packet[..length], from).await;
                             }
@@ -192,10 +214,22 @@ impl Cluster {
         }
         let mut servers = BTreeMap::new();
         for (id, (address_tx, wire)) in relays {
-            let view = ServerView { id, shared: world.clone() };
+            let view = ServerView {
+                id,
+                shared: world.clone(),
+            };
             let store = Store::new(Arc::new(view.clone()), test.env.clone());
             // All servers use one identity directory. Distributing the cluster key is not under test here.
-            let identity = Identity::bootstrap(dir, &store, &ServerNames { server: id, names: vec![] }).await.unwrap();
+            let identity = Identity::bootstrap(
+                dir,
+                &store,
+                &ServerNames {
+                    server: id,
+                    names: vec![],
+                },
+            )
+            .await
+            .unwrap();
             let config = GatewayConfig {
                 listen: "127.0.0.1:0".parse().unwrap(),
                 advertise: vec![wire.address.to_string()],
@@ -211,13 +245,29 @@ impl Cluster {
                 let stop = stop.clone();
                 async move { gateway.run(stop).await }
             });
-            servers.insert(id, TestServer { gateway, relay: wire, stop, task });
+            servers.insert(
+                id,
+                TestServer {
+                    gateway,
+                    relay: wire,
+                    stop,
+                    task,
+                },
+            );
         }
-        Cluster { shared: world, servers }
+        Cluster {
+            shared: world,
+            servers,
+        }
     }
 
     async fn joined(&self, test: &TestEnv, dir: &Path) -> AgentIdentity {
-        let token = self.servers[&1].gateway.create(Role::Agent, HOUR, 1).await.unwrap().token;
+        let token = self.servers[&1]
+            .gateway
+            .create(Role::Agent, HOUR, 1)
+            .await
+            .unwrap()
+            .token;
         join(&token, "host-1", dir, &test.env).await.unwrap()
     }
 
@@ -227,8 +277,13 @@ impl Cluster {
 
     /// The id of the server that the agent is connected to.
     fn server_of(&self, agent: &Agent) -> Option<u64> {
-        let LinkStatus::Connected { server } = agent.status.borrow().clone() else { return None };
-        self.servers.iter().find(|(_, s)| s.relay.address.to_string() == server).map(|(id, _)| *id)
+        let LinkStatus::Connected { server } = agent.status.borrow().clone() else {
+            return None;
+        };
+        self.servers
+            .iter()
+            .find(|(_, s)| s.relay.address.to_string() == server)
+            .map(|(id, _)| *id)
     }
 
     async fn connected(&self, agent: &Agent) -> u64 {
@@ -245,7 +300,11 @@ impl Cluster {
     /// Asserts that the node stays up for longer than a lease.
     async fn stays_up(&self, node: optimus_common::NodeId, from: Instant) {
         until("a lease period has passed", || {
-            assert!(self.shared.store.is_up(node), "declared down {:?} after the fault", from.elapsed());
+            assert!(
+                self.shared.store.is_up(node),
+                "declared down {:?} after the fault",
+                from.elapsed()
+            );
             from.elapsed() > Duration::from_secs(8)
         })
         .await;
@@ -271,32 +330,60 @@ async fn assert_agent_fails_over(is_leader: bool) {
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     let first = cluster.connected(&agent).await;
     let other = 3 - first;
-    let (leader, follower) = if is_leader { (first, other) } else { (other, first) };
+    let (leader, follower) = if is_leader {
+        (first, other)
+    } else {
+        (other, first)
+    };
     cluster.lead(leader);
     until("the node is up", || cluster.shared.store.is_up(node)).await;
     if !is_leader {
-        until("the leader knows which server holds the node's session", || cluster.servers[&leader].gateway.holder(node) == Some(follower))
-            .await;
+        until(
+            "the leader knows which server holds the node's session",
+            || cluster.servers[&leader].gateway.holder(node) == Some(follower),
+        )
+        .await;
     }
-    let learned = || AgentIdentity::open(node_dir.path()).unwrap().unwrap().learned;
-    until("the addresses of all servers are stored", || learned().len() == 2).await;
+    let learned = || {
+        AgentIdentity::open(node_dir.path())
+            .unwrap()
+            .unwrap()
+            .learned
+    };
+    until("the addresses of all servers are stored", || {
+        learned().len() == 2
+    })
+    .await;
 
     cluster.kill(first);
     cluster.lead(other);
     let died = Instant::now();
     let watch = Stopwatch::start();
-    until("the agent has moved", || cluster.server_of(&agent) == Some(other)).await;
+    until("the agent has moved", || {
+        cluster.server_of(&agent) == Some(other)
+    })
+    .await;
     let took = watch.elapsed();
     println!("moved {took:?} after its server died");
-    assert!(took < Duration::from_millis(2500), "failover took {took:?}; the target is 2 s and the lease is 5 s");
+    assert!(
+        took < Duration::from_millis(2500),
+        "failover took {took:?}; the target is 2 s and the lease is 5 s"
+    );
     let alloc = cluster.shared.store.place(node);
-    until("the other server sends the desired set", || agent.workloads.ids() == [alloc]).await;
+    until("the other server sends the desired set", || {
+        agent.workloads.ids() == [alloc]
+    })
+    .await;
     cluster.stays_up(node, died).await;
     agent.stop().await;
     // A node that also goes silent on the new server is marked down after its lease, as usual.
     let since_stop = Stopwatch::start();
     until("the node is down", || !cluster.shared.store.is_up(node)).await;
-    assert!(since_stop.elapsed() < Duration::from_secs(8), "down after {:?}", since_stop.elapsed());
+    assert!(
+        since_stop.elapsed() < Duration::from_secs(8),
+        "down after {:?}",
+        since_stop.elapsed()
+    );
     cluster.stop().await;
 }
 
@@ -321,12 +408,21 @@ async fn server_partitioned_from_the_leader_sends_its_agents_elsewhere() {
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     let first = cluster.connected(&agent).await;
     cluster.lead(3 - first);
-    until("the leader knows which server holds the session", || cluster.servers[&(3 - first)].gateway.holder(node) == Some(first)).await;
+    until("the leader knows which server holds the session", || {
+        cluster.servers[&(3 - first)].gateway.holder(node) == Some(first)
+    })
+    .await;
     cluster.shared.cut.lock().insert(first);
     let cut = Instant::now();
-    until("the agent has moved", || cluster.server_of(&agent) == Some(3 - first)).await;
+    until("the agent has moved", || {
+        cluster.server_of(&agent) == Some(3 - first)
+    })
+    .await;
     let took = cut.elapsed();
-    assert!(took > Duration::from_secs(2), "the server must wait out an election before it sheds agents: {took:?}");
+    assert!(
+        took > Duration::from_secs(2),
+        "the server must wait out an election before it sheds agents: {took:?}"
+    );
     cluster.stays_up(node, cut).await;
     assert_eq!(cluster.servers[&first].gateway.connected(), []);
     agent.stop().await;
@@ -340,14 +436,20 @@ async fn lagging_server_sends_the_agent_elsewhere() {
     let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 2).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
-    let first = if identity.server_order()[0] == cluster.servers[&1].relay.address.to_string() { 1 } else { 2 };
+    let first = if identity.server_order()[0] == cluster.servers[&1].relay.address.to_string() {
+        1
+    } else {
+        2
+    };
     cluster.lead(3 - first);
     // Freeze the first server's state here, and give the agent a newer generation.
     let frozen = cluster.shared.store.now();
     cluster.shared.lagging.lock().insert(first, frozen);
     let alloc = cluster.shared.store.place(identity.node);
     let workloads = Arc::new(FakeWorkloads::default());
-    workloads.generation.store(cluster.shared.store.now().index, Ordering::Relaxed);
+    workloads
+        .generation
+        .store(cluster.shared.store.now().index, Ordering::Relaxed);
     let agent = Agent::start(identity, workloads.clone(), &test.env);
     assert_eq!(cluster.connected(&agent).await, 3 - first);
     until("the desired set arrives", || workloads.ids() == [alloc]).await;
@@ -362,23 +464,49 @@ async fn retried_join_yields_the_same_node_on_a_lagging_server() {
     let dir = tempfile::tempdir().unwrap();
     let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 2).await;
-    let token = cluster.servers[&1].gateway.create(Role::Agent, HOUR, 1).await.unwrap().token;
+    let token = cluster.servers[&1]
+        .gateway
+        .create(Role::Agent, HOUR, 1)
+        .await
+        .unwrap()
+        .token;
     let token = JoinToken::decode(&token).unwrap();
     let token_for = |id: u64, secret: &str| {
         let servers = vec![cluster.servers[&id].relay.address.to_string()];
-        JoinToken { servers, secret: secret.to_owned(), ..token.clone() }.encode()
+        JoinToken {
+            servers,
+            secret: secret.to_owned(),
+            ..token.clone()
+        }
+        .encode()
     };
     // Simulate the server dying after the commit: the key exists, but the identity does not.
-    join(&token_for(1, "wrong"), "host-1", node_dir.path(), &test.env).await.unwrap_err();
+    join(&token_for(1, "wrong"), "host-1", node_dir.path(), &test.env)
+        .await
+        .unwrap_err();
     let pending = node_dir.path().join("identity/pending-key");
     let key = std::fs::read(&pending).unwrap();
     let before = cluster.shared.store.now();
-    let first = join(&token_for(1, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
+    let first = join(
+        &token_for(1, &token.secret),
+        "host-1",
+        node_dir.path(),
+        &test.env,
+    )
+    .await
+    .unwrap();
     std::fs::remove_file(node_dir.path().join("identity/agent")).unwrap();
     optimus_host::files::write_private(&pending, &key).unwrap();
     cluster.shared.lagging.lock().insert(2, before);
 
-    let second = join(&token_for(2, &token.secret), "host-1", node_dir.path(), &test.env).await.unwrap();
+    let second = join(
+        &token_for(2, &token.secret),
+        "host-1",
+        node_dir.path(),
+        &test.env,
+    )
+    .await
+    .unwrap();
     assert_eq!(second.node, first.node);
     assert_eq!(cluster.shared.store.now().nodes.len(), 1);
     cluster.stop().await;
@@ -391,7 +519,11 @@ async fn the_newest_session_of_a_node_wins_across_servers() {
     let node_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&test, dir.path(), 3).await;
     let identity = cluster.joined(&test, node_dir.path()).await;
-    let first = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
+    let first = Agent::start(
+        identity.clone(),
+        Arc::new(FakeWorkloads::default()),
+        &test.env,
+    );
     let first_server = cluster.connected(&first).await;
     // A third server leads, so it learns of both sessions only through lease reports.
     let others: Vec<u64> = (1..=3).filter(|id| *id != first_server).collect();
@@ -406,9 +538,15 @@ async fn the_newest_session_of_a_node_wins_across_servers() {
     clone.servers = vec![cluster.servers[&others[1]].relay.address.to_string()];
     clone.learned = vec![];
     let second = Agent::start(clone, Arc::new(FakeWorkloads::default()), &test.env);
-    tokio::time::timeout(WAIT_TIMEOUT, status.changed()).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, status.changed())
+        .await
+        .unwrap()
+        .unwrap();
     let seen = status.borrow_and_update().clone();
-    assert!(matches!(&seen, LinkStatus::Disconnected { reason } if reason.contains("another server")), "{seen:?}");
+    assert!(
+        matches!(&seen, LinkStatus::Disconnected { reason } if reason.contains("another server")),
+        "{seen:?}"
+    );
     first.stop().await;
     second.stop().await;
     cluster.stop().await;

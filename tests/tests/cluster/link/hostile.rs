@@ -8,7 +8,8 @@ use optimus_agent::link::{LinkStatus, join};
 use optimus_common::NodeId;
 use optimus_common::codec;
 use optimus_common::protocol::{
-    ALPN_AGENT, ALPN_JOIN, Blob, Hello, JoinRequest, Message, NodeFingerprint, PROTOCOL, PeerRejection, RenewRequest, Report,
+    ALPN_AGENT, ALPN_JOIN, Blob, Hello, JoinRequest, Message, NodeFingerprint, PROTOCOL,
+    PeerRejection, RenewRequest, Report,
 };
 use optimus_control_plane::identity::{Ca, Identity, VerifiedCsr};
 use optimus_core::state::Node;
@@ -35,49 +36,94 @@ struct ClientCredentials {
 
 impl RogueClient {
     fn new(server: &Server, test: &TestEnv) -> Self {
-        RogueClient { endpoint: transport::client_endpoint().unwrap(), address: server.address, test: test.clone() }
+        RogueClient {
+            endpoint: transport::client_endpoint().unwrap(),
+            address: server.address,
+            test: test.clone(),
+        }
     }
 
     async fn dial(&self, config: rustls::ClientConfig) -> Result<Connection, ConnectionError> {
         let config = transport::client_config(config).unwrap();
-        self.endpoint.connect_with(config, self.address, SERVER_NAME).unwrap().await
+        self.endpoint
+            .connect_with(config, self.address, SERVER_NAME)
+            .unwrap()
+            .await
     }
 
-    async fn dial_with(&self, credentials: &ClientCredentials) -> Result<Connection, ConnectionError> {
-        let config =
-            tls::member_client(&[&credentials.ca], &credentials.certificate, &credentials.key, ALPN_AGENT, &self.test.env.clock).unwrap();
+    async fn dial_with(
+        &self,
+        credentials: &ClientCredentials,
+    ) -> Result<Connection, ConnectionError> {
+        let config = tls::member_client(
+            &[&credentials.ca],
+            &credentials.certificate,
+            &credentials.key,
+            ALPN_AGENT,
+            &self.test.env.clock,
+        )
+        .unwrap();
         self.dial(config).await
     }
 
     /// Connects without a client certificate.
-    async fn dial_anonymous(&self, server: &Server, alpn: &[u8]) -> Result<Connection, ConnectionError> {
-        self.dial(tls::pinned_client(server.identity.ca_fingerprint(), alpn, &self.test.env.clock).unwrap()).await
+    async fn dial_anonymous(
+        &self,
+        server: &Server,
+        alpn: &[u8],
+    ) -> Result<Connection, ConnectionError> {
+        self.dial(
+            tls::pinned_client(server.identity.ca_fingerprint(), alpn, &self.test.env.clock)
+                .unwrap(),
+        )
+        .await
     }
 }
 
 /// Sends a first message and returns the server's reply, rejection or close reason as text.
-async fn first_reply(connection: Result<Connection, ConnectionError>, first: impl Into<Message>) -> String {
+async fn first_reply(
+    connection: Result<Connection, ConnectionError>,
+    first: impl Into<Message>,
+) -> String {
     let connection = match connection {
         Ok(connection) => connection,
         Err(error) => return transport::describe_connection_error(&error),
     };
     let exchange = async {
-        let (send, receive) = connection.open_bi().await.map_err(|e| transport::describe_connection_error(&e))?;
+        let (send, receive) = connection
+            .open_bi()
+            .await
+            .map_err(|e| transport::describe_connection_error(&e))?;
         let mut writer = FrameWriter::new(send);
         let _ = writer.send(first).await; // the connection may already be closed; the read below gives the reason
         match FrameReader::new(receive, 1 << 20).next().await {
-            Ok(Some(Message::PeerRejection(PeerRejection { code, message }))) => Ok(format!("{code} {message}")),
+            Ok(Some(Message::PeerRejection(PeerRejection { code, message }))) => {
+                Ok(format!("{code} {message}"))
+            }
             Ok(other) => Ok(format!("{other:?}")),
-            Err(error) => Err(error.connection().map_or_else(|| error.to_string(), transport::describe_connection_error)),
+            Err(error) => Err(error
+                .connection()
+                .map_or_else(|| error.to_string(), transport::describe_connection_error)),
         }
     };
-    match tokio::time::timeout(WAIT_TIMEOUT, exchange).await.expect("the server answers") {
+    match tokio::time::timeout(WAIT_TIMEOUT, exchange)
+        .await
+        .expect("the server answers")
+    {
         Ok(text) | Err(text) => text,
     }
 }
 
 fn hello(node: NodeId) -> Hello {
-    Hello { versions: PROTOCOL, node, generation: 0, facts: Blob::encode(&NodeFingerprint { ports: (1, 2), ..NodeFingerprint::default() }) }
+    Hello {
+        versions: PROTOCOL,
+        node,
+        generation: 0,
+        facts: Blob::encode(&NodeFingerprint {
+            ports: (1, 2),
+            ..NodeFingerprint::default()
+        }),
+    }
 }
 
 /// Registers a node in the state and returns its credentials.
@@ -112,7 +158,11 @@ fn admit(server: &Server, test: &TestEnv) -> (NodeId, ClientCredentials) {
 fn issue_credentials(identity: &Identity, node: NodeId, key: Key) -> ClientCredentials {
     let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
     let certificate = identity.issue_agent(&request, node).unwrap().certificate;
-    ClientCredentials { ca: identity.ca_der().to_vec(), certificate, key }
+    ClientCredentials {
+        ca: identity.ca_der().to_vec(),
+        certificate,
+        key,
+    }
 }
 
 #[tokio::test]
@@ -134,9 +184,21 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let (fake, _) = Ca::create(a.identity.cluster(), &test.env).unwrap();
     let key = Key::generate().unwrap();
     let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
-    let certificate = fake.issue_agent(&request, node, &test.env).unwrap().certificate;
-    let words =
-        first_reply(rogue.dial_with(&ClientCredentials { ca: a.identity.ca_der().to_vec(), certificate, key }).await, hello(node)).await;
+    let certificate = fake
+        .issue_agent(&request, node, &test.env)
+        .unwrap()
+        .certificate;
+    let words = first_reply(
+        rogue
+            .dial_with(&ClientCredentials {
+                ca: a.identity.ca_der().to_vec(),
+                certificate,
+                key,
+            })
+            .await,
+        hello(node),
+    )
+    .await;
     assert!(words.contains("refused the handshake"), "{words}");
     assert!(!a.store.is_up(node));
     let words = first_reply(rogue.dial_with(&valid).await, hello(node)).await;
@@ -167,15 +229,24 @@ async fn node_certificate_is_never_accepted_as_a_server() {
     let server = Server::start(&test, dir.path()).await;
     let (node, honest) = admit(&server, &test);
     let (_, compromised) = admit(&server, &test);
-    let chain = [compromised.certificate, compromised.ca].map(CertificateDer::from).to_vec();
-    let mut tls = rustls::ServerConfig::builder_with_details(tls::provider(), Arc::new(tls::ClockTimeProvider(test.env.clock.clone())))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, compromised.key.private_der())
-        .unwrap();
+    let chain = [compromised.certificate, compromised.ca]
+        .map(CertificateDer::from)
+        .to_vec();
+    let mut tls = rustls::ServerConfig::builder_with_details(
+        tls::provider(),
+        Arc::new(tls::ClockTimeProvider(test.env.clock.clone())),
+    )
+    .with_protocol_versions(&[&rustls::version::TLS13])
+    .unwrap()
+    .with_no_client_auth()
+    .with_single_cert(chain, compromised.key.private_der())
+    .unwrap();
     tls.alpn_protocols = vec![ALPN_AGENT.to_vec()];
-    let fake_server = Endpoint::server(transport::server_config(tls).unwrap(), "127.0.0.1:0".parse().unwrap()).unwrap();
+    let fake_server = Endpoint::server(
+        transport::server_config(tls).unwrap(),
+        "127.0.0.1:0".parse().unwrap(),
+    )
+    .unwrap();
     let address = fake_server.local_addr().unwrap();
     let accepting = tokio::spawn(async move {
         let incoming = fake_server.accept().await.unwrap();
@@ -185,7 +256,8 @@ async fn node_certificate_is_never_accepted_as_a_server() {
     let words = first_reply(agent.dial_with(&honest).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
     agent.address = address;
-    let refused = transport::describe_connection_error(&agent.dial_with(&honest).await.unwrap_err());
+    let refused =
+        transport::describe_connection_error(&agent.dial_with(&honest).await.unwrap_err());
     assert!(refused.contains("invalid peer certificate"), "{refused}");
     assert!(!accepting.await.unwrap());
     server.stop().await;
@@ -203,10 +275,14 @@ async fn expired_certificate_can_only_be_renewed() {
     assert!(words.starts_with("OPT-1203"), "{words}");
     assert!(!server.store.is_up(node));
     // Renewal with a different key is rejected too.
-    let other = RenewRequest { csr: Key::generate().unwrap().signing_request().unwrap() };
+    let other = RenewRequest {
+        csr: Key::generate().unwrap().signing_request().unwrap(),
+    };
     let words = first_reply(rogue.dial_with(&credentials).await, other).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
-    let same = RenewRequest { csr: credentials.key.signing_request().unwrap() };
+    let same = RenewRequest {
+        csr: credentials.key.signing_request().unwrap(),
+    };
     let words = first_reply(rogue.dial_with(&credentials).await, same.clone()).await;
     assert!(words.contains("RenewResponse"), "{words}");
     // A removed node cannot renew.
@@ -236,13 +312,32 @@ async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
     // A valid certificate for an unregistered node, then one for a node that is registered with a different key.
     let unregistered = NodeId(test.env.new_id());
     let words = first_reply(
-        rogue.dial_with(&issue_credentials(&server.identity, unregistered, Key::generate().unwrap())).await,
+        rogue
+            .dial_with(&issue_credentials(
+                &server.identity,
+                unregistered,
+                Key::generate().unwrap(),
+            ))
+            .await,
         hello(unregistered),
     )
     .await;
     assert!(words.starts_with("OPT-1202"), "{words}");
-    let words = first_reply(rogue.dial_with(&issue_credentials(&server.identity, b, Key::generate().unwrap())).await, hello(b)).await;
-    assert!(words.starts_with("OPT-1202") && words.contains("key"), "{words}");
+    let words = first_reply(
+        rogue
+            .dial_with(&issue_credentials(
+                &server.identity,
+                b,
+                Key::generate().unwrap(),
+            ))
+            .await,
+        hello(b),
+    )
+    .await;
+    assert!(
+        words.starts_with("OPT-1202") && words.contains("key"),
+        "{words}"
+    );
     // No certificate at all.
     let words = first_reply(rogue.dial_anonymous(&server, ALPN_AGENT).await, hello(a)).await;
     assert!(words.contains("certificate is required"), "{words}");
@@ -256,7 +351,10 @@ async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
     // An unsupported protocol version.
     let words = first_reply(
         rogue.dial_with(&credentials_a).await,
-        Hello { versions: (optimus_common::protocol::PROTOCOL.1 + 1, u16::MAX), ..hello(a) },
+        Hello {
+            versions: (optimus_common::protocol::PROTOCOL.1 + 1, u16::MAX),
+            ..hello(a)
+        },
     )
     .await;
     assert!(words.starts_with("OPT-1204"), "{words}");
@@ -291,7 +389,9 @@ async fn garbage_does_not_disturb_the_server() {
     let dir = tempfile::tempdir().unwrap();
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
-    let identity = join(&server.token(1).await, "host-1", node_dir.path(), &test.env).await.unwrap();
+    let identity = join(&server.token(1).await, "host-1", node_dir.path(), &test.env)
+        .await
+        .unwrap();
     let honest = identity.node;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
@@ -320,8 +420,17 @@ async fn garbage_does_not_disturb_the_server() {
         name: "h".into(),
     };
     let greeting = Message::from(hello(node)).encode();
-    let report = Message::from(Report { generation: 1, statuses: vec![Blob(vec![0xc1; 40])], gone: vec![] }).encode();
-    let valid = [greeting.clone(), Message::from(request).encode(), report.clone()];
+    let report = Message::from(Report {
+        generation: 1,
+        statuses: vec![Blob(vec![0xc1; 40])],
+        gone: vec![],
+    })
+    .encode();
+    let valid = [
+        greeting.clone(),
+        Message::from(request).encode(),
+        report.clone(),
+    ];
     for n in 0..STREAMS {
         let mut bytes = match n % 4 {
             0 => {
@@ -341,7 +450,11 @@ async fn garbage_does_not_disturb_the_server() {
                 bytes[at] = random.next() as u8;
             }
         }
-        bytes.truncate(bytes.len().saturating_sub(random.below(2) * random.below(20)));
+        bytes.truncate(
+            bytes
+                .len()
+                .saturating_sub(random.below(2) * random.below(20)),
+        );
         let connection = match n % 3 {
             0 => rogue.dial_anonymous(&server, ALPN_JOIN).await,
             _ => rogue.dial_with(&credentials).await,
@@ -354,18 +467,36 @@ async fn garbage_does_not_disturb_the_server() {
         let _ = send.write_all(&bytes).await;
         let _ = send.finish();
         if n % 5 == 0 {
-            let _ = tokio::time::timeout(Duration::from_millis(50), receive.read_to_end(1 << 16)).await;
+            let _ =
+                tokio::time::timeout(Duration::from_millis(50), receive.read_to_end(1 << 16)).await;
         }
         connection.close(0u32.into(), b"");
     }
 
     // The honest agent has kept its session, and desired sets and reports still flow.
-    assert!(matches!(*agent.status.borrow(), LinkStatus::Connected { .. }));
+    assert!(matches!(
+        *agent.status.borrow(),
+        LinkStatus::Connected { .. }
+    ));
     let alloc = server.store.place(honest);
-    until("a desired set is still pushed", || agent.workloads.ids() == [alloc]).await;
+    until("a desired set is still pushed", || {
+        agent.workloads.ids() == [alloc]
+    })
+    .await;
     agent.workloads.report(status(alloc, 1));
-    until("a report is still accepted", || server.store.status_of(alloc).is_some()).await;
-    assert_eq!(server.gateway.connected().iter().filter(|n| **n == honest).count(), 1);
+    until("a report is still accepted", || {
+        server.store.status_of(alloc).is_some()
+    })
+    .await;
+    assert_eq!(
+        server
+            .gateway
+            .connected()
+            .iter()
+            .filter(|n| **n == honest)
+            .count(),
+        1
+    );
     agent.stop().await;
     server.stop().await;
 }
@@ -381,17 +512,26 @@ async fn silent_peers_are_limited_and_dropped() {
     // not queued.
     let mut silent = Vec::new();
     let mut refused = 0;
-    for result in futures_util::future::join_all((0..80).map(|_| rogue.dial_anonymous(&server, ALPN_JOIN))).await {
+    for result in
+        futures_util::future::join_all((0..80).map(|_| rogue.dial_anonymous(&server, ALPN_JOIN)))
+            .await
+    {
         match result {
             Ok(connection) => silent.push(connection),
             Err(ConnectionError::ConnectionClosed(_)) => refused += 1,
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(refused > 0 && silent.len() <= 64, "{refused} refused, {} admitted", silent.len());
+    assert!(
+        refused > 0 && silent.len() <= 64,
+        "{refused} refused, {} admitted",
+        silent.len()
+    );
     // Silent peers are dropped after a while, which frees their slots.
     for connection in &silent {
-        tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.expect("a silent peer must be dropped");
+        tokio::time::timeout(WAIT_TIMEOUT, connection.closed())
+            .await
+            .expect("a silent peer must be dropped");
     }
     let words = first_reply(rogue.dial_with(&credentials).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");

@@ -31,11 +31,27 @@ pub fn spec() -> WorkloadSpec {
             pids: 64,
             io: Default::default(),
         },
-        health: Health { readiness: None, liveness: None },
-        restart: Restart { delay: Span::secs(1), delay_max: Span::secs(60), reset_after: Span::secs(60) },
-        stop: Stop { signal: "TERM".into(), grace: Span::secs(10) },
-        update: UpdatePolicy { deadline: Span::secs(60), ..UpdatePolicy::default() },
-        logs: Logs { size: Bytes::mib(1), age: None },
+        health: Health {
+            readiness: None,
+            liveness: None,
+        },
+        restart: Restart {
+            delay: Span::secs(1),
+            delay_max: Span::secs(60),
+            reset_after: Span::secs(60),
+        },
+        stop: Stop {
+            signal: "TERM".into(),
+            grace: Span::secs(10),
+        },
+        update: UpdatePolicy {
+            deadline: Span::secs(60),
+            ..UpdatePolicy::default()
+        },
+        logs: Logs {
+            size: Bytes::mib(1),
+            age: None,
+        },
         secrets: vec![],
         secret_values: Default::default(),
         labels: Default::default(),

@@ -15,13 +15,19 @@ use super::support::{Server, TestEnv, WAIT_TIMEOUT, until};
 
 fn key() -> WorkloadKey {
     let name = |text: &str| Name::new(text).unwrap();
-    WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") }
+    WorkloadKey {
+        project: name("shop"),
+        environment: name("prod"),
+        workload: name("web"),
+    }
 }
 
 /// Starts a server at the given cluster version, and agents with proxies. Returns once all have a table.
 async fn start(test: &TestEnv, dir: &Path, version: u32, agents: usize) -> (Server, Fleet) {
     let server = Server::start(test, dir).await;
-    server.store.edit(|state| state.cluster.as_mut().unwrap().version = version);
+    server
+        .store
+        .edit(|state| state.cluster.as_mut().unwrap().version = version);
     let config = FleetConfig {
         token: server.token(agents as u32).await,
         agents,
@@ -35,20 +41,35 @@ async fn start(test: &TestEnv, dir: &Path, version: u32, agents: usize) -> (Serv
     };
     let fleet = Fleet::start(&config, &test.env).await.unwrap();
     fleet.wait_connected(agents, WAIT_TIMEOUT).await.unwrap();
-    until("every proxy has a table", || all_tables(&fleet, |table| table.updates > 0)).await;
+    until("every proxy has a table", || {
+        all_tables(&fleet, |table| table.updates > 0)
+    })
+    .await;
     (server, fleet)
 }
 
 fn all_tables(fleet: &Fleet, condition: impl Fn(&TableSummary) -> bool) -> bool {
-    fleet.agents.iter().all(|agent| agent.host().proxy().with_table(&condition))
+    fleet
+        .agents
+        .iter()
+        .all(|agent| agent.host().proxy().with_table(&condition))
 }
 
 /// Makes `web` a service with this domain, and starts a new endpoint generation.
 fn route(state: &mut State, host: &str) {
     let mut spec = super::spec();
-    spec.ports = vec![Port { name: Name::new("http").unwrap(), fixed: None }];
-    spec.network.domains = vec![Route { host: host.into(), path: String::new() }];
-    let number = state.workloads.get(&key()).map_or(1, |workload| workload.release + 1);
+    spec.ports = vec![Port {
+        name: Name::new("http").unwrap(),
+        fixed: None,
+    }];
+    spec.network.domains = vec![Route {
+        host: host.into(),
+        path: String::new(),
+    }];
+    let number = state
+        .workloads
+        .get(&key())
+        .map_or(1, |workload| workload.release + 1);
     let release = Release {
         key: key(),
         number,
@@ -84,12 +105,22 @@ fn route(state: &mut State, host: &str) {
 }
 
 async fn routed(fleet: &Fleet, host: &str) {
-    until("every proxy has the route", || fleet.agents.iter().all(|agent| agent.host().proxy().route_arrival(host).is_some())).await;
+    until("every proxy has the route", || {
+        fleet
+            .agents
+            .iter()
+            .all(|agent| agent.host().proxy().route_arrival(host).is_some())
+    })
+    .await;
 }
 
 fn is_acknowledged(server: &Server) -> bool {
     let state = server.store.now();
-    state.routers.len() == 1 && state.routers.values().all(|row| row.generation >= state.routes[&key()])
+    state.routers.len() == 1
+        && state
+            .routers
+            .values()
+            .all(|row| row.generation >= state.routes[&key()])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,30 +129,58 @@ async fn route_change_reaches_many_proxies_with_one_write() {
     let test = TestEnv::new();
     let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), LEVEL, AGENTS).await;
-    until("every proxy knows all nodes", || all_tables(&fleet, |table| table.peers.len() == AGENTS)).await;
-    assert!(server.store.now().routers.is_empty(), "a cluster without ports needs no router");
+    until("every proxy knows all nodes", || {
+        all_tables(&fleet, |table| table.peers.len() == AGENTS)
+    })
+    .await;
+    assert!(
+        server.store.now().routers.is_empty(),
+        "a cluster without ports needs no router"
+    );
     server.store.edit(|state| route(state, "a.localhost"));
-    until("the first route is acknowledged", || is_acknowledged(&server)).await;
+    until("the first route is acknowledged", || {
+        is_acknowledged(&server)
+    })
+    .await;
 
     let writes = server.store.proposals.load(Ordering::Relaxed);
     fleet.agents[0].host().proxy().stall(true);
     server.store.edit(|state| route(state, "b.localhost"));
     routed(&fleet, "b.localhost").await;
-    assert!(!is_acknowledged(&server), "the server must wait for its slowest proxy");
+    assert!(
+        !is_acknowledged(&server),
+        "the server must wait for its slowest proxy"
+    );
     fleet.agents[0].host().proxy().stall(false);
-    until("the second route is acknowledged", || is_acknowledged(&server)).await;
+    until("the second route is acknowledged", || {
+        is_acknowledged(&server)
+    })
+    .await;
     assert_eq!(server.store.proposals.load(Ordering::Relaxed) - writes, 1);
 
     // A table precedes a desired set, so the set's arrival proves that no table was sent for the writes before it.
     let generation = server.store.now().routes[&key()];
     server.store.place(fleet.agents[0].identity.node);
-    until("the desired set arrives", || fleet.agents[0].host().count().allocs == 1).await;
-    assert!(all_tables(&fleet, |table| table.generation == generation), "unrelated writes must not move the generation");
+    until("the desired set arrives", || {
+        fleet.agents[0].host().count().allocs == 1
+    })
+    .await;
+    assert!(
+        all_tables(&fleet, |table| table.generation == generation),
+        "unrelated writes must not move the generation"
+    );
 
     fleet.stop().await;
-    until("the sessions have ended", || server.gateway.connected().is_empty()).await;
+    until("the sessions have ended", || {
+        server.gateway.connected().is_empty()
+    })
+    .await;
     server.store.edit(|state| route(state, "c.localhost"));
-    until("a server without proxies acknowledges changes itself", || is_acknowledged(&server)).await;
+    until(
+        "a server without proxies acknowledges changes itself",
+        || is_acknowledged(&server),
+    )
+    .await;
     server.stop().await;
 }
 
@@ -135,8 +194,13 @@ async fn older_cluster_sends_tables_but_records_no_router() {
         routed(&fleet, host).await;
     }
     assert!(server.store.now().routers.is_empty());
-    server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
-    until("the upgraded cluster records the router", || is_acknowledged(&server)).await;
+    server
+        .store
+        .edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
+    until("the upgraded cluster records the router", || {
+        is_acknowledged(&server)
+    })
+    .await;
     fleet.stop().await;
     server.stop().await;
 }
@@ -152,9 +216,14 @@ async fn table_changes_wait_for_the_end_of_a_recovery_hold() {
     });
     fleet.restart(0);
     fleet.wait_connected(1, WAIT_TIMEOUT).await.unwrap();
-    server.store.edit(|state| state.cluster.as_mut().unwrap().recovery_hold = None);
+    server
+        .store
+        .edit(|state| state.cluster.as_mut().unwrap().recovery_hold = None);
     routed(&fleet, "a.localhost").await;
-    assert!(all_tables(&fleet, |table| table.updates == 1), "the restarted agent's first table must follow the hold");
+    assert!(
+        all_tables(&fleet, |table| table.updates == 1),
+        "the restarted agent's first table must follow the hold"
+    );
     fleet.stop().await;
     server.stop().await;
 }
@@ -164,15 +233,31 @@ async fn only_ingress_nodes_get_the_api_route() {
     let test = TestEnv::new();
     let dir = tempfile::tempdir().unwrap();
     let (server, mut fleet) = start(&test, dir.path(), LEVEL, 2).await;
-    let has_api_route = |n: usize| fleet.agents[n].host().proxy().with_table(|table| table.has_api_route);
-    server.store.edit(|state| Arc::make_mut(&mut state.ingress).settings.api_domain = Some("api.localhost".into()));
-    until("both nodes have the API route", || has_api_route(0) && has_api_route(1)).await;
+    let has_api_route = |n: usize| {
+        fleet.agents[n]
+            .host()
+            .proxy()
+            .with_table(|table| table.has_api_route)
+    };
     server.store.edit(|state| {
-        Arc::make_mut(&mut state.ingress).settings.ingress_label = Some(("role".into(), "edge".into()));
-        Arc::make_mut(state.nodes.get_mut(&fleet.agents[0].identity.node).unwrap()).labels.insert("role".into(), "edge".into());
+        Arc::make_mut(&mut state.ingress).settings.api_domain = Some("api.localhost".into())
+    });
+    until("both nodes have the API route", || {
+        has_api_route(0) && has_api_route(1)
+    })
+    .await;
+    server.store.edit(|state| {
+        Arc::make_mut(&mut state.ingress).settings.ingress_label =
+            Some(("role".into(), "edge".into()));
+        Arc::make_mut(state.nodes.get_mut(&fleet.agents[0].identity.node).unwrap())
+            .labels
+            .insert("role".into(), "edge".into());
     });
     let generation = server.store.now().index;
-    until("both nodes have the new table", || all_tables(&fleet, |table| table.generation >= generation)).await;
+    until("both nodes have the new table", || {
+        all_tables(&fleet, |table| table.generation >= generation)
+    })
+    .await;
     assert_eq!((has_api_route(0), has_api_route(1)), (true, false));
     fleet.stop().await;
     server.stop().await;

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use optimus_agent::link::{AgentIdentity, LinkStatus, join};
-use optimus_common::protocol::{ALPN_AGENT, ALPN_JOIN, DesiredSetFrame, Hello, LogRequest, Message, Ping, Welcome};
+use optimus_common::protocol::{
+    ALPN_AGENT, ALPN_JOIN, DesiredSetFrame, Hello, LogRequest, Message, Ping, Welcome,
+};
 use optimus_common::{AllocId, Span, TokenId};
 use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls};
 use optimus_core::state::{LEVEL, Node};
@@ -15,7 +17,9 @@ use optimus_host::transport::{FrameReader, FrameWriter};
 use super::support::*;
 
 async fn joined(server: &Server, test: &TestEnv, dir: &Path) -> AgentIdentity {
-    join(&server.token(1).await, "host-1", dir, &test.env).await.unwrap()
+    join(&server.token(1).await, "host-1", dir, &test.env)
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -33,25 +37,48 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
     agent.connected().await;
     assert!(server.store.is_up(node));
     assert_eq!(server.store.now().nodes[&node].facts.name, "test-host");
-    until("the first desired set arrives", || workloads.ids() == [first]).await;
-    until("the full report arrives", || server.store.status_of(first).is_some_and(|s| s.seq == 1)).await;
+    until("the first desired set arrives", || {
+        workloads.ids() == [first]
+    })
+    .await;
+    until("the full report arrives", || {
+        server.store.status_of(first).is_some_and(|s| s.seq == 1)
+    })
+    .await;
 
     let second = server.store.place(node);
     let placed = Stopwatch::start();
     until("the change is pushed", || workloads.ids().len() == 2).await;
-    assert!(placed.elapsed() < Duration::from_secs(1), "a push must not wait for a timer: {:?}", placed.elapsed());
+    assert!(
+        placed.elapsed() < Duration::from_secs(1),
+        "a push must not wait for a timer: {:?}",
+        placed.elapsed()
+    );
     workloads.report(status(second, 4));
-    until("the change is reported", || server.store.status_of(second).is_some_and(|s| s.seq == 4)).await;
+    until("the change is reported", || {
+        server.store.status_of(second).is_some_and(|s| s.seq == 4)
+    })
+    .await;
 
     // A status change triggers no push, and an older status is ignored.
     let sets = workloads.sets();
     workloads.report(status(second, 3));
     workloads.report(status(first, 2));
-    until("the next status is there", || server.store.status_of(first).is_some_and(|s| s.seq == 2)).await;
+    until("the next status is there", || {
+        server.store.status_of(first).is_some_and(|s| s.seq == 2)
+    })
+    .await;
     assert_eq!(server.store.status_of(second).unwrap().seq, 4);
-    assert_eq!(workloads.sets(), sets, "a status change must not trigger a push");
+    assert_eq!(
+        workloads.sets(),
+        sets,
+        "a status change must not trigger a push"
+    );
     assert_eq!(server.gateway.connected(), [node]);
-    until("a recent heartbeat is recorded", || server.gateway.last_heard(node).unwrap() < Span::secs(3)).await;
+    until("a recent heartbeat is recorded", || {
+        server.gateway.last_heard(node).unwrap() < Span::secs(3)
+    })
+    .await;
     agent.stop().await;
     server.stop().await;
 }
@@ -68,9 +95,16 @@ async fn changed_node_facts_are_reported_within_the_session() {
     agent.connected().await;
     for cpu in [4000, 2000] {
         agent.workloads.cpu.send_replace(cpu);
-        until("the server has the new CPU value", || server.store.now().nodes[&node].facts.cpu.0 == cpu).await;
+        until("the server has the new CPU value", || {
+            server.store.now().nodes[&node].facts.cpu.0 == cpu
+        })
+        .await;
     }
-    assert_eq!(agent.workloads.sessions.load(Ordering::Relaxed), 1, "a facts change must not restart the session");
+    assert_eq!(
+        agent.workloads.sessions.load(Ordering::Relaxed),
+        1,
+        "a facts change must not restart the session"
+    );
     agent.stop().await;
     server.stop().await;
 }
@@ -89,9 +123,16 @@ async fn node_can_report_only_its_own_allocations() {
     let liar = Agent::start(a, Arc::new(FakeWorkloads::default()), &test.env);
     liar.workloads.report(status(alloc_b, 9));
     liar.workloads.report(status(alloc_a, 1));
-    until("the node's own status is stored", || server.store.status_of(alloc_a).is_some()).await;
+    until("the node's own status is stored", || {
+        server.store.status_of(alloc_a).is_some()
+    })
+    .await;
     assert_eq!(server.store.status_of(alloc_b), None);
-    assert_eq!(liar.workloads.ids(), [alloc_a], "a node must receive only its own allocations");
+    assert_eq!(
+        liar.workloads.ids(),
+        [alloc_a],
+        "a node must receive only its own allocations"
+    );
     liar.stop().await;
     server.stop().await;
 }
@@ -108,12 +149,18 @@ async fn agent_reconnects_after_its_server_restarts() {
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
     let store = server.stop().await;
-    until("the agent has noticed", || !matches!(*agent.status.borrow(), LinkStatus::Connected { .. })).await;
+    until("the agent has noticed", || {
+        !matches!(*agent.status.borrow(), LinkStatus::Connected { .. })
+    })
+    .await;
     let alloc = store.place(node);
     let server = Server::start_on(&test, dir.path(), store, address).await;
     let since_restart = Stopwatch::start();
     agent.connected().await;
-    until("the change made during the outage arrives", || agent.workloads.ids() == [alloc]).await;
+    until("the change made during the outage arrives", || {
+        agent.workloads.ids() == [alloc]
+    })
+    .await;
     assert!(
         since_restart.elapsed() < Duration::from_secs(5),
         "reconnected after {:?}, which is longer than a lease",
@@ -131,7 +178,11 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
-    let agent = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
+    let agent = Agent::start(
+        identity.clone(),
+        Arc::new(FakeWorkloads::default()),
+        &test.env,
+    );
     agent.connected().await;
     agent.stop().await;
     // Measure from the last message, which can be well before the agent stopped if stopping waited for the disk.
@@ -141,7 +192,10 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
     until("the node is down", || !server.store.is_up(node)).await;
     let took = silent + stopped_at.elapsed();
     let since_stop = watch.elapsed();
-    assert!(took > Duration::from_secs(4) && since_stop < Duration::from_secs(8), "declared down after {took:?}; the lease is 5 s");
+    assert!(
+        took > Duration::from_secs(4) && since_stop < Duration::from_secs(8),
+        "declared down after {took:?}; the lease is 5 s"
+    );
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the node is up", || server.store.is_up(node)).await;
     agent.stop().await;
@@ -164,10 +218,20 @@ async fn removed_node_is_disconnected_with_a_reason() {
     });
     let removed = Stopwatch::start();
     until("the agent is refused", || matches!(&*agent.status.borrow(), LinkStatus::Refused { code, .. } if code == "OPT-1202")).await;
-    assert!(removed.elapsed() < Duration::from_secs(5), "cut off after {:?}", removed.elapsed());
+    assert!(
+        removed.elapsed() < Duration::from_secs(5),
+        "cut off after {:?}",
+        removed.elapsed()
+    );
     // A node registered with a different key is rejected too.
     server.store.edit(|state| {
-        state.nodes.insert(node, Arc::new(Node { key_fingerprint: vec![0; 32], ..(*row).clone() }));
+        state.nodes.insert(
+            node,
+            Arc::new(Node {
+                key_fingerprint: vec![0; 32],
+                ..(*row).clone()
+            }),
+        );
     });
     until(
         "the agent is rejected because of its key",
@@ -190,15 +254,25 @@ async fn the_newest_session_of_a_node_wins() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    let first = Agent::start(identity.clone(), Arc::new(FakeWorkloads::default()), &test.env);
+    let first = Agent::start(
+        identity.clone(),
+        Arc::new(FakeWorkloads::default()),
+        &test.env,
+    );
     first.connected().await;
     let mut status = first.status.clone();
     status.borrow_and_update();
     let second = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     // Check this first: the first agent reconnects within moments, and its session is then the newest.
-    tokio::time::timeout(WAIT_TIMEOUT, status.changed()).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, status.changed())
+        .await
+        .unwrap()
+        .unwrap();
     let seen = status.borrow_and_update().clone();
-    assert!(matches!(&seen, LinkStatus::Disconnected { reason } if reason.contains("newer session")), "{seen:?}");
+    assert!(
+        matches!(&seen, LinkStatus::Disconnected { reason } if reason.contains("newer session")),
+        "{seen:?}"
+    );
     second.connected().await;
     assert_eq!(server.gateway.connected().len(), 1);
     first.stop().await;
@@ -214,14 +288,37 @@ async fn clone_of_a_connected_host_is_rejected() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
-    let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
+    server
+        .store
+        .edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
+    let first = Agent::start(
+        identity.clone(),
+        FakeWorkloads::exclusive("first"),
+        &test.env,
+    );
     first.connected().await;
-    let clone = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
+    let clone = Agent::start(
+        identity.clone(),
+        FakeWorkloads::exclusive("second"),
+        &test.env,
+    );
     let why = clone.refused().await;
-    assert!(why.contains("test-host") && why.contains("is already connected with this node's identity"), "{why}");
+    assert!(
+        why.contains("test-host") && why.contains("is already connected with this node's identity"),
+        "{why}"
+    );
     let clone_events = || {
-        server.store.now().events.values().filter(|event| event.render_message().contains("another host with this node's identity")).count()
+        server
+            .store
+            .now()
+            .events
+            .values()
+            .filter(|event| {
+                event
+                    .render_message()
+                    .contains("another host with this node's identity")
+            })
+            .count()
     };
     assert_eq!(clone_events(), 1);
     // The original keeps its session. When it leaves, the clone does not take over automatically, because it has
@@ -229,7 +326,13 @@ async fn clone_of_a_connected_host_is_rejected() {
     assert_eq!(first.workloads.sessions.load(Ordering::Relaxed), 1);
     first.stop().await;
     until("the node is down", || !server.store.is_up(identity.node)).await;
-    assert_eq!((clone_events(), clone.workloads.sessions.load(Ordering::Relaxed)), (1, 0));
+    assert_eq!(
+        (
+            clone_events(),
+            clone.workloads.sessions.load(Ordering::Relaxed)
+        ),
+        (1, 0)
+    );
     clone.stop().await;
     let clone = Agent::start(identity, FakeWorkloads::exclusive("second"), &test.env);
     clone.connected().await;
@@ -245,17 +348,32 @@ async fn retrying_cloned_host_causes_one_event_per_hour() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
-    let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
+    server
+        .store
+        .edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
+    let first = Agent::start(
+        identity.clone(),
+        FakeWorkloads::exclusive("first"),
+        &test.env,
+    );
     first.connected().await;
     for (later, clone_events) in [(Span(0), 1), (Span(0), 1), (HOUR, 2)] {
         test.advance(later);
-        let clone = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
+        let clone = Agent::start(
+            identity.clone(),
+            FakeWorkloads::exclusive("second"),
+            &test.env,
+        );
         clone.refused().await;
         clone.stop().await;
         let events = server.store.now().events;
         assert_eq!(
-            events.values().filter(|event| event.render_message().contains("another host with this node's identity")).count(),
+            events
+                .values()
+                .filter(|event| event
+                    .render_message()
+                    .contains("another host with this node's identity"))
+                .count(),
             clone_events
         );
     }
@@ -272,7 +390,11 @@ async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
-    let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
+    let first = Agent::start(
+        identity.clone(),
+        FakeWorkloads::exclusive("first"),
+        &test.env,
+    );
     let leases = |agent: &Agent| agent.workloads.leases.lock().clone();
     until("the first boot has a lease", || !leases(&first).is_empty()).await;
     let first_workloads = first.workloads.clone();
@@ -280,8 +402,15 @@ async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
     let second = Agent::start(identity, FakeWorkloads::exclusive("second"), &test.env);
     second.connected().await;
     let (_, first_expiry) = *first_workloads.leases.lock().last().unwrap();
-    until("the second boot has a lease", || !leases(&second).is_empty()).await;
-    assert!(leases(&second)[0].0 >= first_expiry, "the leases overlap: {:?}, {first_expiry:?}", leases(&second)[0]);
+    until("the second boot has a lease", || {
+        !leases(&second).is_empty()
+    })
+    .await;
+    assert!(
+        leases(&second)[0].0 >= first_expiry,
+        "the leases overlap: {:?}, {first_expiry:?}",
+        leases(&second)[0]
+    );
     second.stop().await;
     server.stop().await;
 }
@@ -296,7 +425,10 @@ async fn server_without_a_leader_disconnects_its_agents() {
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
     server.store.lead(false);
-    until("the session is closed", || server.gateway.connected().is_empty()).await;
+    until("the session is closed", || {
+        server.gateway.connected().is_empty()
+    })
+    .await;
     until(
         "the agent reports that there is no leader",
         || matches!(&*agent.status.borrow(), LinkStatus::Disconnected { reason } if reason.contains("lead")),
@@ -315,21 +447,33 @@ async fn certificates_are_renewed_at_half_life_and_after_their_expiry() {
     let node_dir = tempfile::tempdir().unwrap();
     let server = Server::start(&test, dir.path()).await;
     let mut identity = joined(&server, &test, node_dir.path()).await;
-    for (age, what) in [(13, "past half its life"), (26, "expired"), (29 * 24, "expired for weeks")] {
+    for (age, what) in [
+        (13, "past half its life"),
+        (26, "expired"),
+        (29 * 24, "expired for weeks"),
+    ] {
         test.advance(Span(age * HOUR.0));
         let before = identity.not_after;
         let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
         agent.connected().await;
         let stored = || AgentIdentity::open(node_dir.path()).unwrap().unwrap();
-        until("the renewed certificate is stored", || stored().not_after > before).await;
+        until("the renewed certificate is stored", || {
+            stored().not_after > before
+        })
+        .await;
         agent.stop().await;
         identity = stored();
         assert!(identity.not_after > test.env.clock.now(), "{what}");
-        assert_eq!(server.store.now().nodes[&identity.node].certificate_expires_at, identity.not_after);
+        assert_eq!(
+            server.store.now().nodes[&identity.node].certificate_expires_at,
+            identity.not_after
+        );
     }
     // Beyond the grace period, renewal is rejected. The server was also off, and issues itself a new certificate at
     // startup.
-    let server = server.restart_after(&test, dir.path(), Span(402 * 24 * HOUR.0)).await;
+    let server = server
+        .restart_after(&test, dir.path(), Span(402 * 24 * HOUR.0))
+        .await;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     until("the agent is refused", || matches!(&*agent.status.borrow(), LinkStatus::Refused { message, .. } if message.contains("expired")))
         .await;
@@ -347,14 +491,19 @@ async fn after_a_hundred_days_off_agents_come_back_and_a_revoked_one_does_not() 
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let revoked = joined(&server, &test, revoked_dir.path()).await;
-    let server = server.restart_after(&test, dir.path(), Span(100 * 24 * HOUR.0)).await;
+    let server = server
+        .restart_after(&test, dir.path(), Span(100 * 24 * HOUR.0))
+        .await;
     server.store.edit(|state| {
         state.nodes.remove(&revoked.node);
     });
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
     let refused = Agent::start(revoked, Arc::new(FakeWorkloads::default()), &test.env);
-    until("the revoked agent is refused", || matches!(&*refused.status.borrow(), LinkStatus::Refused { .. })).await;
+    until("the revoked agent is refused", || {
+        matches!(&*refused.status.borrow(), LinkStatus::Refused { .. })
+    })
+    .await;
     agent.stop().await;
     refused.stop().await;
     server.stop().await;
@@ -373,8 +522,14 @@ async fn a_node_that_is_removed_loses_its_session() {
     server.store.edit(|state| {
         state.nodes.remove(&node);
     });
-    until("the session is closed", || server.gateway.connected().is_empty()).await;
-    until("the agent is refused", || matches!(&*agent.status.borrow(), LinkStatus::Refused { .. })).await;
+    until("the session is closed", || {
+        server.gateway.connected().is_empty()
+    })
+    .await;
+    until("the agent is refused", || {
+        matches!(&*agent.status.borrow(), LinkStatus::Refused { .. })
+    })
+    .await;
     agent.stop().await;
     server.stop().await;
 }
@@ -388,17 +543,41 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
     let alloc = AllocId(test.env.new_id());
-    let request = |alloc, follow| LogRequest { alloc, since: None, tail: None, follow, grep: None };
-    assert_eq!(server.gateway.logs(node, request(alloc, false)).await.unwrap_err(), AgentCallError::NotConnected);
+    let request = |alloc, follow| LogRequest {
+        alloc,
+        since: None,
+        tail: None,
+        follow,
+        grep: None,
+    };
+    assert_eq!(
+        server
+            .gateway
+            .logs(node, request(alloc, false))
+            .await
+            .unwrap_err(),
+        AgentCallError::NotConnected
+    );
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
-    let error = server.gateway.logs(node, request(alloc, false)).await.unwrap_err();
-    assert!(matches!(&error, AgentCallError::Refused(text) if text.contains(&alloc.to_string())), "{error}");
+    let error = server
+        .gateway
+        .logs(node, request(alloc, false))
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(&error, AgentCallError::Refused(text) if text.contains(&alloc.to_string())),
+        "{error}"
+    );
 
     // With 5 MB of logs and a stalled reader, the agent must not read ahead by more than the flow-control windows.
     const LINES: u32 = 5000;
     *agent.workloads.lines.lock() = Some((alloc, LINES));
-    let mut lines = server.gateway.logs(node, request(alloc, false)).await.unwrap();
+    let mut lines = server
+        .gateway
+        .logs(node, request(alloc, false))
+        .await
+        .unwrap();
     let sent = || agent.workloads.lines_sent.load(Ordering::Relaxed);
     let mut before = u64::MAX;
     let mut idle_polls = 0;
@@ -407,12 +586,21 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
         idle_polls = if sent() == before { idle_polls + 1 } else { 0 };
         before = sent();
     }
-    assert!(before < 2000, "{before} lines were read ahead of a stalled reader");
+    assert!(
+        before < 2000,
+        "{before} lines were read ahead of a stalled reader"
+    );
     // A stalled log stream blocks neither heartbeats nor reports.
     let placed = server.store.place(node);
-    until("a push arrives while a log stream is stalled", || agent.workloads.ids() == [placed]).await;
+    until("a push arrives while a log stream is stalled", || {
+        agent.workloads.ids() == [placed]
+    })
+    .await;
     let mut received = 0u32;
-    while let Some(chunk) = tokio::time::timeout(WAIT_TIMEOUT, lines.recv()).await.unwrap() {
+    while let Some(chunk) = tokio::time::timeout(WAIT_TIMEOUT, lines.recv())
+        .await
+        .unwrap()
+    {
         for line in chunk.lines {
             assert!(line.text.starts_with(&format!("line {received} ")));
             received += 1;
@@ -423,7 +611,11 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
     // Following an idle log starts immediately, and dropping the stream stops it on the agent.
     *agent.workloads.lines.lock() = Some((alloc, 0));
     let followers = || Arc::strong_count(&agent.workloads.log_followers) - 1;
-    let following = server.gateway.logs(node, request(alloc, true)).await.unwrap();
+    let following = server
+        .gateway
+        .logs(node, request(alloc, true))
+        .await
+        .unwrap();
     assert_eq!(followers(), 1, "the agent follows");
     drop(following);
     until("the agent has stopped following", || followers() == 0).await;
@@ -446,17 +638,29 @@ async fn older_generation_is_neither_sent_nor_accepted() {
     let agent = Agent::start(identity.clone(), workloads.clone(), &test.env);
     agent.connected().await;
     while server.store.now().index < held {
-        assert_eq!(workloads.sets(), 0, "index {} against {held}", server.store.now().index);
+        assert_eq!(
+            workloads.sets(),
+            0,
+            "index {} against {held}",
+            server.store.now().index
+        );
         server.store.edit(|state| {
             state.tokens.remove(&TokenId(uuid::Uuid::nil()));
         });
     }
-    until("the desired set arrives after the server has caught up", || workloads.ids() == [alloc]).await;
+    until(
+        "the desired set arrives after the server has caught up",
+        || workloads.ids() == [alloc],
+    )
+    .await;
     assert_eq!(workloads.refused.load(Ordering::Relaxed), 0);
     agent.stop().await;
 
     // If a server sends an older set anyway, the agent keeps its current one and the session stays open.
-    let config = server.identity.quic_server(Arc::new(optimus_host::tls::NoPins)).unwrap();
+    let config = server
+        .identity
+        .quic_server(Arc::new(optimus_host::tls::NoPins))
+        .unwrap();
     let address = server.address;
     let cluster = server.identity.cluster();
     let _ = server.stop().await;
@@ -477,17 +681,45 @@ async fn older_generation_is_neither_sent_nor_accepted() {
         other => panic!("{other:?}"),
     };
     assert_eq!(hello.generation, 0);
-    writer.send(Welcome { version: 1, cluster, heartbeat: Span::secs(1) }).await.unwrap();
-    writer.send(DesiredSetFrame { generation: 50, allocs: vec![] }).await.unwrap();
+    writer
+        .send(Welcome {
+            version: 1,
+            cluster,
+            heartbeat: Span::secs(1),
+        })
+        .await
+        .unwrap();
+    writer
+        .send(DesiredSetFrame {
+            generation: 50,
+            allocs: vec![],
+        })
+        .await
+        .unwrap();
     until("the newer set is accepted", || workloads.sets() == 1).await;
-    writer.send(DesiredSetFrame { generation: 49, allocs: vec![] }).await.unwrap();
-    until("the older set is rejected", || workloads.refused.load(Ordering::Relaxed) == 1).await;
+    writer
+        .send(DesiredSetFrame {
+            generation: 49,
+            allocs: vec![],
+        })
+        .await
+        .unwrap();
+    until("the older set is rejected", || {
+        workloads.refused.load(Ordering::Relaxed) == 1
+    })
+    .await;
     assert_eq!(workloads.generation.load(Ordering::Relaxed), 50);
     writer.send(Ping { n: 77 }).await.unwrap();
     loop {
-        match tokio::time::timeout(WAIT_TIMEOUT, reader.next()).await.unwrap().unwrap() {
+        match tokio::time::timeout(WAIT_TIMEOUT, reader.next())
+            .await
+            .unwrap()
+            .unwrap()
+        {
             Some(Message::Pong(pong)) if pong.n == 77 => break,
-            Some(Message::Report(report)) => assert!(report.generation == 0 || report.generation == 50),
+            Some(Message::Report(report)) => {
+                assert!(report.generation == 0 || report.generation == 50)
+            }
             other => panic!("{other:?}"),
         }
     }

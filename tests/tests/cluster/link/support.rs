@@ -11,14 +11,20 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use optimus_agent::link::handler::{AllocHandler, ConnectionListener, FactsHandler, Handlers, LeaseHandler, LogHandler, OlderGeneration};
+use optimus_agent::link::handler::{
+    AllocHandler, ConnectionListener, FactsHandler, Handlers, LeaseHandler, LogHandler,
+    OlderGeneration,
+};
 use optimus_agent::link::{AgentIdentity, Link, LinkStatus};
 use optimus_agent::logs::LogError;
 use optimus_agent::network::ServerLink;
 use optimus_agent::testing::Unsupported;
 use optimus_common::env::{Clock, Env};
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{AllocStatus, Blob, DesiredSetFrame, LogChunk, LogLine, LogRequest, NodeFingerprint, Phase, Report};
+use optimus_common::protocol::{
+    AllocStatus, Blob, DesiredSetFrame, LogChunk, LogLine, LogRequest, NodeFingerprint, Phase,
+    Report,
+};
 use optimus_common::{AllocId, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
 use optimus_control_plane::gateway::{Gateway, GatewayConfig};
 use optimus_control_plane::identity::admin_token::AdminToken;
@@ -53,17 +59,27 @@ pub struct Stopwatch {
 
 impl Stopwatch {
     pub fn start() -> Stopwatch {
-        Stopwatch { began: Instant::now(), waited: Stopwatch::run_queue_time() }
+        Stopwatch {
+            began: Instant::now(),
+            waited: Stopwatch::run_queue_time(),
+        }
     }
 
     pub fn elapsed(&self) -> Duration {
-        self.began.elapsed().saturating_sub(Stopwatch::run_queue_time().saturating_sub(self.waited))
+        self.began
+            .elapsed()
+            .saturating_sub(Stopwatch::run_queue_time().saturating_sub(self.waited))
     }
 
     /// The total time this thread has been runnable but not running.
     fn run_queue_time() -> Duration {
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-        Duration::from_nanos(text.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or(0))
+        Duration::from_nanos(
+            text.split(' ')
+                .nth(1)
+                .and_then(|nanos| nanos.parse().ok())
+                .unwrap_or(0),
+        )
     }
 }
 
@@ -72,7 +88,12 @@ pub struct ShiftedClock(AtomicI64);
 
 impl Clock for ShiftedClock {
     fn now(&self) -> Timestamp {
-        Timestamp(HostClock.now().0.saturating_add_signed(self.0.load(Ordering::Relaxed)))
+        Timestamp(
+            HostClock
+                .now()
+                .0
+                .saturating_add_signed(self.0.load(Ordering::Relaxed)),
+        )
     }
     fn monotonic(&self) -> Duration {
         HostClock.monotonic()
@@ -92,7 +113,13 @@ pub struct TestEnv {
 impl TestEnv {
     pub fn new() -> Self {
         let clock = Arc::new(ShiftedClock(AtomicI64::new(0)));
-        TestEnv { env: Env { clock: clock.clone(), ..HostEnv::new() }, clock }
+        TestEnv {
+            env: Env {
+                clock: clock.clone(),
+                ..HostEnv::new()
+            },
+            clock,
+        }
     }
     /// Shifts the wall clock by a signed number of milliseconds.
     pub fn shift(&self, by: i64) {
@@ -149,7 +176,11 @@ impl TestStore {
         let id = AllocId(HostEnv::new().new_id());
         self.edit(|state| {
             let name = |n: &str| Name::new(n).unwrap();
-            let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
+            let key = WorkloadKey {
+                project: name("shop"),
+                environment: name("prod"),
+                workload: name("web"),
+            };
             let spec = Arc::new(super::spec());
             let release = Release {
                 key: key.clone(),
@@ -198,12 +229,17 @@ impl TestStore {
 }
 
 impl Consensus for TestStore {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+    fn propose(
+        &self,
+        proposal: Proposal,
+    ) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         self.proposals.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             tokio::task::yield_now().await;
             if !self.leader.load(Ordering::Relaxed) {
-                return Err(ProposeError::NoLeader { retry_after: Span::millis(10) });
+                return Err(ProposeError::NoLeader {
+                    retry_after: Span::millis(10),
+                });
             }
             Ok(self.commit(proposal))
         })
@@ -218,7 +254,12 @@ impl Consensus for TestStore {
         Box::pin(async { Ok(()) })
     }
     fn status(&self) -> ConsensusStatus {
-        ConsensusStatus { server: 1, is_leader: self.leader.load(Ordering::Relaxed), voters: 1, ..ConsensusStatus::default() }
+        ConsensusStatus {
+            server: 1,
+            is_leader: self.leader.load(Ordering::Relaxed),
+            voters: 1,
+            ..ConsensusStatus::default()
+        }
     }
 }
 
@@ -238,13 +279,25 @@ impl Server {
     }
 
     /// Starts or restarts a server on the given address and store.
-    pub async fn start_on(test: &TestEnv, dir: &Path, store: Arc<TestStore>, listen: SocketAddr) -> Self {
+    pub async fn start_on(
+        test: &TestEnv,
+        dir: &Path,
+        store: Arc<TestStore>,
+        listen: SocketAddr,
+    ) -> Self {
         let handle = Store::new(store.clone(), test.env.clone());
-        let names = ServerNames { server: 1, names: vec![] };
+        let names = ServerNames {
+            server: 1,
+            names: vec![],
+        };
         let identity = Identity::bootstrap(dir, &handle, &names).await.unwrap();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let gateway = loop {
-            let config = GatewayConfig { listen, advertise: vec![], admin: AdminToken::generate(&*test.env.entropy) };
+            let config = GatewayConfig {
+                listen,
+                advertise: vec![],
+                admin: AdminToken::generate(&*test.env.entropy),
+            };
             match Gateway::bind(handle.clone(), identity.clone(), config) {
                 Ok(gateway) => break gateway,
                 Err(error) => assert!(Instant::now() < deadline, "{error}"),
@@ -258,11 +311,22 @@ impl Server {
             let stop = stop.clone();
             async move { gateway.run(stop).await }
         });
-        Server { store, gateway, identity, address, stop, task }
+        Server {
+            store,
+            gateway,
+            identity,
+            address,
+            stop,
+            task,
+        }
     }
 
     pub async fn token(&self, uses: u32) -> String {
-        self.gateway.create(Role::Agent, HOUR, uses).await.unwrap().token
+        self.gateway
+            .create(Role::Agent, HOUR, uses)
+            .await
+            .unwrap()
+            .token
     }
 
     /// Stops the server, advances the clock by `off`, and restarts it on the same address and store.
@@ -310,21 +374,33 @@ pub struct FakeWorkloads {
 impl FakeWorkloads {
     /// Creates the backend of a host that has the given boot id and runs exclusive replicas.
     pub fn exclusive(boot_id: &str) -> Arc<Self> {
-        Arc::new(FakeWorkloads { boot_id: boot_id.to_owned(), exclusive: true, ..FakeWorkloads::default() })
+        Arc::new(FakeWorkloads {
+            boot_id: boot_id.to_owned(),
+            exclusive: true,
+            ..FakeWorkloads::default()
+        })
     }
     pub fn report(&self, status: AllocStatus) {
         self.queue.lock().push_back(status);
         self.wake.notify_one();
     }
     pub fn ids(&self) -> Vec<AllocId> {
-        self.accepted.lock().last().map(|d| d.allocs.iter().map(|a| a.id).collect()).unwrap_or_default()
+        self.accepted
+            .lock()
+            .last()
+            .map(|d| d.allocs.iter().map(|a| a.id).collect())
+            .unwrap_or_default()
     }
     pub fn sets(&self) -> usize {
         self.accepted.lock().len()
     }
     fn batch(&self, statuses: Vec<AllocStatus>) -> Report {
         let statuses = statuses.iter().map(Blob::encode).collect();
-        Report { generation: self.generation.load(Ordering::Relaxed), statuses, gone: vec![] }
+        Report {
+            generation: self.generation.load(Ordering::Relaxed),
+            statuses,
+            gone: vec![],
+        }
     }
 }
 
@@ -379,7 +455,10 @@ impl AllocHandler for FakeWorkloads {
             let held = self.generation();
             if desired.generation < held {
                 self.refused.fetch_add(1, Ordering::Relaxed);
-                return Err(OlderGeneration { offered: desired.generation, held });
+                return Err(OlderGeneration {
+                    offered: desired.generation,
+                    held,
+                });
             }
             self.generation.store(desired.generation, Ordering::Relaxed);
             self.accepted.lock().push(desired);
@@ -407,18 +486,32 @@ impl FactsHandler for FakeWorkloads {
         let cpu = *self.cpu.borrow();
         self.cpu_reported.store(cpu, Ordering::Relaxed);
         let boot_id = self.boot_id.clone();
-        NodeFingerprint { name: "test-host".into(), ports: (20_000, 20_100), cpu: Millicores(cpu), boot_id, ..NodeFingerprint::default() }
+        NodeFingerprint {
+            name: "test-host".into(),
+            ports: (20_000, 20_100),
+            cpu: Millicores(cpu),
+            boot_id,
+            ..NodeFingerprint::default()
+        }
     }
     fn facts_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            let _ = self.cpu.subscribe().wait_for(|cpu| *cpu != self.cpu_reported.load(Ordering::Relaxed)).await;
+            let _ = self
+                .cpu
+                .subscribe()
+                .wait_for(|cpu| *cpu != self.cpu_reported.load(Ordering::Relaxed))
+                .await;
         })
     }
 }
 
 impl LeaseHandler for FakeWorkloads {
     fn wants_lease(&self) -> BoxFuture<'_, ()> {
-        if self.exclusive { Box::pin(std::future::ready(())) } else { Box::pin(std::future::pending()) }
+        if self.exclusive {
+            Box::pin(std::future::ready(()))
+        } else {
+            Box::pin(std::future::pending())
+        }
     }
     fn on_lease_granted(&self, until: Duration) {
         self.leases.lock().push((HostClock.monotonic(), until));
@@ -426,7 +519,11 @@ impl LeaseHandler for FakeWorkloads {
 }
 
 impl LogHandler for FakeWorkloads {
-    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
+    fn logs(
+        &self,
+        request: LogRequest,
+        out: mpsc::Sender<LogChunk>,
+    ) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let _follower = request.follow.then(|| Arc::clone(&self.log_followers));
             let available = *self.lines.lock();
@@ -434,7 +531,11 @@ impl LogHandler for FakeWorkloads {
                 return Err(LogError::NoSuchAlloc(request.alloc));
             };
             for n in 0..count {
-                let line = LogLine { at: Timestamp(u64::from(n)), stderr: false, text: format!("line {n} {}", "x".repeat(1000)) };
+                let line = LogLine {
+                    at: Timestamp(u64::from(n)),
+                    stderr: false,
+                    text: format!("line {n} {}", "x".repeat(1000)),
+                };
                 if out.send(LogChunk { lines: vec![line] }).await.is_err() {
                     return Ok(());
                 }
@@ -450,7 +551,8 @@ impl LogHandler for FakeWorkloads {
 
 impl ConnectionListener for FakeWorkloads {
     fn set_connection(&self, link: Option<ServerLink>) {
-        self.sessions.fetch_add(link.is_some().into(), Ordering::Relaxed);
+        self.sessions
+            .fetch_add(link.is_some().into(), Ordering::Relaxed);
     }
 }
 
@@ -468,14 +570,25 @@ impl Agent {
         let status = link.status();
         let stop = CancellationToken::new();
         let task = tokio::spawn(link.run(stop.clone()));
-        Agent { workloads, status, stop, task }
+        Agent {
+            workloads,
+            status,
+            stop,
+            task,
+        }
     }
     pub async fn connected(&self) {
-        until("the agent is connected", || matches!(*self.status.borrow(), LinkStatus::Connected { .. })).await;
+        until("the agent is connected", || {
+            matches!(*self.status.borrow(), LinkStatus::Connected { .. })
+        })
+        .await;
     }
     /// Waits until the server rejects the agent, and returns the reason.
     pub async fn refused(&self) -> String {
-        until("the agent is refused", || matches!(*self.status.borrow(), LinkStatus::Refused { .. })).await;
+        until("the agent is refused", || {
+            matches!(*self.status.borrow(), LinkStatus::Refused { .. })
+        })
+        .await;
         match &*self.status.borrow() {
             LinkStatus::Refused { message, .. } => message.clone(),
             other => panic!("{other:?}"),

@@ -14,9 +14,17 @@ const PACKAGE: &str = r#"{"name": "web", "version": "1.0.0", "scripts": {"start"
 
 /// Runs a package manager to write its lock file, as a developer would before committing.
 fn lock(dir: &Path, command: &[&str]) {
-    let done = Command::new(command[0]).args(&command[1..]).current_dir(dir).output();
-    let done = done.unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", command[0]));
-    assert!(done.status.success(), "{command:?}: {}", String::from_utf8_lossy(&done.stderr));
+    let done = Command::new(command[0])
+        .args(&command[1..])
+        .current_dir(dir)
+        .output();
+    let done = done
+        .unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", command[0]));
+    assert!(
+        done.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&done.stderr)
+    );
 }
 
 #[test]
@@ -29,12 +37,23 @@ fn npm_pnpm_and_yarn_projects_build() {
     ];
     for (name, command) in locks {
         let dir = sandbox.path(name);
-        write(&dir, &[("package.json", PACKAGE), ("server.js", NODE_SERVER), (".gitignore", "node_modules")]);
+        write(
+            &dir,
+            &[
+                ("package.json", PACKAGE),
+                ("server.js", NODE_SERVER),
+                (".gitignore", "node_modules"),
+            ],
+        );
         lock(&dir, command);
         assert_eq!(deploy_and_get(&sandbox, name, &[]), "a day is 86400000");
         let log = sandbox.run(&["builds", name]).expect(0).stdout;
         assert!(log.contains(&format!("$ {name} ")), "{log}");
-        assert_eq!(log.contains(&format!("{name}@")) && log.contains("--prefix .build-tools/node"), name != "npm", "{log}");
+        assert_eq!(
+            log.contains(&format!("{name}@")) && log.contains("--prefix .build-tools/node"),
+            name != "npm",
+            "{log}"
+        );
     }
 }
 
@@ -42,7 +61,14 @@ fn npm_pnpm_and_yarn_projects_build() {
 fn yarn_berry_project_starts_with_plug_and_play() {
     let sandbox = cluster();
     let package = PACKAGE.replacen('{', r#"{"packageManager": "yarn@4.9.2", "#, 1);
-    assert_eq!(deploy_and_get(&sandbox, "berry", &[("package.json", &package), ("server.js", NODE_SERVER)]), "a day is 86400000");
+    assert_eq!(
+        deploy_and_get(
+            &sandbox,
+            "berry",
+            &[("package.json", &package), ("server.js", NODE_SERVER)]
+        ),
+        "a day is 86400000"
+    );
 }
 
 #[test]
@@ -50,16 +76,34 @@ fn rack_app_runs_under_puma() {
     let sandbox = cluster();
     let dir = sandbox.path("rack");
     // A Gemfile without a source uses the gems that are installed on the machine.
-    write(&dir, &[("Gemfile", "gem 'puma'\ngem 'rack'\n"), ("config.ru", "run ->(_) { [200, { 'content-length' => '5' }, ['built']] }\n")]);
+    write(
+        &dir,
+        &[
+            ("Gemfile", "gem 'puma'\ngem 'rack'\n"),
+            (
+                "config.ru",
+                "run ->(_) { [200, { 'content-length' => '5' }, ['built']] }\n",
+            ),
+        ],
+    );
     assert_eq!(deploy_and_get(&sandbox, "rack", &[]), "built");
 }
 
 #[test]
 fn php_app_is_installed_with_composer() {
     let files = [
-        ("composer.json", r#"{"autoload": {"psr-4": {"App\\": "src/"}}}"#),
-        ("src/Greeting.php", "<?php namespace App; class Greeting { const TEXT = 'built'; }"),
-        ("public/index.php", r"<?php require __DIR__ . '/../vendor/autoload.php'; echo App\Greeting::TEXT;"),
+        (
+            "composer.json",
+            r#"{"autoload": {"psr-4": {"App\\": "src/"}}}"#,
+        ),
+        (
+            "src/Greeting.php",
+            "<?php namespace App; class Greeting { const TEXT = 'built'; }",
+        ),
+        (
+            "public/index.php",
+            r"<?php require __DIR__ . '/../vendor/autoload.php'; echo App\Greeting::TEXT;",
+        ),
     ];
     assert_eq!(deploy_and_get(&cluster(), "elephant", &files), "built");
 }
@@ -133,26 +177,55 @@ public class Main {
 #[test]
 fn go_and_rust_are_compiled() {
     let sandbox = cluster();
-    assert_eq!(deploy_and_get(&sandbox, "gopher", &[("go.mod", "module example.com/gopher\n\ngo 1.19\n"), ("main.go", GO)]), "built");
+    assert_eq!(
+        deploy_and_get(
+            &sandbox,
+            "gopher",
+            &[
+                ("go.mod", "module example.com/gopher\n\ngo 1.19\n"),
+                ("main.go", GO)
+            ]
+        ),
+        "built"
+    );
     let manifest = "[package]\nname = \"crab\"\nversion = \"0.1.0\"\nedition = \"2021\"\n";
     let lock = "version = 3\n\n[[package]]\nname = \"crab\"\nversion = \"0.1.0\"\n";
-    assert_eq!(deploy_and_get(&sandbox, "crab", &[("Cargo.toml", manifest), ("Cargo.lock", lock), ("src/main.rs", RUST)]), "built");
+    assert_eq!(
+        deploy_and_get(
+            &sandbox,
+            "crab",
+            &[
+                ("Cargo.toml", manifest),
+                ("Cargo.lock", lock),
+                ("src/main.rs", RUST)
+            ]
+        ),
+        "built"
+    );
 }
 
 /// Configures Maven to take its plugins from Debian's packages, which are laid out as a repository. Maven adds
 /// plexus-utils 1.1 to every plugin, so Debian's version is installed under that number.
 fn use_debian_maven_plugins(maven: &Path) {
     const REPOSITORY: &str = "/usr/share/maven-repo";
-    let mirror = format!("<mirror><id>debian</id><mirrorOf>*</mirrorOf><url>file://{REPOSITORY}</url></mirror>");
+    let mirror = format!(
+        "<mirror><id>debian</id><mirrorOf>*</mirrorOf><url>file://{REPOSITORY}</url></mirror>"
+    );
     let utils = maven.join("repository/org/codehaus/plexus/plexus-utils/1.1");
     let pom = "<project><modelVersion>4.0.0</modelVersion><groupId>org.codehaus.plexus</groupId>\
         <artifactId>plexus-utils</artifactId><version>1.1</version></project>";
     fs::create_dir_all(&utils).unwrap();
-    fs::write(maven.join("settings.xml"), format!("<settings><mirrors>{mirror}</mirrors></settings>\n")).unwrap();
+    fs::write(
+        maven.join("settings.xml"),
+        format!("<settings><mirrors>{mirror}</mirrors></settings>\n"),
+    )
+    .unwrap();
     fs::write(utils.join("plexus-utils-1.1.pom"), pom).unwrap();
-    let jar = Path::new(REPOSITORY).join("org/codehaus/plexus/plexus-utils/debian/plexus-utils-debian.jar");
-    fs::copy(&jar, utils.join("plexus-utils-1.1.jar"))
-        .unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", jar.display()));
+    let jar = Path::new(REPOSITORY)
+        .join("org/codehaus/plexus/plexus-utils/debian/plexus-utils-debian.jar");
+    fs::copy(&jar, utils.join("plexus-utils-1.1.jar")).unwrap_or_else(|error| {
+        panic!("{}: {error}; scripts/setup test installs it", jar.display())
+    });
 }
 
 #[test]
@@ -162,7 +235,14 @@ fn maven_builds_a_jar() {
             use_debian_maven_plugins(&home.join(".m2"));
         }
     });
-    assert_eq!(deploy_and_get(&sandbox, "coffee", &[("pom.xml", POM), ("src/main/java/app/Main.java", JAVA)]), "built");
+    assert_eq!(
+        deploy_and_get(
+            &sandbox,
+            "coffee",
+            &[("pom.xml", POM), ("src/main/java/app/Main.java", JAVA)]
+        ),
+        "built"
+    );
 }
 
 const SOLUTION: &str = r#"Project("{FAE04EC0}") = "Web", "src\Web\Web.csproj", "{1}""#;
@@ -178,7 +258,10 @@ fn dotnet_publishes_the_web_project_of_a_solution() {
     let out = out.unwrap_or_else(|error| panic!("dotnet: {error}; scripts/setup test installs it"));
     // An SDK needs no extra packages to target its own version.
     let version = String::from_utf8_lossy(&out.stdout);
-    let framework = format!("<TargetFramework>net{}.0</TargetFramework>", version.split('.').next().unwrap());
+    let framework = format!(
+        "<TargetFramework>net{}.0</TargetFramework>",
+        version.split('.').next().unwrap()
+    );
     let project = format!(
         "<Project Sdk=\"Microsoft.NET.Sdk.Web\"><PropertyGroup>{framework}<ImplicitUsings>enable</ImplicitUsings></PropertyGroup></Project>"
     );

@@ -37,7 +37,13 @@ const REGISTRY_ENV_PREFIXES: [&str; 14] = [
     "HTTP_PROXY",
     "HTTPS_PROXY",
 ];
-const HOME_CONFIG_FILES: [&str; 5] = [".npmrc", ".cargo/config.toml", ".config/pip/pip.conf", ".config/uv/uv.toml", ".m2/settings.xml"];
+const HOME_CONFIG_FILES: [&str; 5] = [
+    ".npmrc",
+    ".cargo/config.toml",
+    ".config/pip/pip.conf",
+    ".config/uv/uv.toml",
+    ".m2/settings.xml",
+];
 
 /// Starts a single-node cluster whose builds get this machine's package manager settings.
 fn cluster() -> Sandbox {
@@ -50,16 +56,29 @@ fn cluster_with(prepare_home: impl FnOnce(&Path)) -> Sandbox {
     let home = sandbox.path("build-home");
     fs::create_dir(&home).unwrap();
     let user_home = PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
-    for file in HOME_CONFIG_FILES.iter().filter(|file| user_home.join(file).is_file()) {
+    for file in HOME_CONFIG_FILES
+        .iter()
+        .filter(|file| user_home.join(file).is_file())
+    {
         fs::create_dir_all(home.join(file).parent().unwrap()).unwrap();
         fs::copy(user_home.join(file), home.join(file)).unwrap();
     }
     prepare_home(&home);
-    let env = std::env::vars().filter(|(key, _)| REGISTRY_ENV_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
-    let env: String = env.map(|(key, value)| format!("{key} = {value:?}\n")).collect();
+    let env = std::env::vars().filter(|(key, _)| {
+        REGISTRY_ENV_PREFIXES
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+    });
+    let env: String = env
+        .map(|(key, value)| format!("{key} = {value:?}\n"))
+        .collect();
     let agent = sandbox.path("dev").join("agent");
     fs::create_dir_all(&agent).unwrap();
-    fs::write(agent.join("node.toml"), format!("[build]\nhome = {home:?}\n[build.env]\n{env}")).unwrap();
+    fs::write(
+        agent.join("node.toml"),
+        format!("[build]\nhome = {home:?}\n[build.env]\n{env}"),
+    )
+    .unwrap();
     sandbox.dev(&[]);
     sandbox
 }
@@ -73,7 +92,10 @@ fn write(dir: &Path, files: &[(&str, &str)]) {
 }
 
 fn builds(sandbox: &Sandbox) -> Vec<Value> {
-    sandbox.run(&["builds", "--json"]).expect(0).json()["items"].as_array().unwrap().clone()
+    sandbox.run(&["builds", "--json"]).expect(0).json()["items"]
+        .as_array()
+        .unwrap()
+        .clone()
 }
 
 /// Deploys a directory without an `optimus.toml` and returns the service's HTTP response body.
@@ -83,7 +105,11 @@ fn deploy_and_get(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> Stri
     write(&dir, files);
     let out = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     let replicas = sandbox.ready_replicas(name, 1);
-    let (status, body) = wait_for("an answer", || http_get(port_of(&replicas[0]), "/").ok().filter(|(status, _)| *status > 0));
+    let (status, body) = wait_for("an answer", || {
+        http_get(port_of(&replicas[0]), "/")
+            .ok()
+            .filter(|(status, _)| *status > 0)
+    });
     assert_eq!(status, 200, "{body}\n{}", out.all());
     body
 }
@@ -100,20 +126,47 @@ fn python_is_built_once_and_caches_its_dependencies() {
 
     let dir = sandbox.path("snake");
     let redeploy = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    assert!(redeploy.stderr.contains("already up to date"), "{}", redeploy.all());
-    assert_eq!(builds(&sandbox).len(), 1, "an unchanged source is not built again");
+    assert!(
+        redeploy.stderr.contains("already up to date"),
+        "{}",
+        redeploy.all()
+    );
+    assert_eq!(
+        builds(&sandbox).len(),
+        1,
+        "an unchanged source is not built again"
+    );
 
     let changed = BOTTLE.replace("'built'", "'other'");
-    assert_eq!(deploy_and_get(&sandbox, "snake", &[("app.py", &changed)]), "other");
+    assert_eq!(
+        deploy_and_get(&sandbox, "snake", &[("app.py", &changed)]),
+        "other"
+    );
     let log = sandbox.run(&["builds", "snake"]).expect(0).stdout;
-    assert!(log.contains("# pip install -r requirements.txt: cached, skipping"), "{log}");
+    assert!(
+        log.contains("# pip install -r requirements.txt: cached, skipping"),
+        "{log}"
+    );
 }
 
 #[test]
 fn sites_and_procfiles_need_no_build() {
     let sandbox = cluster();
-    assert_eq!(deploy_and_get(&sandbox, "site", &[("index.html", "<p>hello")]), "<p>hello");
-    assert_eq!(deploy_and_get(&sandbox, "web", &[("Procfile", "web: python3 -m http.server $PORT\n"), ("index.html", "x")]), "x");
+    assert_eq!(
+        deploy_and_get(&sandbox, "site", &[("index.html", "<p>hello")]),
+        "<p>hello"
+    );
+    assert_eq!(
+        deploy_and_get(
+            &sandbox,
+            "web",
+            &[
+                ("Procfile", "web: python3 -m http.server $PORT\n"),
+                ("index.html", "x")
+            ]
+        ),
+        "x"
+    );
     assert!(builds(&sandbox).is_empty());
 }
 
@@ -133,7 +186,16 @@ fn build_steps_can_run_optimus_from_an_inaccessible_directory() {
     let hidden = sandbox.project("bin", &[]);
     fs::set_permissions(&hidden, fs::Permissions::from_mode(0o700)).unwrap();
     let programs = ["optimus", "optimus-runner"].map(|name| sandbox.bin.join(name));
-    let copy_with = |flag: &str| Command::new("cp").arg(flag).args(&programs).arg(&hidden).output().unwrap().status.success();
+    let copy_with = |flag: &str| {
+        Command::new("cp")
+            .arg(flag)
+            .args(&programs)
+            .arg(&hidden)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
     assert!(copy_with("--link") || copy_with("--force"));
     sandbox.bin = hidden;
     sandbox.dev(&[]);
@@ -144,20 +206,48 @@ fn build_steps_can_run_optimus_from_an_inaccessible_directory() {
 #[test]
 fn misbehaving_build_is_contained_and_cleaned_up() {
     let sandbox = cluster();
-    let said = deploy_failing_build(&sandbox, "failing", r#"["echo one", "echo the cause; exit 3"]"#);
-    assert!(said.contains("step 2 of 2 (echo the cause; exit 3): exited with status 3"), "{said}");
-    assert!(said.contains("the cause") && said.contains("OPT-2802"), "{said}");
+    let said = deploy_failing_build(
+        &sandbox,
+        "failing",
+        r#"["echo one", "echo the cause; exit 3"]"#,
+    );
+    assert!(
+        said.contains("step 2 of 2 (echo the cause; exit 3): exited with status 3"),
+        "{said}"
+    );
+    assert!(
+        said.contains("the cause") && said.contains("OPT-2802"),
+        "{said}"
+    );
 
-    let said = deploy_failing_build(&sandbox, "writing", r#"["id -u; echo x > /etc/optimus-was-here; exit 1"]"#);
+    let said = deploy_failing_build(
+        &sandbox,
+        "writing",
+        r#"["id -u; echo x > /etc/optimus-was-here; exit 1"]"#,
+    );
     let user = |line: &str| line.split_whitespace().last()?.parse::<u32>().ok();
     let users = 60_600..60_700;
-    assert!(said.lines().filter_map(user).any(|user| users.contains(&user)) && said.contains("Permission denied"), "{said}");
+    assert!(
+        said.lines()
+            .filter_map(user)
+            .any(|user| users.contains(&user))
+            && said.contains("Permission denied"),
+        "{said}"
+    );
     assert!(!Path::new("/etc/optimus-was-here").exists());
 
-    let said = deploy_failing_build(&sandbox, "sleeping", r#"{ steps = ["sleep 1000"], timeout = "2s" }"#);
+    let said = deploy_failing_build(
+        &sandbox,
+        "sleeping",
+        r#"{ steps = ["sleep 1000"], timeout = "2s" }"#,
+    );
     assert!(said.contains("exceeded `build.timeout` (2s)"), "{said}");
 
-    let said = deploy_failing_build(&sandbox, "forking", r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#);
+    let said = deploy_failing_build(
+        &sandbox,
+        "forking",
+        r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#,
+    );
     // Either the process limit or the timeout stops the fork bomb.
     let ended = said.contains("exited with status") || said.contains("exceeded `build.timeout`");
     assert!(said.contains("step 1 of 1 (f()") && ended, "{said}");
@@ -165,22 +255,39 @@ fn misbehaving_build_is_contained_and_cleaned_up() {
     let line = "yes $(printf '%01000d' 7) | head -c 1000000000";
     let text = format!("name = \"printing\"\nrun = \"true\"\nbuild = [{line:?}, \"exit 1\"]\n");
     let dir = sandbox.project("printing", &[("optimus.toml", &text)]);
-    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    sandbox
+        .run(&["deploy", "--no-wait", dir.to_str().unwrap()])
+        .expect(0);
     wait_for("the end of a build that prints a gigabyte", || {
-        builds(&sandbox).iter().any(|build| build["workload"] == "printing" && build["phase"] == "failed").then_some(())
+        builds(&sandbox)
+            .iter()
+            .any(|build| build["workload"] == "printing" && build["phase"] == "failed")
+            .then_some(())
     });
     let build_log = sandbox.run(&["builds", "printing"]).expect(0).stdout;
-    assert!((1 << 20..20 << 20).contains(&build_log.len()), "{} bytes were kept", build_log.len());
+    assert!(
+        (1 << 20..20 << 20).contains(&build_log.len()),
+        "{} bytes were kept",
+        build_log.len()
+    );
 
-    let said = deploy_failing_build(&sandbox, "greedy", r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#);
+    let said = deploy_failing_build(
+        &sandbox,
+        "greedy",
+        r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#,
+    );
     assert!(said.contains("out of memory"), "{said}");
 
     // A tool that no node has is reported, with the available version, while the build waits for it to be installed.
     let text = "name = \"newer\"\nrun = \"true\"\nbuild = { steps = [\"true\"], tools = [\"python >= 99\"] }\n";
     let dir = sandbox.project("newer", &[("optimus.toml", text)]);
-    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    sandbox
+        .run(&["deploy", "--no-wait", dir.to_str().unwrap()])
+        .expect(0);
     wait_for("the name of what is missing", || {
-        let build = builds(&sandbox).into_iter().find(|build| build["workload"] == "newer")?;
+        let build = builds(&sandbox)
+            .into_iter()
+            .find(|build| build["workload"] == "newer")?;
         build["reason"]["message"]
             .as_str()?
             .contains("constraint toolchain.python version >= 99 not met: the node's value is 3.")
@@ -191,10 +298,15 @@ fn misbehaving_build_is_contained_and_cleaned_up() {
     let dir = sandbox.path("dev").join("agent/builds");
     for build in builds(&sandbox) {
         let id = build["id"].as_str().unwrap();
-        let is_build_process =
-            |pid: fs::DirEntry| fs::read_to_string(pid.path().join("cgroup")).is_ok_and(|groups| groups.contains(&format!("build.{id}")));
+        let is_build_process = |pid: fs::DirEntry| {
+            fs::read_to_string(pid.path().join("cgroup"))
+                .is_ok_and(|groups| groups.contains(&format!("build.{id}")))
+        };
         wait_for("the directories and processes of a build to go", || {
-            let is_running = fs::read_dir("/proc").unwrap().flatten().any(is_build_process);
+            let is_running = fs::read_dir("/proc")
+                .unwrap()
+                .flatten()
+                .any(is_build_process);
             (!is_running && !dir.join(id).join("app").exists()).then_some(())
         });
     }
@@ -223,48 +335,102 @@ subprocess.run(["zstd", "-qc"], input=packed.getvalue(), check=True)
 fn oversized_and_malicious_sources_are_rejected() {
     let sandbox = cluster();
     let large = sandbox.project("large", &[("Procfile", "worker: sleep 600\n")]);
-    fs::File::create(large.join("data")).unwrap().set_len(2 << 30).unwrap();
+    fs::File::create(large.join("data"))
+        .unwrap()
+        .set_len(2 << 30)
+        .unwrap();
     let out = sandbox.run(&["deploy", large.to_str().unwrap()]);
-    assert!(out.code != 0 && out.stderr.contains("; largest: data (2 GiB)"), "{}", out.all());
+    assert!(
+        out.code != 0 && out.stderr.contains("; largest: data (2 GiB)"),
+        "{}",
+        out.all()
+    );
 
-    let kinds = [("slip", "points outside the bundle"), ("link", "points outside the bundle"), ("bomb", "100 times its compressed size")];
-    let file: String = kinds.iter().map(|(kind, _)| format!("[service.{kind}]\nrun = \"exec sleep 600\"\n")).collect();
+    let kinds = [
+        ("slip", "points outside the bundle"),
+        ("link", "points outside the bundle"),
+        ("bomb", "100 times its compressed size"),
+    ];
+    let file: String = kinds
+        .iter()
+        .map(|(kind, _)| format!("[service.{kind}]\nrun = \"exec sleep 600\"\n"))
+        .collect();
     let file = file + "[service.built]\nrun = \"exec sleep 600\"\nbuild = \"true\"\n";
     let dir = sandbox.project("target", &[("optimus.toml", &file), ("file", "x")]);
-    let plan = sandbox.run(&["plan", dir.to_str().unwrap(), "--json"]).expect(0).json();
+    let plan = sandbox
+        .run(&["plan", dir.to_str().unwrap(), "--json"])
+        .expect(0)
+        .json();
     // Deploy the same spec with the artifacts replaced.
     let mut spec = plan["spec"].clone();
     for (kind, _) in kinds {
-        let packed = Command::new("python3").args(["-c", MALICIOUS_PACKER, kind]).output().unwrap();
-        assert!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
+        let packed = Command::new("python3")
+            .args(["-c", MALICIOUS_PACKER, kind])
+            .output()
+            .unwrap();
+        assert!(
+            packed.status.success(),
+            "{}",
+            String::from_utf8_lossy(&packed.stderr)
+        );
         let (digest, size) = compute_digest(packed.stdout.as_slice()).unwrap();
         let bundle = sandbox.path(&format!("{kind}.bundle"));
         fs::write(&bundle, &packed.stdout).unwrap();
         let path = format!("/v1/artifacts/{digest}?offset=0&size={}", size.0);
-        let stored = sandbox.run(&["api", "PUT", &path, &format!("@{}", bundle.display())]).expect(0).json();
+        let stored = sandbox
+            .run(&["api", "PUT", &path, &format!("@{}", bundle.display())])
+            .expect(0)
+            .json();
         assert_eq!(stored["stored"], true, "{stored}");
         spec["workloads"][kind]["artifact"] = digest.to_string().into();
     }
     spec["workloads"]["built"]["artifact"] = spec["workloads"]["slip"]["artifact"].clone();
-    sandbox.run(&["api", "POST", "/v1/deploy", &spec.to_string()]).expect(0);
+    sandbox
+        .run(&["api", "POST", "/v1/deploy", &spec.to_string()])
+        .expect(0);
     for (kind, expected) in kinds {
-        let is_reported = || sandbox.replicas(kind).iter().any(|replica| replica.to_string().contains(expected)).then_some(());
-        wait_for(&format!("what is wrong with the source of {kind}"), is_reported);
+        let is_reported = || {
+            sandbox
+                .replicas(kind)
+                .iter()
+                .any(|replica| replica.to_string().contains(expected))
+                .then_some(())
+        };
+        wait_for(
+            &format!("what is wrong with the source of {kind}"),
+            is_reported,
+        );
     }
     wait_for("the end of the build", || {
-        let build = builds(&sandbox).into_iter().find(|build| build["phase"] == "failed")?;
-        assert!(build["reason"]["message"].as_str()?.contains("points outside the bundle"), "{build}");
+        let build = builds(&sandbox)
+            .into_iter()
+            .find(|build| build["phase"] == "failed")?;
+        assert!(
+            build["reason"]["message"]
+                .as_str()?
+                .contains("points outside the bundle"),
+            "{build}"
+        );
         Some(())
     });
-    let found = Command::new("find").arg(sandbox.dir.path()).args(["/run", "-name", "optimus-escaped"]).output().unwrap();
+    let found = Command::new("find")
+        .arg(sandbox.dir.path())
+        .args(["/run", "-name", "optimus-escaped"])
+        .output()
+        .unwrap();
     assert_eq!(String::from_utf8_lossy(&found.stdout), "");
 }
 
 /// Waits for a running build and returns its id and node name.
 fn wait_running_build(sandbox: &Sandbox) -> (String, String) {
     wait_for("a build that has begun", || {
-        let build = builds(sandbox).into_iter().find(|build| build["phase"] == "working" && build["step"] == 1)?;
-        Some((build["id"].as_str()?.to_owned(), build["node_name"].as_str()?.to_owned()))
+        let build = builds(sandbox)
+            .into_iter()
+            .find(|build| build["phase"] == "working" && build["step"] == 1)?;
+        Some((
+            build["id"].as_str()?.to_owned(),
+            build["node_name"].as_str()?.to_owned(),
+        ))
     })
 }
 
@@ -276,36 +442,74 @@ fn build_moves_to_another_node_on_failure_and_can_be_cancelled() {
     let agents: Vec<(&str, usize)> = [("one", first), ("two", first + 50)]
         .into_iter()
         .enumerate()
-        .map(|(n, (name, from)): (usize, (&str, u16))| (name, sandbox.another_agent(name, n + 1, &format!("{from}-{}", from + 49))))
+        .map(|(n, (name, from)): (usize, (&str, u16))| {
+            (
+                name,
+                sandbox.another_agent(name, n + 1, &format!("{from}-{}", from + 49)),
+            )
+        })
         .collect();
     // The first step blocks until this file exists. Builds see the host's world-readable files, except for /tmp.
-    let gate = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o711)).tempdir_in("/run").unwrap();
+    let gate = tempfile::Builder::new()
+        .permissions(fs::Permissions::from_mode(0o711))
+        .tempdir_in("/run")
+        .unwrap();
     let open = gate.path().join("open");
-    let build = format!("[\"echo begun; until [ -e {} ]; do sleep 0.1; done\", \"echo done > made\"]", open.display());
-    let file = format!("name = \"slow\"\nrun = \"sh -c 'cat made; exec sleep 600'\"\nhealth = \"none\"\nbuild = {build}\n");
+    let build = format!(
+        "[\"echo begun; until [ -e {} ]; do sleep 0.1; done\", \"echo done > made\"]",
+        open.display()
+    );
+    let file = format!(
+        "name = \"slow\"\nrun = \"sh -c 'cat made; exec sleep 600'\"\nhealth = \"none\"\nbuild = {build}\n"
+    );
     let dir = sandbox.project("slow", &[("optimus.toml", &file)]);
     let deploy = sandbox.start("deploy", &["deploy", dir.to_str().unwrap()]);
     let (id, node) = wait_running_build(&sandbox);
-    wait_for("what it prints, while it builds", || sandbox.process(deploy).output().contains("| begun").then_some(()));
+    wait_for("what it prints, while it builds", || {
+        sandbox
+            .process(deploy)
+            .output()
+            .contains("| begun")
+            .then_some(())
+    });
     let index = agents.iter().find(|(name, _)| *name == node).unwrap().1;
     sandbox.process(index).kill();
     fs::write(open, "").unwrap();
     sandbox.ready_replicas("slow", 1);
-    assert_eq!(sandbox.process(deploy).wait(), Some(0), "the deploy command must wait for the retried build");
-    wait_for("what was made", || sandbox.run(&["logs", "slow"]).stdout.contains("done").then_some(()));
+    assert_eq!(
+        sandbox.process(deploy).wait(),
+        Some(0),
+        "the deploy command must wait for the retried build"
+    );
+    wait_for("what was made", || {
+        sandbox
+            .run(&["logs", "slow"])
+            .stdout
+            .contains("done")
+            .then_some(())
+    });
     let build = &builds(&sandbox)[0];
-    assert_eq!((build["id"].as_str(), build["phase"].as_str()), (Some(id.as_str()), Some("succeeded")));
+    assert_eq!(
+        (build["id"].as_str(), build["phase"].as_str()),
+        (Some(id.as_str()), Some("succeeded"))
+    );
     assert_ne!(build["node_name"], node.as_str());
 
     let file = "name = \"endless\"\nrun = \"true\"\nbuild = \"sleep 1000\"\n";
     let dir = sandbox.project("endless", &[("optimus.toml", file)]);
-    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    sandbox
+        .run(&["deploy", "--no-wait", dir.to_str().unwrap()])
+        .expect(0);
     let (id, node) = wait_running_build(&sandbox);
     sandbox.run(&["builds", "endless", "--cancel"]).expect(0);
     let app = sandbox.path(&node).join("builds").join(id).join("app");
     wait_for("its directories to go", || (!app.exists()).then_some(()));
     wait_for("its deployment to be called off", || {
-        sandbox.run(&["deployments", "list", "endless"]).stdout.contains("cancelled").then_some(())
+        sandbox
+            .run(&["deployments", "list", "endless"])
+            .stdout
+            .contains("cancelled")
+            .then_some(())
     });
 }
 
@@ -323,14 +527,23 @@ fn a_build_reaches_neither_the_host_nor_the_control_plane() {
         sandbox.api_port
     );
     for network in ["internet", "none"] {
-        let text = format!("name = \"curious\"\nrun = \"true\"\nbuild = {{ steps = [\"python3 look.py\"], network = \"{network}\" }}\n");
+        let text = format!(
+            "name = \"curious\"\nrun = \"true\"\nbuild = {{ steps = [\"python3 look.py\"], network = \"{network}\" }}\n"
+        );
         let dir = sandbox.project("curious", &[("optimus.toml", &text), ("look.py", &script)]);
         let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).all();
-        assert!(said.contains("refused ('127.0.0.1'") && said.contains(&format!("refused ('{host_ip}'")), "{said}");
+        assert!(
+            said.contains("refused ('127.0.0.1'")
+                && said.contains(&format!("refused ('{host_ip}'")),
+            "{said}"
+        );
         assert!(!said.contains("reached ("), "{said}");
     }
     host.set_nonblocking(true).unwrap();
-    assert!(host.accept().is_err(), "the build must not connect to the host");
+    assert!(
+        host.accept().is_err(),
+        "the build must not connect to the host"
+    );
 }
 
 #[test]
@@ -343,8 +556,15 @@ fn intercepted_connections_keep_their_original_destination() {
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
         TcpStream::connect(own.local_addr().unwrap()).unwrap();
         own.accept().unwrap();
-        assert!(TcpStream::connect("127.0.0.1:9").is_err(), "the namespace must have its own loopback");
-        let mut stream = TcpStream::connect_timeout(&"203.0.113.7:8443".parse().unwrap(), Duration::from_secs(5)).unwrap();
+        assert!(
+            TcpStream::connect("127.0.0.1:9").is_err(),
+            "the namespace must have its own loopback"
+        );
+        let mut stream = TcpStream::connect_timeout(
+            &"203.0.113.7:8443".parse().unwrap(),
+            Duration::from_secs(5),
+        )
+        .unwrap();
         stream.write_all(b"x").unwrap();
     });
     let (mut stream, _) = egress.connections.accept().unwrap();
@@ -359,5 +579,8 @@ fn intercepted_connections_keep_their_original_destination() {
         network.enter().unwrap();
         TcpStream::connect("203.0.113.7:80").unwrap_err()
     });
-    assert_eq!(inside.join().unwrap().raw_os_error(), Some(libc::ENETUNREACH));
+    assert_eq!(
+        inside.join().unwrap().raw_os_error(),
+        Some(libc::ENETUNREACH)
+    );
 }

@@ -12,21 +12,50 @@ const SERVER: &str = "require('http').createServer((_, reply) => reply.end(proce
 
 /// Publishes a Node.js release whose `node` runs the host's, with the release's version in `NODE_RELEASE`.
 fn publish(mirror: &Path, version: &str) {
-    let name = format!("node-v{version}-linux-{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "x64" });
+    let name = format!(
+        "node-v{version}-linux-{}",
+        if cfg!(target_arch = "aarch64") {
+            "arm64"
+        } else {
+            "x64"
+        }
+    );
     let dir = mirror.join(format!("dist/v{version}"));
     let node = format!(
         "#!/bin/sh\n[ \"$1\" = -v ] && echo v{version} && exit\nexport NODE_RELEASE={version} PATH=/usr/local/bin:/usr/bin\nexec node \"$@\"\n"
     );
     // mise replaces `bin/npm` with a wrapper that runs `npm-cli.js`.
-    let npm = ("lib/node_modules/npm/bin/npm-cli.js", "console.log('10.0.0')\n");
-    write(&dir.join(&name), &[("bin/node", &node), ("bin/npm", "#!/bin/sh\necho 10.0.0\n"), npm]);
-    let pack = format!("chmod +x {name}/bin/* && tar czf {name}.tar.gz {name} && sha256sum {name}.tar.gz > SHASUMS256.txt");
-    assert!(Command::new("sh").args(["-c", &pack]).current_dir(dir).status().unwrap().success());
+    let npm = (
+        "lib/node_modules/npm/bin/npm-cli.js",
+        "console.log('10.0.0')\n",
+    );
+    write(
+        &dir.join(&name),
+        &[
+            ("bin/node", &node),
+            ("bin/npm", "#!/bin/sh\necho 10.0.0\n"),
+            npm,
+        ],
+    );
+    let pack = format!(
+        "chmod +x {name}/bin/* && tar czf {name}.tar.gz {name} && sha256sum {name}.tar.gz > SHASUMS256.txt"
+    );
+    assert!(
+        Command::new("sh")
+            .args(["-c", &pack])
+            .current_dir(dir)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// Starts a mirror, and a cluster whose mise sends all its requests there.
 fn cluster_with_mirror(cache: &Path) -> Sandbox {
-    assert!(Path::new(MISE).exists(), "{MISE} is missing; run scripts/setup test");
+    assert!(
+        Path::new(MISE).exists(),
+        "{MISE} is missing; run scripts/setup test"
+    );
     let mut sandbox = Sandbox::new();
     let mirror = sandbox.path("mirror");
     let port = free_tcp_port();
@@ -36,11 +65,24 @@ fn cluster_with_mirror(cache: &Path) -> Sandbox {
     let index = ["v98.1.0", "v96.2.0", "v94.0.0"].map(
         |version| serde_json::json!({ "version": version, "date": "2026-01-01", "files": ["linux-x64", "linux-arm64"], "lts": false }),
     );
-    write(&mirror, &[("dist/index.json", &serde_json::to_string(&index).unwrap())]);
+    write(
+        &mirror,
+        &[("dist/index.json", &serde_json::to_string(&index).unwrap())],
+    );
     let mut server = Command::new("python3");
-    server.args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()]).current_dir(&mirror);
+    server
+        .args([
+            "-m",
+            "http.server",
+            "--bind",
+            "127.0.0.1",
+            &port.to_string(),
+        ])
+        .current_dir(&mirror);
     sandbox.start_command("mirror", server);
-    wait_for("the mirror", || TcpStream::connect(("127.0.0.1", port)).ok());
+    wait_for("the mirror", || {
+        TcpStream::connect(("127.0.0.1", port)).ok()
+    });
 
     let settings = format!(
         "[toolchains]\nfetch = true\nmise = {MISE:?}\ncache_dir = {cache:?}\nenv = {{ MISE_NODE_GPG_VERIFY = \"false\" }}\n\
@@ -59,28 +101,71 @@ fn missing_runtime_is_downloaded_for_builds_and_replicas() {
     let sandbox = cluster_with_mirror(cache.path());
     let attribute = |name: &str| {
         let nodes = sandbox.run(&["nodes", "--json"]).expect(0).json();
-        nodes["items"][0]["attributes"][name].as_str().map(str::to_owned)
+        nodes["items"][0]["attributes"][name]
+            .as_str()
+            .map(str::to_owned)
     };
-    wait_for("the node's toolchains", || attribute("toolchain.mise.fetches"));
+    wait_for("the node's toolchains", || {
+        attribute("toolchain.mise.fetches")
+    });
 
     // The project's own mise configuration must have no effect.
     let project = "name = \"built\"\nrun = \"node serve.cjs\"\nport = \"auto\"\n\
         build = { steps = [\"test $(node -v) = v98.1.0\"], tools = [\"node >= 97\"] }\n";
-    let files = [("optimus.toml", project), ("serve.cjs", SERVER), ("mise.toml", "[settings]\noffline = true\n")];
+    let files = [
+        ("optimus.toml", project),
+        ("serve.cjs", SERVER),
+        ("mise.toml", "[settings]\noffline = true\n"),
+    ];
     assert_eq!(deploy_and_get(&sandbox, "built", &files), "98.1.0");
     let log = sandbox.run(&["builds", "built"]).expect(0).stdout;
-    assert!(log.contains("downloading node >= 97 with mise") && log.contains("using node 98.1.0"), "{log}");
+    assert!(
+        log.contains("downloading node >= 97 with mise") && log.contains("using node 98.1.0"),
+        "{log}"
+    );
 
     // Without a build, the node that runs the replica downloads the runtime.
     let project = "name = \"plain\"\nrun = \"node serve.cjs\"\nport = \"auto\"\nconstraints = [\"toolchain.node version >= 96, < 97\"]\n";
-    assert_eq!(deploy_and_get(&sandbox, "plain", &[("optimus.toml", project), ("serve.cjs", SERVER)]), "96.2.0");
-    wait_for("both versions", || attribute("toolchain.node.versions").filter(|versions| versions.starts_with("98.1.0,96.2.0,")));
-    assert!(!attribute("toolchain.node").unwrap().starts_with('9'), "a download must not change the default version");
-    let program = fs::metadata(cache.path().join("downloaded/node-96.2.0/installs/node/96.2.0/bin/node")).unwrap();
+    assert_eq!(
+        deploy_and_get(
+            &sandbox,
+            "plain",
+            &[("optimus.toml", project), ("serve.cjs", SERVER)]
+        ),
+        "96.2.0"
+    );
+    wait_for("both versions", || {
+        attribute("toolchain.node.versions")
+            .filter(|versions| versions.starts_with("98.1.0,96.2.0,"))
+    });
+    assert!(
+        !attribute("toolchain.node").unwrap().starts_with('9'),
+        "a download must not change the default version"
+    );
+    let program = fs::metadata(
+        cache
+            .path()
+            .join("downloaded/node-96.2.0/installs/node/96.2.0/bin/node"),
+    )
+    .unwrap();
     assert_eq!((program.uid(), program.mode() & 0o777), (0, 0o755));
 
-    let output = deploy_failing_build(&sandbox, "future", r#"{ steps = ["true"], tools = ["node >= 99"] }"#);
-    assert!(output.contains("node >= 99 is not available: no release of core:node matches"), "{output}");
-    let output = deploy_failing_build(&sandbox, "broken", r#"{ steps = ["true"], tools = ["node >= 94, < 95"] }"#);
-    assert!(output.contains("node >= 94, < 95 is not available: mise install failed"), "{output}");
+    let output = deploy_failing_build(
+        &sandbox,
+        "future",
+        r#"{ steps = ["true"], tools = ["node >= 99"] }"#,
+    );
+    assert!(
+        output.contains("node >= 99 is not available: no release of core:node matches"),
+        "{output}"
+    );
+    let output = deploy_failing_build(
+        &sandbox,
+        "broken",
+        r#"{ steps = ["true"], tools = ["node >= 94, < 95"] }"#,
+    );
+    assert!(
+        output.contains("node >= 94, < 95 is not available: mise install failed"),
+        "{output}"
+    );
 }

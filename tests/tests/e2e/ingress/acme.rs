@@ -25,7 +25,15 @@ struct Daemon {
 impl Daemon {
     fn start(command: &mut Command, log: PathBuf) -> Self {
         let file = fs::File::create(&log).unwrap();
-        Daemon { child: command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap(), log }
+        Daemon {
+            child: command
+                .stdin(Stdio::null())
+                .stdout(file.try_clone().unwrap())
+                .stderr(file)
+                .spawn()
+                .unwrap(),
+            log,
+        }
     }
 
     fn output(&self) -> String {
@@ -35,8 +43,15 @@ impl Daemon {
     /// Repeats a request to the daemon until it succeeds, and returns the response.
     fn request(&mut self, fixture: &IngressCluster, url: &str, args: &[&str]) -> String {
         wait_for(url, || {
-            assert!(self.child.try_wait().unwrap().is_none(), "the process exited; scripts/setup test installs pebble");
-            let response = curl(fixture.network().address(0), url, &[args, &["--fail"]].concat());
+            assert!(
+                self.child.try_wait().unwrap().is_none(),
+                "the process exited; scripts/setup test installs pebble"
+            );
+            let response = curl(
+                fixture.network().address(0),
+                url,
+                &[args, &["--fail"]].concat(),
+            );
             (response.code == 0).then_some(response.stdout)
         })
     }
@@ -69,11 +84,31 @@ impl Pebble {
         let command = |program: &str| fixture.network().command(0, Path::new(program));
 
         let mut dns = command("pebble-challtestsrv");
-        dns.args(["-dns01", "127.0.0.1:8053", "-management", &format!("{address}:8055"), "-defaultIPv4", "127.0.0.1"]);
-        dns.args(["-defaultIPv6", "", "-http01", "", "-https01", "", "-tlsalpn01", ""]);
+        dns.args([
+            "-dns01",
+            "127.0.0.1:8053",
+            "-management",
+            &format!("{address}:8055"),
+            "-defaultIPv4",
+            "127.0.0.1",
+        ]);
+        dns.args([
+            "-defaultIPv6",
+            "",
+            "-http01",
+            "",
+            "-https01",
+            "",
+            "-tlsalpn01",
+            "",
+        ]);
         let mut dns = Daemon::start(&mut dns, fixture.path("dns.log"));
         let record = json!({ "host": HOST, "addresses": (0..NODES).map(|node| fixture.address(node).to_string()).collect::<Vec<_>>() });
-        dns.request(fixture, &format!("http://{address}:8055/add-a"), &["--data", &record.to_string()]);
+        dns.request(
+            fixture,
+            &format!("http://{address}:8055/add-a"),
+            &["--data", &record.to_string()],
+        );
 
         let own = rcgen::generate_simple_self_signed([address.to_string()]).unwrap();
         let server_certificate = fixture.write("pebble.pem", &own.cert.pem());
@@ -87,35 +122,77 @@ impl Pebble {
             "certificateValidityPeriod": VALIDITY_SECONDS,
         }});
         let mut ca = command("pebble");
-        ca.args(["-config", &fixture.write("pebble.json", &config.to_string()), "-dnsserver", "127.0.0.1:8053"]);
-        ca.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        ca.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")]);
+        ca.args([
+            "-config",
+            &fixture.write("pebble.json", &config.to_string()),
+            "-dnsserver",
+            "127.0.0.1:8053",
+        ]);
+        ca.env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        ca.envs([
+            ("PEBBLE_VA_NOSLEEP", "1"),
+            ("PEBBLE_WFE_NONCEREJECT", "0"),
+            ("PEBBLE_AUTHZREUSE", "0"),
+        ]);
         let mut ca = Daemon::start(&mut ca, fixture.path("pebble.log"));
         let directory = format!("https://{address}:14000/dir");
         ca.request(fixture, &directory, &["--cacert", &server_certificate]);
-        let root = ca.request(fixture, &format!("https://{address}:15000/roots/0"), &["--cacert", &server_certificate]);
-        Pebble { ca, _dns: dns, directory, server_certificate, root: fixture.write("root.pem", &root) }
+        let root = ca.request(
+            fixture,
+            &format!("https://{address}:15000/roots/0"),
+            &["--cacert", &server_certificate],
+        );
+        Pebble {
+            ca,
+            _dns: dns,
+            directory,
+            server_certificate,
+            root: fixture.write("root.pem", &root),
+        }
     }
 
     fn http_validations(&self) -> usize {
-        self.ca.output().matches(&format!("Attempting to validate w/ HTTP: http://{HOST}")).count()
+        self.ca
+            .output()
+            .matches(&format!("Attempting to validate w/ HTTP: http://{HOST}"))
+            .count()
     }
 
     /// Returns the serial number of the certificate that a node serves, if curl verifies it and the request succeeds.
     fn verified_serial(&self, fixture: &IngressCluster, node: usize) -> Option<String> {
-        let response = fixture.curl(node, &format!("https://{HOST}/"), &["--fail", "--cacert", &self.root, "--write-out", "\n%{certs}"]);
+        let response = fixture.curl(
+            node,
+            &format!("https://{HOST}/"),
+            &[
+                "--fail",
+                "--cacert",
+                &self.root,
+                "--write-out",
+                "\n%{certs}",
+            ],
+        );
         (response.code == 0).then(|| {
             assert!(response.stdout.starts_with("v1"), "{}", response.stdout);
-            let serial = response.stdout.lines().find_map(|line| line.strip_prefix("Serial Number:"));
-            serial.expect("curl 7.88 or later prints the certificates").to_owned()
+            let serial = response
+                .stdout
+                .lines()
+                .find_map(|line| line.strip_prefix("Serial Number:"));
+            serial
+                .expect("curl 7.88 or later prints the certificates")
+                .to_owned()
         })
     }
 
     /// Waits until all nodes serve the same valid certificate, other than `old`, and returns its serial number.
     fn wait_certificate(&self, fixture: &IngressCluster, old: Option<&str>) -> String {
         wait_for("all nodes to serve a new certificate", || {
-            let serial = self.verified_serial(fixture, 0).filter(|serial| Some(serial.as_str()) != old)?;
-            (1..NODES).all(|node| self.verified_serial(fixture, node).as_ref() == Some(&serial)).then_some(serial)
+            let serial = self
+                .verified_serial(fixture, 0)
+                .filter(|serial| Some(serial.as_str()) != old)?;
+            (1..NODES)
+                .all(|node| self.verified_serial(fixture, node).as_ref() == Some(&serial))
+                .then_some(serial)
         })
     }
 }
@@ -124,35 +201,80 @@ impl Pebble {
 fn certificate_is_obtained_and_renewed_across_a_leader_change() {
     let mut fixture = IngressCluster::start(3, NODES);
     let pebble = Pebble::start(&fixture);
-    let ca = ["--acme-directory", &pebble.directory, "--acme-ca", &pebble.server_certificate, "--acme-email", "ops@shop.test"];
-    fixture.cli(&[&["domains", "set", "--acme", "on"][..], &ca].concat()).expect(0);
-    fixture.deploy("shop", &app("web", "v1", &format!("domain = [\"{HOST}\", \"{STRAY_HOST}\"]")));
+    let ca = [
+        "--acme-directory",
+        &pebble.directory,
+        "--acme-ca",
+        &pebble.server_certificate,
+        "--acme-email",
+        "ops@shop.test",
+    ];
+    fixture
+        .cli(&[&["domains", "set", "--acme", "on"][..], &ca].concat())
+        .expect(0);
+    fixture.deploy(
+        "shop",
+        &app(
+            "web",
+            "v1",
+            &format!("domain = [\"{HOST}\", \"{STRAY_HOST}\"]"),
+        ),
+    );
 
     pebble.wait_certificate(&fixture, None);
-    assert!(pebble.http_validations() > 0, "the first attempt uses HTTP-01");
+    assert!(
+        pebble.http_validations() > 0,
+        "the first attempt uses HTTP-01"
+    );
     for node in 0..NODES {
-        let redirect =
-            fixture.curl(node, &format!("http://{HOST}/cart?id=1"), &["--output", "/dev/null", "--write-out", "%{redirect_url}"]);
-        assert_eq!(redirect.expect(0).stdout, format!("https://{HOST}/cart?id=1"));
+        let redirect = fixture.curl(
+            node,
+            &format!("http://{HOST}/cart?id=1"),
+            &["--output", "/dev/null", "--write-out", "%{redirect_url}"],
+        );
+        assert_eq!(
+            redirect.expect(0).stdout,
+            format!("https://{HOST}/cart?id=1")
+        );
     }
 
     let failed = wait_for("the order of the stray host to fail", || {
-        let domain = fixture.cli(&["domains", "show", STRAY_HOST, "--json"]).expect(0).json();
+        let domain = fixture
+            .cli(&["domains", "show", STRAY_HOST, "--json"])
+            .expect(0)
+            .json();
         (domain["certificate"]["state"] == "failed").then(|| domain["certificate"].clone())
     });
     let reason = failed["reason"].as_str().unwrap();
-    for part in ["validation failed", "127.0.0.1", "connection refused", &fixture.address(0).to_string()] {
+    for part in [
+        "validation failed",
+        "127.0.0.1",
+        "connection refused",
+        &fixture.address(0).to_string(),
+    ] {
         assert!(reason.contains(part), "{part:?} is missing from: {reason}");
     }
     assert!(failed["next_attempt"].is_string(), "{failed}");
 
-    fixture.cli(&["domains", "set", "--acme-challenge", "tls-alpn-01"]).expect(0);
+    fixture
+        .cli(&["domains", "set", "--acme-challenge", "tls-alpn-01"])
+        .expect(0);
     let leader = fixture.runtime.block_on(fixture.cluster.leader());
     fixture.cluster.servers[leader].kill();
-    wait_for("a new leader", || (fixture.runtime.block_on(fixture.cluster.leader()) != leader).then_some(()));
+    wait_for("a new leader", || {
+        (fixture.runtime.block_on(fixture.cluster.leader()) != leader).then_some(())
+    });
     let old = pebble.wait_certificate(&fixture, None);
     let http_validations = pebble.http_validations();
     pebble.wait_certificate(&fixture, Some(&old));
-    assert_eq!(pebble.http_validations(), http_validations, "the renewal uses TLS-ALPN-01");
-    assert_eq!(pebble.ca.output().matches("accounts in memory").count(), 1, "all orders and both leaders share one account");
+    assert_eq!(
+        pebble.http_validations(),
+        http_validations,
+        "the renewal uses TLS-ALPN-01"
+    );
+    assert_eq!(
+        pebble.ca.output().matches("accounts in memory").count(),
+        1,
+        "all orders and both leaders share one account"
+    );
 }

@@ -14,7 +14,13 @@ const NO_FAILURES: [&str; 0] = [];
 /// The delay keeps requests in flight at all times, and hides the extra hop to another node from canary analysis. The
 /// grace period is short, because open WebSockets use all of it.
 fn web(version: &str, replicas: usize, fields: &str) -> String {
-    app("web", version, &format!("domain = \"{HOST}\"\nreplicas = {replicas}\nenv.APP_DELAY_MS = 35\nstop.grace = \"3s\"\n{fields}"))
+    app(
+        "web",
+        version,
+        &format!(
+            "domain = \"{HOST}\"\nreplicas = {replicas}\nenv.APP_DELAY_MS = 35\nstop.grace = \"3s\"\n{fields}"
+        ),
+    )
 }
 
 /// Starts a cluster that serves `tables`, and returns the addresses of its nodes.
@@ -29,7 +35,10 @@ fn serving(nodes: usize, tables: &str) -> (IngressCluster, Vec<Ipv4Addr>) {
 /// Returns the names of the nodes that run the two replicas, sorted.
 fn nodes_of_web(cluster: &IngressCluster) -> Vec<String> {
     let replicas = cluster.ready_replicas(WEB, 2);
-    let mut nodes: Vec<String> = replicas.iter().map(|replica| replica["node_name"].as_str().unwrap().to_owned()).collect();
+    let mut nodes: Vec<String> = replicas
+        .iter()
+        .map(|replica| replica["node_name"].as_str().unwrap().to_owned())
+        .collect();
     nodes.sort();
     nodes
 }
@@ -42,8 +51,16 @@ fn no_request_fails_during_deployments_a_rollback_and_a_drain() {
 
     for (version, step, update) in [
         ("v2", "a rolling update", ""),
-        ("v3", "a canary deployment", "update = { strategy = \"canary\", steps = [{ weight = 30, bake = \"3s\" }] }"),
-        ("v4", "a blue-green deployment", "update = { strategy = \"blue-green\", hold = \"1s\" }"),
+        (
+            "v3",
+            "a canary deployment",
+            "update = { strategy = \"canary\", steps = [{ weight = 30, bake = \"3s\" }] }",
+        ),
+        (
+            "v4",
+            "a blue-green deployment",
+            "update = { strategy = \"blue-green\", hold = \"1s\" }",
+        ),
     ] {
         let _open = WebSockets::open(&nodes, HOST);
         cluster.deploy("shop", &web(version, 2, update));
@@ -56,7 +73,9 @@ fn no_request_fails_during_deployments_a_rollback_and_a_drain() {
 
     let _open = WebSockets::open(&nodes, HOST);
     let drained = nodes_of_web(&cluster).remove(0);
-    cluster.cli(&["nodes", "drain", &drained, CLI_TIMEOUT]).expect(0);
+    cluster
+        .cli(&["nodes", "drain", &drained, CLI_TIMEOUT])
+        .expect(0);
     assert!(!nodes_of_web(&cluster).contains(&drained));
     load.expect_served_by("v3", "a drain");
     assert_eq!(load.stop(), NO_FAILURES);
@@ -86,7 +105,16 @@ fn requests_and_websockets_survive_agent_restarts_proxy_upgrades_and_a_server_ou
     };
     let wait_connected = |cluster: &IngressCluster| {
         for replica in ["web-0", "web-1"] {
-            cluster.cli_until_success(&["exec", "--project", "shop", "--env", "prod", replica, "--", "true"]);
+            cluster.cli_until_success(&[
+                "exec",
+                "--project",
+                "shop",
+                "--env",
+                "prod",
+                replica,
+                "--",
+                "true",
+            ]);
         }
     };
     expect_undisturbed("the start");
@@ -95,7 +123,11 @@ fn requests_and_websockets_survive_agent_restarts_proxy_upgrades_and_a_server_ou
     cluster.restart_agent(0);
     wait_connected(&cluster);
     expect_undisturbed("an agent restart");
-    assert_eq!(cluster.proxy(0).unwrap().pid, proxy, "an agent of the same build must keep its proxy");
+    assert_eq!(
+        cluster.proxy(0).unwrap().pid,
+        proxy,
+        "an agent of the same build must keep its proxy"
+    );
 
     for node in 0..2 {
         cluster.upgrade(node);
@@ -122,7 +154,9 @@ fn no_get_request_fails_when_a_node_loses_power() {
     load.expect_served_by("v1", "the start");
 
     cluster.cluster.power_off_agent(1);
-    wait_for("the lost replica to be replaced", || (nodes_of_web(&cluster) == ["host-0", "host-0"]).then_some(()));
+    wait_for("the lost replica to be replaced", || {
+        (nodes_of_web(&cluster) == ["host-0", "host-0"]).then_some(())
+    });
     load.expect_served_by("v1", "the loss of a node");
     assert_eq!(load.stop(), NO_FAILURES);
 }
@@ -132,15 +166,36 @@ fn no_get_request_fails_when_a_node_loses_power() {
 fn canary_that_fails_a_tenth_of_its_requests_is_rolled_back() {
     let canary = "update = { strategy = \"canary\", steps = [{ weight = 50, bake = \"10m\" }] }";
     let (cluster, nodes) = serving(1, &web("v1", 2, canary));
-    let stable = || cluster.ready_replicas(WEB, 2).iter().map(|replica| replica["id"].clone()).collect::<Vec<_>>();
+    let stable = || {
+        cluster
+            .ready_replicas(WEB, 2)
+            .iter()
+            .map(|replica| replica["id"].clone())
+            .collect::<Vec<_>>()
+    };
     let before = stable();
     let load = Load::start(&cluster.runtime, &nodes, HOST, Methods::GetAndPost);
 
-    let output = cluster.try_deploy("shop", &web("v2", 2, &format!("env.APP_ERROR_EVERY = 10\n{canary}"))).expect(6).all();
-    assert!(output.contains("requests to the new replicas failed"), "{output}");
+    let output = cluster
+        .try_deploy(
+            "shop",
+            &web("v2", 2, &format!("env.APP_ERROR_EVERY = 10\n{canary}")),
+        )
+        .expect(6)
+        .all();
+    assert!(
+        output.contains("requests to the new replicas failed"),
+        "{output}"
+    );
     assert_eq!(stable(), before, "the old replicas must keep running");
     let failures = load.stop();
-    assert!(!failures.is_empty() && failures.iter().all(|failure| failure.contains("500 Internal Server Error v2")), "{failures:#?}");
+    assert!(
+        !failures.is_empty()
+            && failures
+                .iter()
+                .all(|failure| failure.contains("500 Internal Server Error v2")),
+        "{failures:#?}"
+    );
 
     let load = Load::start(&cluster.runtime, &nodes, HOST, Methods::GetAndPost);
     load.expect_served_by("v1", "the time after the rollback");

@@ -45,15 +45,31 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(runtime: &Runtime, nodes: &[Ipv4Addr], host: &'static str, methods: Methods) -> Load {
-        let rate = std::env::var("OPTIMUS_INGRESS_RATE").map_or(DEFAULT_RATE, |rate| rate.parse().unwrap());
+    pub fn start(
+        runtime: &Runtime,
+        nodes: &[Ipv4Addr],
+        host: &'static str,
+        methods: Methods,
+    ) -> Load {
+        let rate = std::env::var("OPTIMUS_INGRESS_RATE")
+            .map_or(DEFAULT_RATE, |rate| rate.parse().unwrap());
         Load::at_rate(runtime, nodes, host, methods, rate)
     }
 
     /// Like [`Load::start`], with `rate` requests per second.
-    pub fn at_rate(runtime: &Runtime, nodes: &[Ipv4Addr], host: &'static str, methods: Methods, rate: u32) -> Load {
+    pub fn at_rate(
+        runtime: &Runtime,
+        nodes: &[Ipv4Addr],
+        host: &'static str,
+        methods: Methods,
+        rate: u32,
+    ) -> Load {
         optimus_host::open_files::raise_limit();
-        let client = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT).build().unwrap();
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .timeout(WAIT_TIMEOUT)
+            .build()
+            .unwrap();
         let tally = Arc::<Mutex<Tally>>::default();
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
         let nodes = nodes.to_vec();
@@ -64,20 +80,35 @@ impl Load {
             for (number, node) in nodes.iter().cycle().enumerate() {
                 ticks.tick().await;
                 let permit = Arc::clone(&permits).acquire_owned().await.unwrap();
-                let is_post = methods == Methods::GetAndPost && (number / nodes.len()).is_multiple_of(2);
+                let is_post =
+                    methods == Methods::GetAndPost && (number / nodes.len()).is_multiple_of(2);
                 let url = format!("http://{node}/");
-                let body = if is_post { format!("order {number}") } else { String::new() };
-                let request = if is_post { client.post(&url).body(body.clone()) } else { client.get(&url) };
+                let body = if is_post {
+                    format!("order {number}")
+                } else {
+                    String::new()
+                };
+                let request = if is_post {
+                    client.post(&url).body(body.clone())
+                } else {
+                    client.get(&url)
+                };
                 let tally = Arc::clone(&shared_tally);
                 tokio::spawn(async move {
                     let result = send(request.header("host", host), &body).await;
                     let method = if is_post { "POST" } else { "GET" };
-                    tally.lock().record(result.map_err(|error| format!("{} {method} {url}: {error}", jiff::Timestamp::now())));
+                    tally.lock().record(result.map_err(|error| {
+                        format!("{} {method} {url}: {error}", jiff::Timestamp::now())
+                    }));
                     drop(permit);
                 });
             }
         });
-        Load { tally, in_flight, sending }
+        Load {
+            tally,
+            in_flight,
+            sending,
+        }
     }
 
     /// Waits until only `version` responds, and asserts that no request has failed so far.
@@ -86,7 +117,8 @@ impl Load {
         self.tally.lock().streak = Default::default();
         wait_for(&format!("responses of {version} after {step}"), || {
             let tally = self.tally.lock();
-            (tally.failed > 0 || (tally.streak.0 == version && tally.streak.1 >= SAMPLE)).then_some(())
+            (tally.failed > 0 || (tally.streak.0 == version && tally.streak.1 >= SAMPLE))
+                .then_some(())
         });
         self.expect_no_failure(step);
     }
@@ -94,7 +126,10 @@ impl Load {
     #[track_caller]
     fn expect_no_failure(&self, step: &str) {
         let (finished, failed, failures) = self.totals();
-        assert!(failed == 0, "{failed} of {finished} requests failed during {step}: {failures:#?}");
+        assert!(
+            failed == 0,
+            "{failed} of {finished} requests failed during {step}: {failures:#?}"
+        );
     }
 
     fn totals(&self) -> (u64, u64, Vec<String>) {
@@ -105,7 +140,10 @@ impl Load {
     /// Stops sending, waits for the requests in flight, and returns the first failures.
     pub fn stop(self) -> Vec<String> {
         self.sending.abort();
-        let is_idle = || self.sending.is_finished() && self.in_flight.available_permits() == IN_FLIGHT_MAX as usize;
+        let is_idle = || {
+            self.sending.is_finished()
+                && self.in_flight.available_permits() == IN_FLIGHT_MAX as usize
+        };
         wait_for("the last responses", || is_idle().then_some(()));
         let (finished, failed, failures) = self.totals();
         eprintln!("{failed} of {finished} requests failed");
@@ -121,7 +159,8 @@ impl Tally {
             Ok(version) => self.streak = (version, 1),
             Err(failure) => {
                 self.failed += 1;
-                self.failures.extend((self.failures.len() < FAILURES_MAX).then_some(failure));
+                self.failures
+                    .extend((self.failures.len() < FAILURES_MAX).then_some(failure));
             }
         }
     }
@@ -131,7 +170,10 @@ impl Tally {
 async fn send(request: reqwest::RequestBuilder, body: &str) -> Result<String, String> {
     let response = request.send().await.map_err(|error| format!("{error:?}"))?;
     let status = response.status();
-    let text = response.text().await.map_err(|error| format!("{error:?}"))?;
+    let text = response
+        .text()
+        .await
+        .map_err(|error| format!("{error:?}"))?;
     match text.split_once(' ') {
         Some((version, echo)) if status == 200 && echo == body => Ok(version.to_owned()),
         _ => Err(format!("{status} {text}")),
@@ -146,9 +188,18 @@ impl WebSockets {
         let open = |node: &Ipv4Addr| {
             let stream = TcpStream::connect((*node, 80)).unwrap();
             stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-            tungstenite::client(format!("ws://{host}/socket"), stream).unwrap().0
+            tungstenite::client(format!("ws://{host}/socket"), stream)
+                .unwrap()
+                .0
         };
-        let mut sockets = WebSockets(nodes.iter().cycle().take(nodes.len() * SOCKETS_PER_NODE).map(open).collect());
+        let mut sockets = WebSockets(
+            nodes
+                .iter()
+                .cycle()
+                .take(nodes.len() * SOCKETS_PER_NODE)
+                .map(open)
+                .collect(),
+        );
         sockets.expect_echo("the handshake");
         sockets
     }
@@ -156,9 +207,16 @@ impl WebSockets {
     /// Asserts that every socket still leads to a replica.
     pub fn expect_echo(&mut self, step: &str) {
         for (number, socket) in self.0.iter_mut().enumerate() {
-            let broken = |error: tungstenite::Error| -> ! { panic!("WebSocket {number} is broken after {step}: {error}") };
-            socket.send(Message::text(step)).unwrap_or_else(|error| broken(error));
-            assert_eq!(socket.read().unwrap_or_else(|error| broken(error)), Message::text(step));
+            let broken = |error: tungstenite::Error| -> ! {
+                panic!("WebSocket {number} is broken after {step}: {error}")
+            };
+            socket
+                .send(Message::text(step))
+                .unwrap_or_else(|error| broken(error));
+            assert_eq!(
+                socket.read().unwrap_or_else(|error| broken(error)),
+                Message::text(step)
+            );
         }
     }
 }

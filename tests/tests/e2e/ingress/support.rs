@@ -40,7 +40,10 @@ impl Drop for NodeEngine {
     fn drop(&mut self) {
         let engine = self.engine.take();
         let cleanup = self.namespace.run(|| drop(engine));
-        assert!(cleanup.is_ok() || std::thread::panicking(), "failed to stop the container engine");
+        assert!(
+            cleanup.is_ok() || std::thread::panicking(),
+            "failed to stop the container engine"
+        );
     }
 }
 
@@ -60,24 +63,45 @@ impl IngressCluster {
     }
 
     pub fn start_with(servers: usize, nodes: usize, options: NodeOptions) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
         let cluster = runtime.block_on(Cluster::in_namespaces(servers, nodes));
-        let mut this = IngressCluster { cluster, engines: vec![], dir: tempfile::tempdir().unwrap(), runtime };
+        let mut this = IngressCluster {
+            cluster,
+            engines: vec![],
+            dir: tempfile::tempdir().unwrap(),
+            runtime,
+        };
         // A new cluster rejects the setting until its leader has raised the cluster version.
         this.cli_until_success(&["domains", "set", "--acme", "off"]);
         for node in 0..nodes {
             let socket = (node < options.engines).then(|| this.start_engine(node));
             this.runtime.block_on(this.cluster.add_agent_with(|agent| {
                 agent.has_cgroups = true;
-                agent.env.extend(socket.map(|socket| ("OPTIMUS_CONTAINER_ENGINE".to_owned(), socket.display().to_string())));
+                agent.env.extend(socket.map(|socket| {
+                    (
+                        "OPTIMUS_CONTAINER_ENGINE".to_owned(),
+                        socket.display().to_string(),
+                    )
+                }));
                 agent.workload_user.take_if(|_| options.dynamic_users);
             }));
-            wait_for("the proxy to listen for other nodes", || this.proxy(node)?.facts.tunnel_port);
+            wait_for("the proxy to listen for other nodes", || {
+                this.proxy(node)?.facts.tunnel_port
+            });
         }
         wait_for("the nodes to detect their engines", || {
             let nodes = this.cli(&["nodes", "--json"]).expect(0).json();
-            let has_engine = |node: &&Value| node["attributes"].as_object().is_some_and(|all| all.keys().any(|key| key.contains("docker")));
-            (nodes["items"].as_array()?.iter().filter(has_engine).count() >= options.engines).then_some(())
+            let has_engine = |node: &&Value| {
+                node["attributes"]
+                    .as_object()
+                    .is_some_and(|all| all.keys().any(|key| key.contains("docker")))
+            };
+            (nodes["items"].as_array()?.iter().filter(has_engine).count() >= options.engines)
+                .then_some(())
         });
         this
     }
@@ -86,7 +110,10 @@ impl IngressCluster {
         let namespace = self.namespace(node);
         let engine = namespace.run(Engine::new).unwrap();
         let socket = engine.socket();
-        self.engines.push(NodeEngine { engine: Some(engine), namespace });
+        self.engines.push(NodeEngine {
+            engine: Some(engine),
+            namespace,
+        });
         socket
     }
 
@@ -149,7 +176,10 @@ impl IngressCluster {
 
     /// Deploys `tables`, the sections of a project file, to the project's `prod` environment, and waits for the result.
     pub fn try_deploy(&self, project: &str, tables: &str) -> CliOutput {
-        let file = self.write(&format!("{project}/optimus.toml"), &format!("project = \"{project}\"\n{tables}"));
+        let file = self.write(
+            &format!("{project}/optimus.toml"),
+            &format!("project = \"{project}\"\n{tables}"),
+        );
         self.cli(&["deploy", &file, "--env", "prod", CLI_TIMEOUT])
     }
 
@@ -163,15 +193,34 @@ impl IngressCluster {
     pub fn ready_replicas(&self, key: &str, count: usize) -> Vec<Value> {
         wait_for(&format!("{count} ready replicas of {key}"), || {
             let list = self.cli(&["ps", key, "--json"]).expect(0).json();
-            let desired: Vec<Value> = list["items"].as_array()?.iter().filter(|replica| replica["desired_run"] == true).cloned().collect();
-            (desired.len() == count && desired.iter().all(|replica| replica["ready"] == true)).then_some(desired)
+            let desired: Vec<Value> = list["items"]
+                .as_array()?
+                .iter()
+                .filter(|replica| replica["desired_run"] == true)
+                .cloned()
+                .collect();
+            (desired.len() == count && desired.iter().all(|replica| replica["ready"] == true))
+                .then_some(desired)
         })
     }
 
     /// Runs a shell script in a replica or in a workload's first replica.
     pub fn exec(&self, key: &str, script: &str) -> CliOutput {
-        let [project, environment, name] = key.split('/').collect::<Vec<_>>()[..] else { panic!("{key} is not a full key") };
-        self.cli(&["exec", "--project", project, "--env", environment, name, "--", "sh", "-c", script])
+        let [project, environment, name] = key.split('/').collect::<Vec<_>>()[..] else {
+            panic!("{key} is not a full key")
+        };
+        self.cli(&[
+            "exec",
+            "--project",
+            project,
+            "--env",
+            environment,
+            name,
+            "--",
+            "sh",
+            "-c",
+            script,
+        ])
     }
 
     /// Requests `url` from a node's ingress, whatever the URL's host resolves to.
@@ -183,7 +232,9 @@ impl IngressCluster {
     pub fn wait_served(&self, url: &str, args: &[&str]) {
         for node in 0..self.cluster.agents.len() {
             let args = [args, &["--fail"]].concat();
-            wait_for(&format!("host-{node} to serve {url}"), || (self.curl(node, url, &args).code == 0).then_some(()));
+            wait_for(&format!("host-{node} to serve {url}"), || {
+                (self.curl(node, url, &args).code == 0).then_some(())
+            });
         }
     }
 
@@ -195,11 +246,19 @@ impl IngressCluster {
 
     /// Kills a node's agent and starts it again. Returns once the new agent has started, perhaps before it is connected.
     pub fn restart_agent(&mut self, node: usize) {
-        let starts = |cluster: &Cluster| cluster.agents[node].output().lines().filter(|line| line.starts_with("Optimus agent ")).count();
+        let starts = |cluster: &Cluster| {
+            cluster.agents[node]
+                .output()
+                .lines()
+                .filter(|line| line.starts_with("Optimus agent "))
+                .count()
+        };
         let before = starts(&self.cluster);
         self.cluster.agents[node].kill();
         self.cluster.start_agent(node, None);
-        wait_for("the agent to start", || (starts(&self.cluster) > before).then_some(()));
+        wait_for("the agent to start", || {
+            (starts(&self.cluster) > before).then_some(())
+        });
     }
 
     /// Restarts a node's agent from a copy of the binaries, and waits until a new proxy has taken over.
@@ -213,7 +272,9 @@ impl IngressCluster {
         let old = self.proxy(node).unwrap().pid;
         self.cluster.agents[node].bin = bin;
         self.restart_agent(node);
-        wait_for("a new proxy to take over", || self.proxy(node).filter(|status| status.pid != old));
+        wait_for("a new proxy to take over", || {
+            self.proxy(node).filter(|status| status.pid != old)
+        });
     }
 }
 
@@ -226,7 +287,13 @@ impl Drop for IngressCluster {
             eprintln!("---- proxy of host-{node}: {:?}", self.proxy(node));
         }
         if self.cluster.servers[0].is_running() {
-            for args in [&["status"][..], &["ps"], &["domains"], &["events"], &["logs", "--tail", "10"]] {
+            for args in [
+                &["status"][..],
+                &["ps"],
+                &["domains"],
+                &["events"],
+                &["logs", "--tail", "10"],
+            ] {
                 eprintln!("---- optimus {}\n{}", args.join(" "), self.cli(args).all());
             }
         }
@@ -236,8 +303,25 @@ impl Drop for IngressCluster {
 /// Runs curl against `address`, whatever the URL's host resolves to.
 pub fn curl(address: Ipv4Addr, url: &str, args: &[&str]) -> CliOutput {
     let mut command = Command::new("curl");
-    command.args(["--disable", "--silent", "--show-error", "--noproxy", "*", "--max-time", "60", "--connect-to", &format!("::{address}:")]);
-    CliOutput::from_output(command.args(args).arg(url).stdin(Stdio::null()).output().expect("curl is installed (scripts/setup test)"))
+    command.args([
+        "--disable",
+        "--silent",
+        "--show-error",
+        "--noproxy",
+        "*",
+        "--max-time",
+        "60",
+        "--connect-to",
+        &format!("::{address}:"),
+    ]);
+    CliOutput::from_output(
+        command
+            .args(args)
+            .arg(url)
+            .stdin(Stdio::null())
+            .output()
+            .expect("curl is installed (scripts/setup test)"),
+    )
 }
 
 /// Returns the section of a service that runs `optimus-test-app`, whose responses start with `version`. `fields` must

@@ -12,7 +12,14 @@ const NO_FAILURES: [&str; 0] = [];
 
 fn serving(nodes: usize, fields: &str) -> IngressCluster {
     let cluster = IngressCluster::start(1, nodes);
-    cluster.deploy("shop", &app("web", "v1", &format!("domain = \"{HOST}\"\ncpu = 0.25\nenv.APP_DELAY_MS = 35\n{fields}")));
+    cluster.deploy(
+        "shop",
+        &app(
+            "web",
+            "v1",
+            &format!("domain = \"{HOST}\"\ncpu = 0.25\nenv.APP_DELAY_MS = 35\n{fields}"),
+        ),
+    );
     cluster.wait_served(&format!("http://{HOST}/"), &[]);
     cluster
 }
@@ -24,13 +31,23 @@ fn workload(cluster: &IngressCluster) -> Value {
 /// Returns the replica count after each of the autoscaler's decisions, oldest first.
 fn decisions(cluster: &IngressCluster) -> Vec<u32> {
     let events = cluster.cli(&["events", "--since", "0"]).expect(0).all();
-    let count = |line: &str| line.split_once("autoscaled from ")?.1.split(' ').nth(2)?.parse().ok();
+    let count = |line: &str| {
+        line.split_once("autoscaled from ")?
+            .1
+            .split(' ')
+            .nth(2)?
+            .parse()
+            .ok()
+    };
     events.lines().filter_map(count).collect()
 }
 
 #[test]
 fn load_scales_a_service_up_and_down_without_failures_or_flapping() {
-    let cluster = serving(2, "replicas = \"1..3\"\nautoscale = { request_rate = 20, down_after = \"20s\" }");
+    let cluster = serving(
+        2,
+        "replicas = \"1..3\"\nautoscale = { request_rate = 20, down_after = \"20s\" }",
+    );
     let nodes = [cluster.address(0), cluster.address(1)];
     // The base load continues while replicas are removed.
     let base = Load::at_rate(&cluster.runtime, &nodes, HOST, Methods::GetAndPost, 8);
@@ -38,29 +55,52 @@ fn load_scales_a_service_up_and_down_without_failures_or_flapping() {
     cluster.ready_replicas(WEB, 3);
     peak.expect_served_by("v1", "scaling up");
     let refusal = cluster.cli(&["scale", WEB, "2"]);
-    assert!(refusal.code != 0 && refusal.stderr.contains("autoscaled"), "{}", refusal.all());
+    assert!(
+        refusal.code != 0 && refusal.stderr.contains("autoscaled"),
+        "{}",
+        refusal.all()
+    );
     assert_eq!(peak.stop(), NO_FAILURES);
 
     cluster.ready_replicas(WEB, 1);
     base.expect_served_by("v1", "scaling down");
     assert_eq!(base.stop(), NO_FAILURES);
     let counts = decisions(&cluster);
-    assert!(matches!(counts[..], [3, 1] | [2, 3, 1] | [3, 2, 1] | [2, 3, 2, 1]), "{counts:?}");
+    assert!(
+        matches!(counts[..], [3, 1] | [2, 3, 1] | [3, 2, 1] | [2, 3, 2, 1]),
+        "{counts:?}"
+    );
     let web = workload(&cluster);
-    assert!(web["release"] == 1 && web["autoscaling"]["last_decision"]["load"]["metric"] == "request_rate", "{web}");
+    assert!(
+        web["release"] == 1
+            && web["autoscaling"]["last_decision"]["load"]["metric"] == "request_rate",
+        "{web}"
+    );
 }
 
 #[test]
 fn idle_service_scales_to_zero_and_requests_wake_it() {
-    let cluster = serving(1, "replicas = \"0..2\"\nautoscale = { request_rate = 1000, idle_after = \"10s\" }");
-    let is_idle = |web: Value| web["autoscaling"]["idle"] == true && web["copies_running"] == 0 && web["phase"] == "ready";
-    wait_for("the service to become idle", || is_idle(workload(&cluster)).then_some(()));
+    let cluster = serving(
+        1,
+        "replicas = \"0..2\"\nautoscale = { request_rate = 1000, idle_after = \"10s\" }",
+    );
+    let is_idle = |web: Value| {
+        web["autoscaling"]["idle"] == true && web["copies_running"] == 0 && web["phase"] == "ready"
+    };
+    wait_for("the service to become idle", || {
+        is_idle(workload(&cluster)).then_some(())
+    });
     for command in [&["status"][..], &["ps"], &["explain", WEB]] {
         let output = cluster.cli(command).expect(0).all();
         assert!(output.contains("idle"), "{output}");
     }
 
-    let load = Load::start(&cluster.runtime, &[cluster.address(0)], HOST, Methods::GetAndPost);
+    let load = Load::start(
+        &cluster.runtime,
+        &[cluster.address(0)],
+        HOST,
+        Methods::GetAndPost,
+    );
     load.expect_served_by("v1", "the wake-up");
     assert_eq!(load.stop(), NO_FAILURES);
     assert!(decisions(&cluster).starts_with(&[0, 1]));

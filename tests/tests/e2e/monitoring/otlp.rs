@@ -37,7 +37,10 @@ http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_fo
 /// Returns the collector's executable, which `scripts/setup test` installs with the Python tools.
 fn rotel() -> PathBuf {
     let dir = |variable, below| std::env::var_os(variable).map(|dir| Path::new(&dir).join(below));
-    let cache = dir("OPTIMUS_CACHE", "").or_else(|| dir("XDG_CACHE_HOME", "optimus")).or_else(|| dir("HOME", ".cache/optimus")).unwrap();
+    let cache = dir("OPTIMUS_CACHE", "")
+        .or_else(|| dir("XDG_CACHE_HOME", "optimus"))
+        .or_else(|| dir("HOME", ".cache/optimus"))
+        .unwrap();
     let rotel = cache.join("tools/bin/rotel-agent");
     assert!(rotel.exists(), "rotel is missing; run `scripts/setup test`");
     rotel
@@ -45,20 +48,43 @@ fn rotel() -> PathBuf {
 
 fn start_collector(sandbox: &mut Sandbox, port: u16) -> usize {
     let mut command = Command::new(rotel());
-    command.args(["start", "--exporter=blackhole", "--debug-log=logs", "--debug-log=metrics", "--debug-log-verbosity=detailed"]);
-    command.args([format!("--otlp-http-endpoint=127.0.0.1:{port}"), format!("--otlp-grpc-endpoint=127.0.0.1:{}", free_tcp_port())]);
+    command.args([
+        "start",
+        "--exporter=blackhole",
+        "--debug-log=logs",
+        "--debug-log=metrics",
+        "--debug-log-verbosity=detailed",
+    ]);
+    command.args([
+        format!("--otlp-http-endpoint=127.0.0.1:{port}"),
+        format!("--otlp-grpc-endpoint=127.0.0.1:{}", free_tcp_port()),
+    ]);
     sandbox.start_command("rotel", command)
 }
 
 fn wait_for_output(sandbox: &mut Sandbox, collector: usize, texts: &[&str]) {
     for text in texts {
-        wait_for(&format!("the collector to print {text:?}"), || sandbox.process(collector).output().contains(text).then_some(()));
+        wait_for(&format!("the collector to print {text:?}"), || {
+            sandbox
+                .process(collector)
+                .output()
+                .contains(text)
+                .then_some(())
+        });
     }
 }
 
 fn received_lines(sandbox: &mut Sandbox, collector: usize) -> Vec<u32> {
     let output = sandbox.process(collector).output();
-    output.lines().filter_map(|line| line.strip_prefix("Body: Str(line ")?.strip_suffix(')')?.parse().ok()).collect()
+    output
+        .lines()
+        .filter_map(|line| {
+            line.strip_prefix("Body: Str(line ")?
+                .strip_suffix(')')?
+                .parse()
+                .ok()
+        })
+        .collect()
 }
 
 fn wait_for_log_status(sandbox: &Sandbox, what: &str, condition: impl Fn(&Value) -> bool) {
@@ -75,26 +101,72 @@ fn otlp_export_resumes_after_an_outage_without_the_control_plane() {
     let agent = sandbox.agent();
     let port = free_tcp_port();
     let first = start_collector(&mut sandbox, port);
-    sandbox.run(&["otlp", "set", &format!("http://127.0.0.1:{port}"), "--header", "api-key=hunter22", "--only", "shop"]).expect(0);
+    sandbox
+        .run(&[
+            "otlp",
+            "set",
+            &format!("http://127.0.0.1:{port}"),
+            "--header",
+            "api-key=hunter22",
+            "--only",
+            "shop",
+        ])
+        .expect(0);
     let dir = sandbox.project("shop", &[("optimus.toml", PROJECT), ("web.py", WEB)]);
-    sandbox.run(&["deploy", dir.to_str().unwrap(), "--env", "prod"]).expect(0);
+    sandbox
+        .run(&["deploy", dir.to_str().unwrap(), "--env", "prod"])
+        .expect(0);
     let web = port_of(&sandbox.ready_replicas("web", 1)[0]);
-    let log = |n: u32| wait_for("the service to respond", || http_get(web, &format!("/{n}")).ok()).0;
+    let log = |n: u32| {
+        wait_for("the service to respond", || {
+            http_get(web, &format!("/{n}")).ok()
+        })
+        .0
+    };
 
     assert!((0..5).all(|n| log(n) == 200));
-    let attributes = ["service.name: Str(web)", "service.namespace: Str(shop)", "deployment.environment.name: Str(prod)"];
+    let attributes = [
+        "service.name: Str(web)",
+        "service.namespace: Str(shop)",
+        "deployment.environment.name: Str(prod)",
+    ];
     wait_for_output(&mut sandbox, first, &attributes);
-    wait_for_output(&mut sandbox, first, &["Str(line 4)", "Name: optimus.node.memory", "Name: optimus.replica.memory"]);
-    wait_for_output(&mut sandbox, first, &["Name: orders_total", "shop: Str(berlin)", "AGGREGATION_TEMPORALITY_CUMULATIVE"]);
-    wait_for_log_status(&sandbox, "the first lines to be counted", |logs| logs["sent"] == 5);
+    wait_for_output(
+        &mut sandbox,
+        first,
+        &[
+            "Str(line 4)",
+            "Name: optimus.node.memory",
+            "Name: optimus.replica.memory",
+        ],
+    );
+    wait_for_output(
+        &mut sandbox,
+        first,
+        &[
+            "Name: orders_total",
+            "shop: Str(berlin)",
+            "AGGREGATION_TEMPORALITY_CUMULATIVE",
+        ],
+    );
+    wait_for_log_status(&sandbox, "the first lines to be counted", |logs| {
+        logs["sent"] == 5
+    });
     assert_eq!(received_lines(&mut sandbox, first), [0, 1, 2, 3, 4]);
 
     sandbox.process(first).kill();
     assert!((5..10).all(|n| log(n) == 200));
     sandbox.run(&["run", "shop/prod/report"]).expect(0);
-    wait_for_log_status(&sandbox, "the outage to be reported", |logs| logs["pending"] == 6 && logs["failing_since"].is_string());
+    wait_for_log_status(&sandbox, "the outage to be reported", |logs| {
+        logs["pending"] == 6 && logs["failing_since"].is_string()
+    });
     let shown = sandbox.run(&["otlp", "--wide"]).expect(0).all();
-    assert!(shown.contains("cannot reach the receiver") && shown.contains("api-key") && !shown.contains("hunter22"), "{shown}");
+    assert!(
+        shown.contains("cannot reach the receiver")
+            && shown.contains("api-key")
+            && !shown.contains("hunter22"),
+        "{shown}"
+    );
 
     sandbox.process(server).kill();
     sandbox.process(agent).signal(libc::SIGTERM);
@@ -102,11 +174,27 @@ fn otlp_export_resumes_after_an_outage_without_the_control_plane() {
     assert!((10..15).all(|n| log(n) == 200));
     sandbox.restart_agent();
     let second = start_collector(&mut sandbox, port);
-    wait_for_output(&mut sandbox, second, &["Str(line 14)", "Str(report done)", "service.name: Str(report)", "log.iostream: Str(stderr)"]);
-    assert_eq!(received_lines(&mut sandbox, second), (5..15).collect::<Vec<_>>());
+    wait_for_output(
+        &mut sandbox,
+        second,
+        &[
+            "Str(line 14)",
+            "Str(report done)",
+            "service.name: Str(report)",
+            "log.iostream: Str(stderr)",
+        ],
+    );
+    assert_eq!(
+        received_lines(&mut sandbox, second),
+        (5..15).collect::<Vec<_>>()
+    );
 
     sandbox.server();
-    wait_for_log_status(&sandbox, "all lines to be counted", |logs| logs["sent"] == 16 && logs["pending"] == 0 && logs["dropped"] == 0);
+    wait_for_log_status(&sandbox, "all lines to be counted", |logs| {
+        logs["sent"] == 16 && logs["pending"] == 0 && logs["dropped"] == 0
+    });
     sandbox.run(&["otlp", "rm"]).expect(0);
-    wait_for("the agent to delete the settings", || (!sandbox.path("agent/otlp").exists()).then_some(()));
+    wait_for("the agent to delete the settings", || {
+        (!sandbox.path("agent/otlp").exists()).then_some(())
+    });
 }

@@ -8,7 +8,13 @@ use super::support::{APPROVE, CHECK, Fixture, PROMOTE, SERVICE, STAGING, TEST, s
 
 const VERSION: &str = "one";
 /// Each stage that starts work on a node, and the gate that blocks this work.
-const GATES: [(&str, &str); 5] = [("build", "build"), ("test", "test"), ("deploy", "staging"), ("check", "check"), ("promote", "prod")];
+const GATES: [(&str, &str); 5] = [
+    ("build", "build"),
+    ("test", "test"),
+    ("deploy", "staging"),
+    ("check", "check"),
+    ("promote", "prod"),
+];
 
 /// Kills the leader, waits for its successor, and then starts the killed server again.
 fn kill_leader(fixture: &mut Fixture) {
@@ -16,7 +22,9 @@ fn kill_leader(fixture: &mut Fixture) {
     let cluster = &mut fixture.ingress.cluster;
     let old = runtime.block_on(cluster.leader());
     cluster.servers[old].kill();
-    wait_for("another leader", || (runtime.block_on(cluster.leader()) != old).then_some(()));
+    wait_for("another leader", || {
+        (runtime.block_on(cluster.leader()) != old).then_some(())
+    });
     cluster.start_server(old);
     runtime.block_on(cluster.wait_ready(old));
     runtime.block_on(cluster.wait_voters(3));
@@ -27,16 +35,31 @@ fn working_node(fixture: &Fixture, run: &PipelineRun, kind: &str) -> usize {
     let stage = stage(run, kind);
     let (path, phase) = match (kind, stage.jobs.first(), &stage.spec.environment) {
         ("build", ..) => ("/v1/builds".to_owned(), "working"),
-        (_, Some(job), _) => {
-            (format!("/v1/projects/shop/envs/{}/workloads/{}/allocations", job.key.environment, job.key.workload), "running")
-        }
-        (_, None, environment) => {
-            (format!("/v1/projects/shop/envs/{}/workloads/web/allocations", environment.as_ref().unwrap()), "running")
-        }
+        (_, Some(job), _) => (
+            format!(
+                "/v1/projects/shop/envs/{}/workloads/{}/allocations",
+                job.key.environment, job.key.workload
+            ),
+            "running",
+        ),
+        (_, None, environment) => (
+            format!(
+                "/v1/projects/shop/envs/{}/workloads/web/allocations",
+                environment.as_ref().unwrap()
+            ),
+            "running",
+        ),
     };
     wait_for(&format!("a node to work on the {kind} stage"), || {
-        let row = fixture.list(&path).into_iter().find(|row| row["phase"] == phase)?;
-        row["node_name"].as_str()?.strip_prefix("host-")?.parse().ok()
+        let row = fixture
+            .list(&path)
+            .into_iter()
+            .find(|row| row["phase"] == phase)?;
+        row["node_name"]
+            .as_str()?
+            .strip_prefix("host-")?
+            .parse()
+            .ok()
     })
 }
 
@@ -46,7 +69,10 @@ fn assert_deployed_once(fixture: &Fixture, number: u64) {
     assert_eq!(fixture.list("/v1/builds").len(), 1);
     for kind in ["test", "check"] {
         let key = &stage(&run, kind).jobs[0].key;
-        let job_runs = fixture.list(&format!("/v1/projects/shop/envs/{}/workloads/{}/runs", key.environment, key.workload));
+        let job_runs = fixture.list(&format!(
+            "/v1/projects/shop/envs/{}/workloads/{}/runs",
+            key.environment, key.workload
+        ));
         assert_eq!(job_runs.len(), 1, "{job_runs:?}");
     }
     for environment in ["staging", "prod"] {
@@ -54,7 +80,9 @@ fn assert_deployed_once(fixture: &Fixture, number: u64) {
         assert_eq!(deployments.len(), 1, "{deployments:?}");
         fixture.wait_for_version(environment, VERSION);
     }
-    fixture.host.wait_for_status(&run.commit.unwrap().sha, "success");
+    fixture
+        .host
+        .wait_for_status(&run.commit.unwrap().sha, "success");
 }
 
 #[test]
@@ -69,16 +97,29 @@ fn leader_is_killed_in_every_stage() {
 
     // A frozen git host keeps the run in its source stage.
     fixture.host.signal(libc::SIGSTOP);
-    let number = fixture.cli(&["pipelines", "run", "-p", "shop", "--no-wait", "--json"]).json()["number"].as_u64().unwrap();
-    fixture.wait_for_run(number, "it fetches the source", |run| stage(run, "source").status == StageStatus::Running);
+    let number = fixture
+        .cli(&["pipelines", "run", "-p", "shop", "--no-wait", "--json"])
+        .json()["number"]
+        .as_u64()
+        .unwrap();
+    fixture.wait_for_run(number, "it fetches the source", |run| {
+        stage(run, "source").status == StageStatus::Running
+    });
     kill_leader(&mut fixture);
     fixture.host.signal(libc::SIGCONT);
 
     for (kind, gate) in GATES {
         if kind == "promote" {
-            fixture.wait_for_run(number, "it waits for approval", |run| run.pending_approval().is_some());
+            fixture.wait_for_run(number, "it waits for approval", |run| {
+                run.pending_approval().is_some()
+            });
             kill_leader(&mut fixture);
-            fixture.cli(&["pipelines", "approve", &format!("shop/{number}"), "--no-wait"]);
+            fixture.cli(&[
+                "pipelines",
+                "approve",
+                &format!("shop/{number}"),
+                "--no-wait",
+            ]);
         }
         fixture.wait_for_work(number, kind);
         kill_leader(&mut fixture);
@@ -94,7 +135,8 @@ fn working_node_is_killed_in_every_stage() {
     for (_, gate) in GATES {
         fixture.close_gate(gate, VERSION);
     }
-    let number = fixture.push(&fixture.commit_app(VERSION, &[SERVICE, TEST, STAGING, CHECK, PROMOTE]));
+    let number =
+        fixture.push(&fixture.commit_app(VERSION, &[SERVICE, TEST, STAGING, CHECK, PROMOTE]));
 
     for (kind, gate) in GATES {
         let node = working_node(&fixture, &fixture.wait_for_work(number, kind), kind);
@@ -102,11 +144,16 @@ fn working_node_is_killed_in_every_stage() {
         agent.kill();
         kill_replicas(&agent.data(), std::iter::empty());
         fixture.open_gate(gate, VERSION);
-        fixture.wait_for_run(number, &format!("the other node completes the {kind} stage"), |run| {
-            stage(run, kind).status == StageStatus::Succeeded
-        });
+        fixture.wait_for_run(
+            number,
+            &format!("the other node completes the {kind} stage"),
+            |run| stage(run, kind).status == StageStatus::Succeeded,
+        );
         fixture.ingress.cluster.start_agent(node, None);
-        fixture.ingress.runtime.block_on(fixture.ingress.cluster.wait_nodes_up(2));
+        fixture
+            .ingress
+            .runtime
+            .block_on(fixture.ingress.cluster.wait_nodes_up(2));
     }
     assert_deployed_once(&fixture, number);
 }

@@ -18,9 +18,22 @@ pub trait GitHost {
     /// Runs git in the working copy and returns its output.
     fn git(&self, args: &[&str]) -> String {
         let mut git = Command::new("git");
-        git.current_dir(self.working_copy()).env_clear().env("PATH", "/usr/bin:/bin").env("GIT_TERMINAL_PROMPT", "0");
-        git.args(["-c", &format!("user.name={AUTHOR}"), "-c", "user.email=author@example.test"]).args(args);
-        CliOutput::from_output(git.output().unwrap()).expect(0).stdout.trim().to_owned()
+        git.current_dir(self.working_copy())
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("GIT_TERMINAL_PROMPT", "0");
+        git.args([
+            "-c",
+            &format!("user.name={AUTHOR}"),
+            "-c",
+            "user.email=author@example.test",
+        ])
+        .args(args);
+        CliOutput::from_output(git.output().unwrap())
+            .expect(0)
+            .stdout
+            .trim()
+            .to_owned()
     }
 
     /// Writes files, commits them on the working copy's head, and returns the commit's hash.

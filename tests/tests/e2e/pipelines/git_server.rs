@@ -19,22 +19,45 @@ impl GitServer {
     pub fn start(ip: Ipv4Addr) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new("/usr/bin/python3");
-        command.args(["-c", include_str!("git_server.py")]).arg(ip.to_string()).arg(dir.path());
+        command
+            .args(["-c", include_str!("git_server.py")])
+            .arg(ip.to_string())
+            .arg(dir.path());
         command.stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut server = GitServer { dir, child: command.spawn().unwrap(), url: String::new() };
+        let mut server = GitServer {
+            dir,
+            child: command.spawn().unwrap(),
+            url: String::new(),
+        };
         let output = BufReader::new(server.child.stdout.take().unwrap());
-        let port = output.lines().next().expect("the git server must print its port").unwrap();
+        let port = output
+            .lines()
+            .next()
+            .expect("the git server must print its port")
+            .unwrap();
         server.url = format!("http://{ip}:{port}/owner/shop.git");
 
         fs::create_dir(server.working_copy()).unwrap();
-        server.git(&["init", "--quiet", "--initial-branch=main", "--bare", "../owner/shop.git"]);
+        server.git(&[
+            "init",
+            "--quiet",
+            "--initial-branch=main",
+            "--bare",
+            "../owner/shop.git",
+        ]);
         server.git(&["init", "--quiet", "--initial-branch=main"]);
         server
     }
 
     /// Force-pushes the working copy's head to a ref, given by its full name.
     pub fn push_ref(&self, name: &str) {
-        self.git(&["push", "--quiet", "--force", &self.url, &format!("HEAD:{name}")]);
+        self.git(&[
+            "push",
+            "--quiet",
+            "--force",
+            &self.url,
+            &format!("HEAD:{name}"),
+        ]);
     }
 }
 

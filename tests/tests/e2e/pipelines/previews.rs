@@ -14,8 +14,16 @@ const DEPLOY: &str = "[[pipeline.stages]]\ndeploy = \"prod\"\n";
 /// Sets secrets for production and for previews, and pushes the version `base` to `main`.
 fn prepare_project(fixture: &Fixture<impl GitHost>) {
     for environment in ["prod", "preview"] {
-        let file = fixture.ingress.write("secret", &format!("key of {environment}"));
-        fixture.cli(&["secret", "set", &format!("shop/{environment}/API_KEY"), "--file", &file]);
+        let file = fixture
+            .ingress
+            .write("secret", &format!("key of {environment}"));
+        fixture.cli(&[
+            "secret",
+            "set",
+            &format!("shop/{environment}/API_KEY"),
+            "--file",
+            &file,
+        ]);
     }
     fixture.commit_app("base", &[SERVICE, SECRETS, TEST, DEPLOY]);
     fixture.host.push("main");
@@ -29,10 +37,20 @@ fn start() -> Fixture {
 }
 
 fn wait_for_removal(fixture: &Fixture<impl GitHost>, environment: &str) {
-    wait_for("the preview to be removed", || fixture.list("/v1/previews").is_empty().then_some(()));
+    wait_for("the preview to be removed", || {
+        fixture.list("/v1/previews").is_empty().then_some(())
+    });
     let environments = fixture.list("/v1/envs");
-    assert!(environments.iter().all(|row| row["name"] != environment), "{environments:?}");
-    wait_for("the preview's URL to stop working", || fixture.fetch(environment, "/version").is_none().then_some(()));
+    assert!(
+        environments.iter().all(|row| row["name"] != environment),
+        "{environments:?}"
+    );
+    wait_for("the preview's URL to stop working", || {
+        fixture
+            .fetch(environment, "/version")
+            .is_none()
+            .then_some(())
+    });
 }
 
 /// A plain git server has no pull requests, so the test creates the ref and sends the deliveries as Gitea would.
@@ -40,7 +58,17 @@ fn wait_for_removal(fixture: &Fixture<impl GitHost>, environment: &str) {
 fn deliveries_create_and_remove_a_preview() {
     let fixture = Fixture::start_with_plain_git();
     prepare_project(&fixture);
-    let connection = fixture.cli(&["repo", "connect", &fixture.host.url, "--host", "gitea", "--previews", "--json"]).json();
+    let connection = fixture
+        .cli(&[
+            "repo",
+            "connect",
+            &fixture.host.url,
+            "--host",
+            "gitea",
+            "--previews",
+            "--json",
+        ])
+        .json();
     let secret = connection["webhook_secret"].as_str().unwrap();
     let commit = fixture.commit_version("proposed");
     fixture.host.push_ref("refs/pull/7/head");
@@ -61,10 +89,16 @@ fn deliveries_create_and_remove_a_preview() {
     deliver("opened", "open");
     let number = fixture.run_of(&GitRef::PullRequest { number: 7 }, &commit);
     let run = fixture.wait_for_status(number, PipelineStatus::Succeeded);
-    assert_eq!(progress(&run), "source:succeeded build:succeeded test:succeeded deploy:succeeded");
+    assert_eq!(
+        progress(&run),
+        "source:succeeded build:succeeded test:succeeded deploy:succeeded"
+    );
     assert_eq!(run.preview_url, Some(url_of("pr-7")));
     fixture.wait_for_version("pr-7", "proposed");
-    assert_eq!(fixture.fetch("pr-7", "/key").as_deref(), Some("key of preview"));
+    assert_eq!(
+        fixture.fetch("pr-7", "/key").as_deref(),
+        Some("key of preview")
+    );
     assert!(fixture.deployments("prod").is_empty());
 
     deliver("closed", "closed");
@@ -76,21 +110,39 @@ fn pull_request_gets_a_url_that_goes_away_on_merge() {
     let fixture = start();
     let commit = fixture.commit_version("proposed");
     fixture.host.push("feature");
-    let number = fixture.host.open_pull_request(&fixture.host.owner, "feature");
+    let number = fixture
+        .host
+        .open_pull_request(&fixture.host.owner, "feature");
     let git_ref = GitRef::PullRequest { number };
     let environment = format!("pr-{number}");
 
     let run = fixture.wait_for_status(fixture.run_of(&git_ref, &commit), PipelineStatus::Succeeded);
-    assert_eq!(progress(&run), "source:succeeded build:succeeded test:succeeded deploy:succeeded");
+    assert_eq!(
+        progress(&run),
+        "source:succeeded build:succeeded test:succeeded deploy:succeeded"
+    );
     let url = url_of(&environment);
     assert_eq!(run.preview_url.as_ref(), Some(&url));
-    assert_eq!(fixture.cli(&["pipelines", "previews", "--json"]).json()["items"][0]["url"], url);
+    assert_eq!(
+        fixture.cli(&["pipelines", "previews", "--json"]).json()["items"][0]["url"],
+        url
+    );
     fixture.wait_for_version(&environment, "proposed");
-    assert_eq!(fixture.fetch(&environment, "/key").as_deref(), Some("key of preview"));
+    assert_eq!(
+        fixture.fetch(&environment, "/key").as_deref(),
+        Some("key of preview")
+    );
     wait_for("the commit to link to the preview", || {
-        fixture.host.wait_for_status(&commit, "success").into_iter().find(|status| status["target_url"] == url)
+        fixture
+            .host
+            .wait_for_status(&commit, "success")
+            .into_iter()
+            .find(|status| status["target_url"] == url)
     });
-    assert_ne!(fixture.fetch("prod", "/version").as_deref(), Some("proposed"));
+    assert_ne!(
+        fixture.fetch("prod", "/version").as_deref(),
+        Some("proposed")
+    );
 
     let commit = fixture.commit_version("revised");
     fixture.host.push("feature");
@@ -100,7 +152,10 @@ fn pull_request_gets_a_url_that_goes_away_on_merge() {
     fixture.host.merge(number);
     wait_for_removal(&fixture, &environment);
     fixture.wait_for_version("prod", "revised");
-    assert_eq!(fixture.fetch("prod", "/key").as_deref(), Some("key of prod"));
+    assert_eq!(
+        fixture.fetch("prod", "/key").as_deref(),
+        Some("key of prod")
+    );
 }
 
 #[test]
@@ -113,17 +168,31 @@ fn fork_needs_approval_for_each_commit_and_gets_no_secrets() {
     let git_ref = GitRef::PullRequest { number };
     let environment = format!("pr-{number}");
 
-    let run = fixture.wait_for_run(fixture.run_of(&git_ref, &commit), "it waits for approval", |run| run.pending_approval().is_some());
+    let run = fixture.wait_for_run(
+        fixture.run_of(&git_ref, &commit),
+        "it waits for approval",
+        |run| run.pending_approval().is_some(),
+    );
     assert_eq!(progress(&run), "approve:waiting source:pending");
     assert!(fixture.list("/v1/previews").is_empty());
     fixture.cli(&["pipelines", "approve", &format!("shop/{}", run.number)]);
     fixture.wait_for_version(&environment, "forked");
-    assert_eq!(fixture.fetch(&environment, "/key").as_deref(), Some("unset"));
+    assert_eq!(
+        fixture.fetch(&environment, "/key").as_deref(),
+        Some("unset")
+    );
 
     let commit = fixture.commit_version("unreviewed");
     fixture.host.push_as(&guest, "patch");
-    let run = fixture.wait_for_run(fixture.run_of(&git_ref, &commit), "it waits for approval", |run| run.pending_approval().is_some());
-    assert_eq!(fixture.fetch(&environment, "/version").as_deref(), Some("forked"));
+    let run = fixture.wait_for_run(
+        fixture.run_of(&git_ref, &commit),
+        "it waits for approval",
+        |run| run.pending_approval().is_some(),
+    );
+    assert_eq!(
+        fixture.fetch(&environment, "/version").as_deref(),
+        Some("forked")
+    );
 
     fixture.host.close(number);
     fixture.wait_for_status(run.number, PipelineStatus::Cancelled);

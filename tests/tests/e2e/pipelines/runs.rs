@@ -8,8 +8,13 @@ use super::git_host::{AUTHOR, GitHost};
 use super::support::{APPROVE, CHECK, Fixture, PROMOTE, SERVICE, STAGING, TEST, progress, stage};
 
 fn current_release(fixture: &Fixture<impl GitHost>, environment: &str) -> Value {
-    let releases = fixture.list(&format!("/v1/projects/shop/envs/{environment}/workloads/web/releases"));
-    releases.into_iter().find(|release| release["current"] == true).unwrap()
+    let releases = fixture.list(&format!(
+        "/v1/projects/shop/envs/{environment}/workloads/web/releases"
+    ));
+    releases
+        .into_iter()
+        .find(|release| release["current"] == true)
+        .unwrap()
 }
 
 fn reason(run: &PipelineRun) -> &str {
@@ -24,7 +29,9 @@ fn push_and_promote(fixture: &Fixture<impl GitHost>, before_approval: impl FnOnc
     let number = fixture.push(&commit);
     let id = format!("shop/{number}");
 
-    let waiting = fixture.wait_for_run(number, "it waits for approval", |run| run.pending_approval().is_some());
+    let waiting = fixture.wait_for_run(number, "it waits for approval", |run| {
+        run.pending_approval().is_some()
+    });
     let expected = "source:succeeded build:succeeded test:succeeded deploy:succeeded check:succeeded approve:waiting promote:pending";
     assert_eq!(progress(&waiting), expected);
     fixture.wait_for_version("staging", "one");
@@ -35,20 +42,32 @@ fn push_and_promote(fixture: &Fixture<impl GitHost>, before_approval: impl FnOnc
     assert_eq!(finished["status"], "succeeded", "{finished}");
     fixture.wait_for_version("prod", "one");
     // Each build writes a different id, so a second build would have another digest.
-    assert_eq!(fixture.fetch("prod", "/build").unwrap(), fixture.fetch("staging", "/build").unwrap());
+    assert_eq!(
+        fixture.fetch("prod", "/build").unwrap(),
+        fixture.fetch("staging", "/build").unwrap()
+    );
     assert_eq!(fixture.list("/v1/builds").len(), 1);
-    let built = stage(&waiting, "build").builds[0].artifact.unwrap().to_string();
+    let built = stage(&waiting, "build").builds[0]
+        .artifact
+        .unwrap()
+        .to_string();
     for environment in ["staging", "prod"] {
         let release = current_release(fixture, environment);
         assert_eq!(release["spec"]["artifact"], built, "{release}");
         let deployment = fixture.deployments(environment).remove(0);
         assert_eq!(deployment["triggered_by"], "pipeline:shop", "{deployment}");
         for row in [release, deployment] {
-            assert_eq!(row["commit"], json!({ "sha": commit, "author": AUTHOR, "message": message }), "{row}");
+            assert_eq!(
+                row["commit"],
+                json!({ "sha": commit, "author": AUTHOR, "message": message }),
+                "{row}"
+            );
         }
     }
 
-    let logs = fixture.cli(&["pipelines", "logs", &id, "--stage", "test"]).stdout;
+    let logs = fixture
+        .cli(&["pipelines", "logs", &id, "--stage", "test"])
+        .stdout;
     assert!(logs.contains("testing version one"), "{logs}");
     commit
 }
@@ -56,8 +75,20 @@ fn push_and_promote(fixture: &Fixture<impl GitHost>, before_approval: impl FnOnc
 #[test]
 fn push_to_a_plain_git_server_is_tested_staged_and_promoted() {
     let fixture = Fixture::start_with_plain_git();
-    let response = fixture.cli(&["repo", "connect", &fixture.host.url, "--poll", "2s", "--json"]).json();
-    assert!(response["webhook_url"].is_null(), "a plain git server sends no webhooks: {response}");
+    let response = fixture
+        .cli(&[
+            "repo",
+            "connect",
+            &fixture.host.url,
+            "--poll",
+            "2s",
+            "--json",
+        ])
+        .json();
+    assert!(
+        response["webhook_url"].is_null(),
+        "a plain git server sends no webhooks: {response}"
+    );
     push_and_promote(&fixture, |_| {});
     assert_eq!(fixture.runs().len(), 1);
 }
@@ -71,7 +102,13 @@ fn push_is_tested_staged_approved_and_promoted_with_one_artifact() {
     });
 
     let statuses = fixture.host.wait_for_status(&commit, "success");
-    assert!(statuses[0]["target_url"].as_str().unwrap().starts_with(&fixture.cluster_url()), "{statuses:?}");
+    assert!(
+        statuses[0]["target_url"]
+            .as_str()
+            .unwrap()
+            .starts_with(&fixture.cluster_url()),
+        "{statuses:?}"
+    );
 
     fixture.cli(&["repo", "disconnect", "-p", "shop", "--yes"]);
     assert_eq!(fixture.host.get("/hooks"), json!([]));
@@ -87,20 +124,38 @@ fn failing_test_stops_the_run_and_failing_check_rolls_back() {
 
     let commit = fixture.commit_version("broken");
     let run = fixture.wait_for_status(fixture.push(&commit), PipelineStatus::Failed);
-    assert_eq!(progress(&run), "source:succeeded build:succeeded test:failed deploy:skipped check:skipped promote:skipped");
+    assert_eq!(
+        progress(&run),
+        "source:succeeded build:succeeded test:failed deploy:skipped check:skipped promote:skipped"
+    );
     assert!(reason(&run).contains("test failed"), "{}", reason(&run));
     assert_eq!(fixture.deployments("staging").len(), 1);
     fixture.host.wait_for_status(&commit, "failure");
-    let logs = fixture.cli(&["pipelines", "logs", &format!("shop/{}", run.number)]).stdout;
+    let logs = fixture
+        .cli(&["pipelines", "logs", &format!("shop/{}", run.number)])
+        .stdout;
     assert!(logs.contains("testing version broken"), "{logs}");
     let job = stage(&run, "test").jobs[0].key.to_string();
     let status = fixture.cli(&["status"]).stdout;
     let all = fixture.cli(&["status", "--all"]).stdout;
-    assert!(!status.contains(&job) && all.contains(&job) && !all.contains("degraded"), "{status}\n{all}");
+    assert!(
+        !status.contains(&job) && all.contains(&job) && !all.contains("degraded"),
+        "{status}\n{all}"
+    );
 
-    let run = fixture.wait_for_status(fixture.push(&fixture.commit_version("unhealthy")), PipelineStatus::Failed);
-    assert_eq!(progress(&run), "source:succeeded build:succeeded test:succeeded deploy:succeeded check:failed promote:skipped");
-    assert!(reason(&run).contains("staging was rolled back"), "{}", reason(&run));
+    let run = fixture.wait_for_status(
+        fixture.push(&fixture.commit_version("unhealthy")),
+        PipelineStatus::Failed,
+    );
+    assert_eq!(
+        progress(&run),
+        "source:succeeded build:succeeded test:succeeded deploy:succeeded check:failed promote:skipped"
+    );
+    assert!(
+        reason(&run).contains("staging was rolled back"),
+        "{}",
+        reason(&run)
+    );
     fixture.wait_for_version("staging", "one");
     assert_eq!(fixture.deployments("prod").len(), 1);
 }
@@ -113,19 +168,41 @@ fn cancelled_run_is_retried_and_waits_for_a_protected_environment() {
     fixture.close_gate("test", "one");
     let number = fixture.push(&fixture.commit_app("one", &[SERVICE, TEST, STAGING, PROMOTE]));
     let id = format!("shop/{number}");
-    let job = stage(&fixture.wait_for_work(number, "test"), "test").jobs[0].key.clone();
+    let job = stage(&fixture.wait_for_work(number, "test"), "test").jobs[0]
+        .key
+        .clone();
 
     fixture.cli(&["pipelines", "cancel", &id, "--yes"]);
-    assert_eq!(progress(&fixture.run(number)), "source:succeeded build:succeeded test:cancelled deploy:skipped promote:skipped");
-    let job_runs = format!("/v1/projects/shop/envs/{}/workloads/{}/runs", job.environment, job.workload);
-    wait_for("the test's job to be cancelled", || fixture.list(&job_runs).iter().all(|run| run["phase"] == "cancelled").then_some(()));
+    assert_eq!(
+        progress(&fixture.run(number)),
+        "source:succeeded build:succeeded test:cancelled deploy:skipped promote:skipped"
+    );
+    let job_runs = format!(
+        "/v1/projects/shop/envs/{}/workloads/{}/runs",
+        job.environment, job.workload
+    );
+    wait_for("the test's job to be cancelled", || {
+        fixture
+            .list(&job_runs)
+            .iter()
+            .all(|run| run["phase"] == "cancelled")
+            .then_some(())
+    });
 
     fixture.open_gate("test", "one");
     // The retry is rejected until the cancelled stage has been stopped.
-    fixture.ingress.cli_until_success(&["pipelines", "retry", &id, "--no-wait"]);
+    fixture
+        .ingress
+        .cli_until_success(&["pipelines", "retry", &id, "--no-wait"]);
     let held = fixture.wait_for_status(number, PipelineStatus::Waiting);
-    assert_eq!(progress(&held), "source:succeeded build:succeeded test:succeeded deploy:succeeded promote:waiting");
-    assert_eq!((held.attempt, &fixture.deployments("prod")[0]["phase"]), (2, &Value::from("held")));
+    assert_eq!(
+        progress(&held),
+        "source:succeeded build:succeeded test:succeeded deploy:succeeded promote:waiting"
+    );
+    assert_eq!(
+        (held.attempt, &fixture.deployments("prod")[0]["phase"]),
+        (2, &Value::from("held"))
+    );
     assert_eq!(fixture.fetch("prod", "/version"), None);
 
     fixture.cli(&["approve", "shop/prod/web"]);

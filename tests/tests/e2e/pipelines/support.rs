@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use optimus_api_types::pipelines::{GitRef, PipelineRun, PipelineStage, PipelineStatus, StageStatus};
+use optimus_api_types::pipelines::{
+    GitRef, PipelineRun, PipelineStage, PipelineStatus, StageStatus,
+};
 use optimus_tests::harness::{CliOutput, bin_dir, wait_for};
 use serde_json::Value;
 
@@ -65,17 +67,26 @@ pub struct Fixture<H: GitHost = Gitea> {
 }
 
 pub fn main_branch() -> GitRef {
-    GitRef::Branch { name: "main".into() }
+    GitRef::Branch {
+        name: "main".into(),
+    }
 }
 
 #[track_caller]
 pub fn stage<'a>(run: &'a PipelineRun, kind: &str) -> &'a PipelineStage {
-    run.stages.iter().find(|stage| stage.spec.kind.as_str() == kind).unwrap_or_else(|| panic!("run {} has no {kind} stage", run.number))
+    run.stages
+        .iter()
+        .find(|stage| stage.spec.kind.as_str() == kind)
+        .unwrap_or_else(|| panic!("run {} has no {kind} stage", run.number))
 }
 
 /// Returns the kind and status of each stage, such as `source:succeeded build:running`.
 pub fn progress(run: &PipelineRun) -> String {
-    run.stages.iter().map(|stage| format!("{}:{}", stage.spec.kind.as_str(), stage.status.as_str())).collect::<Vec<_>>().join(" ")
+    run.stages
+        .iter()
+        .map(|stage| format!("{}:{}", stage.spec.kind.as_str(), stage.status.as_str()))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 pub fn url_of(environment: &str) -> String {
@@ -84,7 +95,12 @@ pub fn url_of(environment: &str) -> String {
 
 /// Runs a command to completion with `input` on its standard input.
 fn run_with_input(command: &mut Command, input: &str) -> CliOutput {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     // A command that exits without reading its input shows the cause in its output.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     CliOutput::from_output(child.wait_with_output().unwrap())
@@ -98,15 +114,32 @@ impl Fixture<Gitea> {
     /// Connects the repository with the owner's token, and returns the response.
     pub fn connect(&self, args: &[&str]) -> Value {
         let mut command = Command::new(bin_dir().join("optimus"));
-        command.env_clear().env("XDG_CONFIG_HOME", config_dir(&self.ingress)).env("HOME", self.ingress.path("home"));
-        command.args(["repo", "connect", &self.host.url(), "--token-stdin", "--json"]).args(args);
-        run_with_input(&mut command, &format!("{}\n", self.host.owner.token)).expect(0).json()
+        command
+            .env_clear()
+            .env("XDG_CONFIG_HOME", config_dir(&self.ingress))
+            .env("HOME", self.ingress.path("home"));
+        command
+            .args([
+                "repo",
+                "connect",
+                &self.host.url(),
+                "--token-stdin",
+                "--json",
+            ])
+            .args(args);
+        run_with_input(&mut command, &format!("{}\n", self.host.owner.token))
+            .expect(0)
+            .json()
     }
 
     /// Like [`connect`](Self::connect), and has the cluster register its webhook with Gitea.
     pub fn connect_with_webhook(&self, args: &[&str]) {
-        let response = self.connect(&[&["--webhook-url", self.cluster_url().as_str()], args].concat());
-        assert_eq!(response["repository"]["webhook_registered"], true, "{response}");
+        let response =
+            self.connect(&[&["--webhook-url", self.cluster_url().as_str()], args].concat());
+        assert_eq!(
+            response["repository"]["webhook_registered"], true,
+            "{response}"
+        );
     }
 }
 
@@ -119,17 +152,31 @@ impl Fixture<GitServer> {
 
 impl<H: GitHost> Fixture<H> {
     /// `start_host` gets the address to listen on and the cluster's CA certificate.
-    fn start_with_host(servers: usize, nodes: usize, start_host: impl FnOnce(Ipv4Addr, &str) -> H) -> Self {
+    fn start_with_host(
+        servers: usize,
+        nodes: usize,
+        start_host: impl FnOnce(Ipv4Addr, &str) -> H,
+    ) -> Self {
         let ingress = IngressCluster::start(servers, nodes);
         ingress.cli_until_success(&["domains", "set", "--base-domain", BASE_DOMAIN]);
-        let context: Value = serde_json::from_slice(&fs::read(config_dir(&ingress).join("optimus/contexts/server.json")).unwrap()).unwrap();
+        let context: Value = serde_json::from_slice(
+            &fs::read(config_dir(&ingress).join("optimus/contexts/server.json")).unwrap(),
+        )
+        .unwrap();
         let ca_pem = context["ca_pem"].as_str().unwrap();
         ingress.write("ca.pem", ca_pem);
         let host = start_host(ingress.network().client(), ca_pem);
         // Builds run as other users, and do not see the host's /tmp.
-        let gates = tempfile::Builder::new().prefix("optimus-test-").tempdir_in("/run").unwrap();
+        let gates = tempfile::Builder::new()
+            .prefix("optimus-test-")
+            .tempdir_in("/run")
+            .unwrap();
         fs::set_permissions(gates.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        Fixture { ingress, host, gates }
+        Fixture {
+            ingress,
+            host,
+            gates,
+        }
     }
 
     /// Runs `optimus ARGS`, which must succeed.
@@ -145,15 +192,50 @@ impl<H: GitHost> Fixture<H> {
 
     /// Sends a signed event as Gitea does, and returns the response's status and body.
     pub fn deliver(&self, secret: &str, event: &str, payload: &str) -> (u16, Value) {
-        let digest = run_with_input(Command::new("openssl").args(["dgst", "-sha256", "-r", "-hmac", secret]), payload).expect(0).stdout;
+        let digest = run_with_input(
+            Command::new("openssl").args(["dgst", "-sha256", "-r", "-hmac", secret]),
+            payload,
+        )
+        .expect(0)
+        .stdout;
         let signature = format!("X-Gitea-Signature: {}", digest.split(' ').next().unwrap());
         let mut curl = Command::new("curl");
-        curl.args(["--disable", "--silent", "--show-error", "--http1.1", "--noproxy", "*", "--max-time", "60"]);
-        curl.args(["--header", "Content-Type: application/json", "--header", &format!("X-Gitea-Event: {event}"), "--header", &signature]);
-        curl.args(["--data-binary", "@-", "--write-out", "\n%{http_code}", "--cacert"]).arg(self.ingress.path("ca.pem"));
-        let output = run_with_input(curl.arg(format!("{}/v1/git-hooks/shop", self.cluster_url())), payload).expect(0);
+        curl.args([
+            "--disable",
+            "--silent",
+            "--show-error",
+            "--http1.1",
+            "--noproxy",
+            "*",
+            "--max-time",
+            "60",
+        ]);
+        curl.args([
+            "--header",
+            "Content-Type: application/json",
+            "--header",
+            &format!("X-Gitea-Event: {event}"),
+            "--header",
+            &signature,
+        ]);
+        curl.args([
+            "--data-binary",
+            "@-",
+            "--write-out",
+            "\n%{http_code}",
+            "--cacert",
+        ])
+        .arg(self.ingress.path("ca.pem"));
+        let output = run_with_input(
+            curl.arg(format!("{}/v1/git-hooks/shop", self.cluster_url())),
+            payload,
+        )
+        .expect(0);
         let (body, status) = output.stdout.rsplit_once('\n').unwrap();
-        (status.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|_| body.into()))
+        (
+            status.parse().unwrap(),
+            serde_json::from_str(body).unwrap_or_else(|_| body.into()),
+        )
     }
 
     /// Commits the application with a project file made of `sections`, and returns the commit's hash.
@@ -161,13 +243,26 @@ impl<H: GitHost> Fixture<H> {
         let file = sections.concat();
         let gates = self.gates.path().display();
         let gate = format!("while [ -e \"{gates}/$1-$(cat version)\" ]; do sleep 0.2; done\n");
-        let scripts = [("gate", gate.as_str()), ("serve", SERVE), ("unit-test", UNIT_TEST), ("smoke-test", SMOKE_TEST)];
-        self.host.commit(&format!("Release {version}"), &[&scripts[..], &[("optimus.toml", file.as_str()), ("version", version)]].concat())
+        let scripts = [
+            ("gate", gate.as_str()),
+            ("serve", SERVE),
+            ("unit-test", UNIT_TEST),
+            ("smoke-test", SMOKE_TEST),
+        ];
+        self.host.commit(
+            &format!("Release {version}"),
+            &[
+                &scripts[..],
+                &[("optimus.toml", file.as_str()), ("version", version)],
+            ]
+            .concat(),
+        )
     }
 
     /// Commits a change of the `version` file, and returns the commit's hash.
     pub fn commit_version(&self, version: &str) -> String {
-        self.host.commit(&format!("Release {version}"), &[("version", version)])
+        self.host
+            .commit(&format!("Release {version}"), &[("version", version)])
     }
 
     /// Blocks one version of the application at `point`: in its `build`, `test` or `check`, or when it starts in the
@@ -185,7 +280,11 @@ impl<H: GitHost> Fixture<H> {
         let api = &self.ingress.cluster.api;
         let mut errors = Vec::new();
         for server in 0..api.server_count() {
-            match self.ingress.runtime.block_on(api.get(server, path, REQUEST_TIMEOUT)) {
+            match self
+                .ingress
+                .runtime
+                .block_on(api.get(server, path, REQUEST_TIMEOUT))
+            {
                 Ok(response) if response.is_success() => return Ok(response.body),
                 Ok(response) => errors.push(format!("{} {}", response.status, response.body)),
                 Err(error) => errors.push(format!("{error:#}")),
@@ -196,7 +295,9 @@ impl<H: GitHost> Fixture<H> {
 
     /// Reads from the API, and repeats the request during an election.
     pub fn get(&self, path: &str) -> Value {
-        wait_for(&format!("a response to GET {path}"), || self.try_get(path).ok())
+        wait_for(&format!("a response to GET {path}"), || {
+            self.try_get(path).ok()
+        })
     }
 
     pub fn list(&self, path: &str) -> Vec<Value> {
@@ -209,13 +310,19 @@ impl<H: GitHost> Fixture<H> {
     }
 
     pub fn run(&self, number: u64) -> PipelineRun {
-        serde_json::from_value(self.get(&format!("/v1/projects/shop/pipeline-runs/{number}"))).unwrap()
+        serde_json::from_value(self.get(&format!("/v1/projects/shop/pipeline-runs/{number}")))
+            .unwrap()
     }
 
     /// Waits until a ref has a run for `commit`, and returns the number of the first one.
     pub fn run_of(&self, git_ref: &GitRef, commit: &str) -> u64 {
-        let is_match = |run: &PipelineRun| run.git_ref == *git_ref && run.commit.as_ref().is_some_and(|info| info.sha == commit);
-        wait_for(&format!("a run of {git_ref} for commit {commit}"), || self.runs().into_iter().rfind(is_match)).number
+        let is_match = |run: &PipelineRun| {
+            run.git_ref == *git_ref && run.commit.as_ref().is_some_and(|info| info.sha == commit)
+        };
+        wait_for(&format!("a run of {git_ref} for commit {commit}"), || {
+            self.runs().into_iter().rfind(is_match)
+        })
+        .number
     }
 
     /// Pushes the working copy's head, which is `commit`, to `main`, and returns the number of its run.
@@ -225,19 +332,32 @@ impl<H: GitHost> Fixture<H> {
     }
 
     /// Waits until `condition` holds for a run. Fails as soon as the run has ended without it.
-    pub fn wait_for_run(&self, number: u64, what: &str, condition: impl Fn(&PipelineRun) -> bool) -> PipelineRun {
+    pub fn wait_for_run(
+        &self,
+        number: u64,
+        what: &str,
+        condition: impl Fn(&PipelineRun) -> bool,
+    ) -> PipelineRun {
         wait_for(&format!("run {number}: {what}"), || {
             let run = self.run(number);
             if condition(&run) {
                 return Some(run);
             }
-            assert!(!run.status.is_final(), "run {number} ended; expected: {what}\n{}", serde_json::to_string_pretty(&run).unwrap());
+            assert!(
+                !run.status.is_final(),
+                "run {number} ended; expected: {what}\n{}",
+                serde_json::to_string_pretty(&run).unwrap()
+            );
             None
         })
     }
 
     pub fn wait_for_status(&self, number: u64, status: PipelineStatus) -> PipelineRun {
-        self.wait_for_run(number, &format!("the status is {}", status.as_str()), |run| run.status == status)
+        self.wait_for_run(
+            number,
+            &format!("the status is {}", status.as_str()),
+            |run| run.status == status,
+        )
     }
 
     /// Waits until a stage of this kind is running and has recorded its build, job or deployment.
@@ -247,26 +367,40 @@ impl<H: GitHost> Fixture<H> {
             "test" | "check" => stage.jobs.iter().any(|job| job.run.is_some()),
             _ => !stage.releases.is_empty(),
         };
-        self.wait_for_run(number, &format!("the {kind} stage has started its work"), |run| {
-            run.stages.iter().any(|stage| stage.spec.kind.as_str() == kind && stage.status == StageStatus::Running && has_work(stage))
-        })
+        self.wait_for_run(
+            number,
+            &format!("the {kind} stage has started its work"),
+            |run| {
+                run.stages.iter().any(|stage| {
+                    stage.spec.kind.as_str() == kind
+                        && stage.status == StageStatus::Running
+                        && has_work(stage)
+                })
+            },
+        )
     }
 
     /// Returns the deployments of `web` in an environment.
     pub fn deployments(&self, environment: &str) -> Vec<Value> {
         let is_match = |row: &Value| row["environment"] == environment && row["workload"] == "web";
-        self.list("/v1/deployments").into_iter().filter(is_match).collect()
+        self.list("/v1/deployments")
+            .into_iter()
+            .filter(is_match)
+            .collect()
     }
 
     /// Requests a path of the application through the first node's ingress, and returns the body of a successful response.
     pub fn fetch(&self, environment: &str, path: &str) -> Option<String> {
-        let output = self.ingress.curl(0, &format!("{}{path}", url_of(environment)), &["--fail"]);
+        let output = self
+            .ingress
+            .curl(0, &format!("{}{path}", url_of(environment)), &["--fail"]);
         (output.code == 0).then_some(output.stdout)
     }
 
     pub fn wait_for_version(&self, environment: &str, version: &str) {
         wait_for(&format!("{environment} to serve version {version}"), || {
-            self.fetch(environment, "/version").filter(|body| body == version)
+            self.fetch(environment, "/version")
+                .filter(|body| body == version)
         });
     }
 }
@@ -281,10 +415,19 @@ impl<H: GitHost> Drop for Fixture<H> {
         if !std::thread::panicking() {
             return;
         }
-        for path in ["/v1/repositories", "/v1/pipeline-runs", "/v1/previews", "/v1/builds"] {
+        for path in [
+            "/v1/repositories",
+            "/v1/pipeline-runs",
+            "/v1/previews",
+            "/v1/builds",
+        ] {
             eprintln!("---- GET {path}");
             match self.try_get(path) {
-                Ok(page) => page["items"].as_array().into_iter().flatten().for_each(|item| eprintln!("{item}")),
+                Ok(page) => page["items"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .for_each(|item| eprintln!("{item}")),
                 Err(error) => eprintln!("{error}"),
             }
         }

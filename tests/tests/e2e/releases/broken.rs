@@ -6,7 +6,10 @@ use super::support::*;
 
 const STRATEGIES: [(&str, &str); 3] = [
     ("rolling", "strategy = \"rolling\""),
-    ("canary", "strategy = \"canary\", canary = 1, steps = [{ weight = 10, bake = \"1s\" }]"),
+    (
+        "canary",
+        "strategy = \"canary\", canary = 1, steps = [{ weight = 10, bake = \"1s\" }]",
+    ),
     ("blue-green", "strategy = \"blue-green\", hold = \"1s\""),
 ];
 
@@ -31,8 +34,15 @@ async fn broken_release_is_rolled_back_with_a_reason() {
             cases.push((format!("{fault}-{strategy}"), fault, good, bad, expected));
         }
     }
-    let web = |name, mode, extra| WebService { mode, cpu: "0.03", ..WebService::new(name, 2, "v1", extra) };
-    let good: Vec<WebService<'_>> = cases.iter().map(|(name, _, update, ..)| web(name, "ok", update)).collect();
+    let web = |name, mode, extra| WebService {
+        mode,
+        cpu: "0.03",
+        ..WebService::new(name, 2, "v1", extra)
+    };
+    let good: Vec<WebService<'_>> = cases
+        .iter()
+        .map(|(name, _, update, ..)| web(name, "ok", update))
+        .collect();
     cluster.deploy("all", &good);
     let names: Vec<&str> = cases.iter().map(|(name, ..)| name.as_str()).collect();
     let edge = cluster.edge("edge", &names).await;
@@ -42,19 +52,34 @@ async fn broken_release_is_rolled_back_with_a_reason() {
         wait_routed(&edge, name, 2).await;
         before.push(cluster.pids(name));
     }
-    let bad: Vec<WebService<'_>> =
-        cases.iter().map(|(name, fault, _, update, _)| WebService { version: "v2", ..web(name, fault, update) }).collect();
+    let bad: Vec<WebService<'_>> = cases
+        .iter()
+        .map(|(name, fault, _, update, _)| WebService {
+            version: "v2",
+            ..web(name, fault, update)
+        })
+        .collect();
     cluster.deploy("all", &bad);
     for ((name, .., expected), pids) in cases.iter().zip(before) {
         let ended = cluster.wait_phase(name, &["rolled_back"]).await;
         let message = reason_message(&ended["reason"]);
-        assert!(expected.iter().all(|word| message.contains(word)), "{name}: the reason names {expected:?}: {message}");
+        assert!(
+            expected.iter().all(|word| message.contains(word)),
+            "{name}: the reason names {expected:?}: {message}"
+        );
         assert_eq!(ended["from_release"], 1, "{ended:#}");
         // The old release kept running throughout, and receives all traffic again.
         let endpoints = wait_routed(&edge, name, 2).await;
         cluster.expect_intact(name, &pids, 1, &endpoints);
-        let listed = cluster.sandbox.run(&["deployments", "list", name]).expect(0).stdout;
-        assert!(listed.contains("rolled") && listed.contains(expected[0]), "{listed}");
+        let listed = cluster
+            .sandbox
+            .run(&["deployments", "list", name])
+            .expect(0)
+            .stdout;
+        assert!(
+            listed.contains("rolled") && listed.contains(expected[0]),
+            "{listed}"
+        );
     }
 }
 

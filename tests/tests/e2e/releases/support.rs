@@ -28,11 +28,27 @@ pub struct WebService<'a> {
 impl<'a> WebService<'a> {
     /// A healthy workload.
     pub fn new(name: &'a str, copies: u32, version: &'a str, more: &'a str) -> WebService<'a> {
-        WebService { name, replicas: copies, version, mode: "ok", cpu: "0.05", memory: "8M..32M", extra_lines: more }
+        WebService {
+            name,
+            replicas: copies,
+            version,
+            mode: "ok",
+            cpu: "0.05",
+            memory: "8M..32M",
+            extra_lines: more,
+        }
     }
 
     fn table(&self) -> String {
-        let WebService { name, replicas: copies, version, mode, cpu, memory, extra_lines: more } = self;
+        let WebService {
+            name,
+            replicas: copies,
+            version,
+            mode,
+            cpu,
+            memory,
+            extra_lines: more,
+        } = self;
         let program = bin_dir().join("optimus-test-web");
         format!(
             "[service.{name}]\nrun = [\"{}\"]\ncopies = {copies}\nport = \"auto\"\ncpu = {cpu}\nmemory = \"{memory}\"\nhealth = {{ http = \"/healthz\", interval = \"100ms\" }}\nrestart = {{ delay = \"100ms\", delay_max = \"100ms\" }}\nenv = {{ WEB_MODE = \"{mode}\", WEB_VERSION = \"{version}\", WEB_DELAY_MS = \"5\" }}\n{more}\n",
@@ -56,35 +72,60 @@ impl TestCluster {
         sandbox.agent();
         let server = format!("127.0.0.1:{}", sandbox.api_port).parse().unwrap();
         let api = ApiClient::new(&sandbox.path("config"), vec![server]).unwrap();
-        TestCluster { sandbox, api, server: server_process }
+        TestCluster {
+            sandbox,
+            api,
+            server: server_process,
+        }
     }
 
     /// Starts a router in front of the given workloads and waits until the cluster knows of it.
     pub async fn edge(&self, name: &str, workloads: &[&str]) -> EdgeRouter {
-        let edge = EdgeRouter::start(self.api.clone(), name, workloads).await.unwrap();
+        let edge = EdgeRouter::start(self.api.clone(), name, workloads)
+            .await
+            .unwrap();
         until("the router to be known", async || edge.acked().1).await;
         edge
     }
 
     /// Deploys without waiting.
     pub fn deploy(&self, file: &str, webs: &[WebService<'_>]) {
-        let text: String = std::iter::once("project = \"shop\"\n".to_owned()).chain(webs.iter().map(WebService::table)).collect();
+        let text: String = std::iter::once("project = \"shop\"\n".to_owned())
+            .chain(webs.iter().map(WebService::table))
+            .collect();
         let dir = self.sandbox.project(file, &[]);
         fs::write(dir.join("optimus.toml"), text).unwrap();
-        self.sandbox.run(&["deploy", dir.to_str().unwrap(), "--no-wait"]).expect(0);
+        self.sandbox
+            .run(&["deploy", dir.to_str().unwrap(), "--no-wait"])
+            .expect(0);
     }
 
     async fn get(&self, path: &str) -> Value {
         // Retry, because a connection can time out on an overloaded machine.
-        let try_get = async || self.api.get(0, path, WAIT_TIMEOUT).await.ok().filter(|response| !response.is_retryable());
+        let try_get = async || {
+            self.api
+                .get(0, path, WAIT_TIMEOUT)
+                .await
+                .ok()
+                .filter(|response| !response.is_retryable())
+        };
         let response = until(path, try_get).await;
-        assert!(response.is_success(), "{path}: {} {}", response.status, response.body);
+        assert!(
+            response.is_success(),
+            "{path}: {} {}",
+            response.status,
+            response.body
+        );
         response.body
     }
 
     /// The newest deployment of a workload.
     pub async fn deployment(&self, workload: &str) -> Value {
-        self.get(&format!("/v1/deployments?project=shop&workload={workload}&page_size=1")).await["items"][0].clone()
+        self.get(&format!(
+            "/v1/deployments?project=shop&workload={workload}&page_size=1"
+        ))
+        .await["items"][0]
+            .clone()
     }
 
     /// Waits until the newest deployment is in one of `phases`, and returns it. Fails immediately if it ends in another
@@ -99,14 +140,23 @@ impl TestCluster {
                 return deployment;
             }
             let in_time = !ended.contains(&phase) && Instant::now() < end;
-            assert!(in_time, "{workload} is {phase}, not {phases:?}: {deployment:#}\n{:#?}", self.sandbox.replicas(workload));
+            assert!(
+                in_time,
+                "{workload} is {phase}, not {phases:?}: {deployment:#}\n{:#?}",
+                self.sandbox.replicas(workload)
+            );
             tokio::time::sleep(POLL).await;
         }
     }
 
     /// The pids of the desired replicas, in slot order.
     pub fn pids(&self, workload: &str) -> Vec<i32> {
-        self.sandbox.replicas(workload).iter().filter(|c| c["desired_run"] == true).map(|c| c["pid"].as_i64().unwrap_or(0) as i32).collect()
+        self.sandbox
+            .replicas(workload)
+            .iter()
+            .filter(|c| c["desired_run"] == true)
+            .map(|c| c["pid"].as_i64().unwrap_or(0) as i32)
+            .collect()
     }
 
     /// Asserts that exactly these processes run, that they are ready and on `release`, and that the router weights them
@@ -115,16 +165,33 @@ impl TestCluster {
     pub fn expect_intact(&self, workload: &str, pids: &[i32], release: u64, view: &EndpointView) {
         let copies = self.sandbox.replicas(workload);
         assert_eq!(self.pids(workload), pids, "{workload}: {copies:#?}");
-        assert!(copies.iter().all(|c| c["ready"] == true && c["release"] == release), "{workload}: {copies:#?}");
+        assert!(
+            copies
+                .iter()
+                .all(|c| c["ready"] == true && c["release"] == release),
+            "{workload}: {copies:#?}"
+        );
         let weights: BTreeSet<u32> = view.set.endpoints.iter().map(|e| e.weight).collect();
-        assert!(weights.len() == 1 && !weights.contains(&0), "{workload}: {view:?}");
-        assert!(view.releases.values().all(|r| *r == release), "{workload}: {view:?}");
+        assert!(
+            weights.len() == 1 && !weights.contains(&0),
+            "{workload}: {view:?}"
+        );
+        assert!(
+            view.releases.values().all(|r| *r == release),
+            "{workload}: {view:?}"
+        );
     }
 }
 
 /// Whether a process is running. A zombie counts as dead.
 pub fn alive(pid: i32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| !s.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'))
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| {
+        !s.rsplit(')')
+            .next()
+            .unwrap_or("")
+            .trim_start()
+            .starts_with('Z')
+    })
 }
 
 /// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
@@ -143,7 +210,8 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
 pub async fn wait_routed(edge: &EdgeRouter, workload: &str, n: usize) -> EndpointView {
     until(&format!("{n} endpoints of {workload}"), async || {
         let view = edge.endpoints(workload);
-        (view.set.endpoints.len() == n && view.set.endpoints.iter().all(|e| e.weight > 0)).then_some(view)
+        (view.set.endpoints.len() == n && view.set.endpoints.iter().all(|e| e.weight > 0))
+            .then_some(view)
     })
     .await
 }

@@ -44,7 +44,11 @@ impl Load {
             }
             faults
         });
-        Load { sent, stop, running }
+        Load {
+            sent,
+            stop,
+            running,
+        }
     }
 
     fn sent(&self) -> u64 {
@@ -69,17 +73,28 @@ fn fault(ended: std::io::Result<(u16, String)>) -> Option<String> {
 /// Sends one request on a new connection and returns the status and body.
 pub async fn get(address: SocketAddr) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").await?;
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n")
+        .await?;
     let mut text = String::new();
     stream.read_to_string(&mut text).await?;
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
-    Ok((head.split(' ').nth(1).and_then(|s| s.parse().ok()).unwrap_or(0), body.to_owned()))
+    Ok((
+        head.split(' ')
+            .nth(1)
+            .and_then(|s| s.parse().ok())
+            .unwrap_or(0),
+        body.to_owned(),
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_fails_while_six_replicas_are_replaced() {
     let cluster = TestCluster::new();
-    let web = |version| WebService { cpu: "0.15", ..WebService::new("web", 6, version, "update = { parallel = 2 }") };
+    let web = |version| WebService {
+        cpu: "0.15",
+        ..WebService::new("web", 6, version, "update = { parallel = 2 }")
+    };
     cluster.deploy("web", &[web("v1")]);
     cluster.wait_phase("web", &["done"]).await;
     let edge = cluster.edge("edge", &["web"]).await;
@@ -87,19 +102,38 @@ async fn no_request_fails_while_six_replicas_are_replaced() {
     let router = edge.router("web");
 
     let load = Load::start(router.address, 200);
-    until("a hundred requests before", async || (load.sent() >= 100).then_some(())).await;
+    until("a hundred requests before", async || {
+        (load.sent() >= 100).then_some(())
+    })
+    .await;
     cluster.deploy("web", &[web("v2")]);
     cluster.wait_phase("web", &["done"]).await;
     let after = wait_routed(&edge, "web", 6).await;
     let sent_at_end = load.sent();
-    until("a hundred requests after", async || (load.sent() >= sent_at_end + 100).then_some(())).await;
+    until("a hundred requests after", async || {
+        (load.sent() >= sent_at_end + 100).then_some(())
+    })
+    .await;
     let sent = load.sent();
     assert_eq!(load.end().await, Vec::<String>::new(), "of {sent} requests");
     assert_eq!(router.failed(), Vec::<String>::new());
 
-    assert!(after.releases.values().all(|release| before.releases.values().all(|old| release > old)), "{after:?}");
+    assert!(
+        after
+            .releases
+            .values()
+            .all(|release| before.releases.values().all(|old| release > old)),
+        "{after:?}"
+    );
     let served = router.served();
-    assert!(before.releases.keys().chain(after.releases.keys()).all(|alloc| served.contains_key(alloc)), "all twelve served: {served:?}");
+    assert!(
+        before
+            .releases
+            .keys()
+            .chain(after.releases.keys())
+            .all(|alloc| served.contains_key(alloc)),
+        "all twelve served: {served:?}"
+    );
     assert_eq!(get(router.address).await.unwrap(), (200, "v2".into()));
 }
 
@@ -108,7 +142,10 @@ async fn canaries_get_their_share_of_ten_thousand_requests() {
     const REQUESTS: usize = 10_000;
     let cluster = TestCluster::new();
     let canary = "update = { strategy = \"canary\", canary = 1, steps = [{ weight = 23, bake = \"100ms\" }], auto_promote = false }";
-    let web = |version| WebService { cpu: "0.4", ..WebService::new("web", 3, version, canary) };
+    let web = |version| WebService {
+        cpu: "0.4",
+        ..WebService::new("web", 3, version, canary)
+    };
     cluster.deploy("web", &[web("v1")]);
     cluster.wait_phase("web", &["done"]).await;
     let edge = cluster.edge("edge", &["web"]).await;
@@ -130,11 +167,20 @@ async fn canaries_get_their_share_of_ten_thousand_requests() {
     }
     let responses = clients.join_all().await.concat();
     assert_eq!(edge.router("web").failed(), Vec::<String>::new());
-    let new = responses.iter().filter(|(status, body)| (*status, body.as_str()) == (200, "v2")).count();
-    let old = responses.iter().filter(|(status, body)| (*status, body.as_str()) == (200, "v1")).count();
+    let new = responses
+        .iter()
+        .filter(|(status, body)| (*status, body.as_str()) == (200, "v2"))
+        .count();
+    let old = responses
+        .iter()
+        .filter(|(status, body)| (*status, body.as_str()) == (200, "v1"))
+        .count();
     assert_eq!(new + old, REQUESTS);
     let share = 100.0 * new as f64 / REQUESTS as f64;
-    assert!((21.0..=25.0).contains(&share), "{share} % went to the canary, its weight is 23 %");
+    assert!(
+        (21.0..=25.0).contains(&share),
+        "{share} % went to the canary, its weight is 23 %"
+    );
 
     cluster.sandbox.run(&["promote", "web"]).expect(0);
     cluster.wait_phase("web", &["done"]).await;
@@ -146,8 +192,12 @@ async fn canaries_get_their_share_of_ten_thousand_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canary_is_rolled_back_on_the_error_rate_reported_by_routers() {
     let cluster = TestCluster::new();
-    let canary = "update = { strategy = \"canary\", canary = 1, steps = [{ weight = 50, bake = \"10m\" }] }";
-    let web = |version, mode| WebService { mode, ..WebService::new("web", 2, version, canary) };
+    let canary =
+        "update = { strategy = \"canary\", canary = 1, steps = [{ weight = 50, bake = \"10m\" }] }";
+    let web = |version, mode| WebService {
+        mode,
+        ..WebService::new("web", 2, version, canary)
+    };
     cluster.deploy("web", &[web("v1", "ok")]);
     cluster.wait_phase("web", &["done"]).await;
     let edge = cluster.edge("edge", &["web"]).await;
@@ -157,7 +207,11 @@ async fn canary_is_rolled_back_on_the_error_rate_reported_by_routers() {
     cluster.deploy("web", &[web("v2", "errors")]);
     let ended = cluster.wait_phase("web", &["rolled_back"]).await;
     let why = ended["reason"]["message"].as_str().unwrap();
-    assert!(why.starts_with("100.0% of ") && why.contains("requests to the new replicas failed, compared with 0.0% of"), "{why}");
+    assert!(
+        why.starts_with("100.0% of ")
+            && why.contains("requests to the new replicas failed, compared with 0.0% of"),
+        "{why}"
+    );
     cluster.expect_intact("web", &pids, 1, &wait_routed(&edge, "web", 2).await);
     let sent = load.sent();
     let faults = load.end().await.len() as u64;
@@ -178,9 +232,15 @@ async fn time_scale_down(cluster: &TestCluster, edge: &EdgeRouter, acks: bool) -
     // Withhold the acknowledgement that the replica's stop waits for.
     edge.withhold_acks(true);
     let scaled_at = Instant::now();
-    cluster.sandbox.run(&["scale", "web", "2", "--no-wait"]).expect(0);
+    cluster
+        .sandbox
+        .run(&["scale", "web", "2", "--no-wait"])
+        .expect(0);
     wait_routed(edge, "web", 2).await;
-    assert!(alive(last) || scaled_at.elapsed() >= ROUTERS_MAX_WAIT, "a replica must not stop before routers acknowledge its removal");
+    assert!(
+        alive(last) || scaled_at.elapsed() >= ROUTERS_MAX_WAIT,
+        "a replica must not stop before routers acknowledge its removal"
+    );
     edge.withhold_acks(!acks);
     until("the replica to exit", async || (!alive(last)).then_some(())).await;
     let lifetime = scaled_at.elapsed();
@@ -198,17 +258,32 @@ async fn replica_stops_once_routers_acknowledge_its_removal() {
 
     // A replica that stops before the maximum wait must have stopped because of the acknowledgement.
     let mut acked: Vec<Duration> = Vec::new();
-    while acked.last().is_none_or(|lifetime| *lifetime >= ROUTERS_MAX_WAIT) {
-        assert!(acked.len() < TRIES, "acknowledgements have no effect: replicas kept running for {acked:?}");
+    while acked
+        .last()
+        .is_none_or(|lifetime| *lifetime >= ROUTERS_MAX_WAIT)
+    {
+        assert!(
+            acked.len() < TRIES,
+            "acknowledgements have no effect: replicas kept running for {acked:?}"
+        );
         acked.push(time_scale_down(&cluster, &edge, true).await);
     }
 
     // A router that never acknowledges is waited for, but not forever.
     let mut unacked: Vec<Duration> = Vec::new();
-    while unacked.last().is_none_or(|lifetime| *lifetime >= Duration::from_secs(5)) {
-        assert!(unacked.len() < TRIES, "without an acknowledgement, replicas kept running for {unacked:?}");
+    while unacked
+        .last()
+        .is_none_or(|lifetime| *lifetime >= Duration::from_secs(5))
+    {
+        assert!(
+            unacked.len() < TRIES,
+            "without an acknowledgement, replicas kept running for {unacked:?}"
+        );
         let lifetime = time_scale_down(&cluster, &edge, false).await;
-        assert!(lifetime >= ROUTERS_MAX_WAIT, "stopped after {lifetime:?}, without an acknowledgement");
+        assert!(
+            lifetime >= ROUTERS_MAX_WAIT,
+            "stopped after {lifetime:?}, without an acknowledgement"
+        );
         unacked.push(lifetime);
     }
     assert_eq!(cluster.pids("web"), before[..2]);

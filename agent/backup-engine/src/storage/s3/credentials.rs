@@ -57,15 +57,33 @@ struct CredentialsDocument {
 impl CredentialProvider {
     pub fn new(source: &S3Credentials) -> io::Result<Self> {
         Ok(match source {
-            S3Credentials::Key { id, secret, token: None } => Self::Key(Credentials::new(id.reveal(), secret.reveal())),
-            S3Credentials::Key { id, secret, token: Some(token) } => {
-                Self::Key(Credentials::new_with_token(id.reveal(), secret.reveal(), token.reveal()))
-            }
+            S3Credentials::Key {
+                id,
+                secret,
+                token: None,
+            } => Self::Key(Credentials::new(id.reveal(), secret.reveal())),
+            S3Credentials::Key {
+                id,
+                secret,
+                token: Some(token),
+            } => Self::Key(Credentials::new_with_token(
+                id.reveal(),
+                secret.reveal(),
+                token.reveal(),
+            )),
             S3Credentials::Role(endpoint) => {
                 // Neither a proxy nor the target of a redirect may see these requests.
-                let client = Client::builder().no_proxy().redirect(redirect::Policy::none()).timeout(FETCH_TIMEOUT).build();
+                let client = Client::builder()
+                    .no_proxy()
+                    .redirect(redirect::Policy::none())
+                    .timeout(FETCH_TIMEOUT)
+                    .build();
                 let client = client.map_err(|error| io::Error::other(describe_error(error)))?;
-                Self::Role(Box::new(RoleCredentials { endpoint: endpoint.clone(), client, cached: Mutex::default() }))
+                Self::Role(Box::new(RoleCredentials {
+                    endpoint: endpoint.clone(),
+                    client,
+                    cached: Mutex::default(),
+                }))
             }
         })
     }
@@ -78,14 +96,27 @@ impl CredentialProvider {
         };
         // The lock is held during a renewal, so that concurrent requests share its result.
         let mut cached = role.cached.lock();
-        if let Some(current) = cached.as_ref().filter(|current| now < current.renew_at.min(current.expires_at)) {
+        if let Some(current) = cached
+            .as_ref()
+            .filter(|current| now < current.renew_at.min(current.expires_at))
+        {
             return Ok(current.credentials.clone());
         }
         match runtime.block_on(role.fetch()) {
-            Ok(CredentialsDocument { access_key_id, secret_access_key, token, expiration }) => {
-                let credentials = Credentials::new_with_token(access_key_id, secret_access_key, token);
+            Ok(CredentialsDocument {
+                access_key_id,
+                secret_access_key,
+                token,
+                expiration,
+            }) => {
+                let credentials =
+                    Credentials::new_with_token(access_key_id, secret_access_key, token);
                 let renew_at = (expiration - RENEW_BEFORE).max(now + RENEW_INTERVAL);
-                *cached = Some(CachedCredentials { credentials: credentials.clone(), expires_at: expiration, renew_at });
+                *cached = Some(CachedCredentials {
+                    credentials: credentials.clone(),
+                    expires_at: expiration,
+                    renew_at,
+                });
                 Ok(credentials)
             }
             Err(error) => match cached.as_mut().filter(|current| now < current.expires_at) {
@@ -93,7 +124,10 @@ impl CredentialProvider {
                     current.renew_at = now + RENEW_INTERVAL;
                     Ok(current.credentials.clone())
                 }
-                None => Err(io::Error::new(error.kind(), format!("failed to get the credentials of the instance role: {error}"))),
+                None => Err(io::Error::new(
+                    error.kind(),
+                    format!("failed to get the credentials of the instance role: {error}"),
+                )),
             },
         }
     }
@@ -110,29 +144,50 @@ impl RoleCredentials {
     async fn fetch(&self) -> io::Result<CredentialsDocument> {
         let request = match &self.endpoint {
             RoleEndpoint::Ec2 { url } => {
-                let session = self.client.put(format!("{url}/latest/api/token")).header(header::CONTENT_LENGTH, 0);
-                let session = fetch_text(session.header("x-aws-ec2-metadata-token-ttl-seconds", 60)).await?;
+                let session = self
+                    .client
+                    .put(format!("{url}/latest/api/token"))
+                    .header(header::CONTENT_LENGTH, 0);
+                let session =
+                    fetch_text(session.header("x-aws-ec2-metadata-token-ttl-seconds", 60)).await?;
                 let get = |role: &str| {
                     let url = format!("{url}/latest/meta-data/iam/security-credentials/{role}");
-                    self.client.get(url).header("x-aws-ec2-metadata-token", session.trim())
+                    self.client
+                        .get(url)
+                        .header("x-aws-ec2-metadata-token", session.trim())
                 };
                 let roles = fetch_text(get("")).await?;
-                get(roles.lines().next().ok_or_else(|| permanent("the instance has no role"))?)
+                get(roles
+                    .lines()
+                    .next()
+                    .ok_or_else(|| permanent("the instance has no role"))?)
             }
-            RoleEndpoint::Container { url, token, token_file } => {
+            RoleEndpoint::Container {
+                url,
+                token,
+                token_file,
+            } => {
                 // The file is read each time, because its token is rotated.
                 let read = |path: &std::path::PathBuf| {
-                    std::fs::read_to_string(path).map_err(|error| permanent(format!("{}: {error}", path.display())))
+                    std::fs::read_to_string(path)
+                        .map_err(|error| permanent(format!("{}: {error}", path.display())))
                 };
                 let from_file = token_file.as_ref().map(read).transpose()?;
-                match from_file.as_deref().or(token.as_ref().map(SecretValue::reveal)) {
-                    Some(token) => self.client.get(url).header(header::AUTHORIZATION, token.trim()),
+                match from_file
+                    .as_deref()
+                    .or(token.as_ref().map(SecretValue::reveal))
+                {
+                    Some(token) => self
+                        .client
+                        .get(url)
+                        .header(header::AUTHORIZATION, token.trim()),
                     None => self.client.get(url),
                 }
             }
         };
         // The parser's message is dropped, because it may quote a credential.
-        serde_json::from_str(&fetch_text(request).await?).map_err(|_| permanent("the endpoint's response contains no credentials"))
+        serde_json::from_str(&fetch_text(request).await?)
+            .map_err(|_| permanent("the endpoint's response contains no credentials"))
     }
 }
 
@@ -148,13 +203,17 @@ async fn fetch_text(request: RequestBuilder) -> io::Result<String> {
         return Err(io::Error::other(format!("the endpoint returned {status}")));
     }
     if !status.is_success() {
-        return Err(permanent(format!("the endpoint returned {status}; check that the host has a role")));
+        return Err(permanent(format!(
+            "the endpoint returned {status}; check that the host has a role"
+        )));
     }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
         body.extend_from_slice(&chunk);
         if body.len() > RESPONSE_MAX {
-            return Err(permanent(format!("the endpoint's response exceeds {RESPONSE_MAX} bytes")));
+            return Err(permanent(format!(
+                "the endpoint's response exceeds {RESPONSE_MAX} bytes"
+            )));
         }
     }
     Ok(String::from_utf8_lossy(&body).into_owned())

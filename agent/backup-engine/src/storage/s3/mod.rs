@@ -55,12 +55,19 @@ type BuildRequest<'a> = &'a dyn Fn(&Credentials) -> RequestBuilder;
 
 impl S3Storage {
     pub fn new(destination: &S3Location, upload_throttle: Throttle) -> io::Result<Self> {
-        let S3Location { endpoint, region, bucket, prefix, credentials } = destination;
+        let S3Location {
+            endpoint,
+            region,
+            bucket,
+            prefix,
+            credentials,
+        } = destination;
         // The `optimus` binary installs the provider, but this crate's tests do not.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let endpoint: reqwest::Url = endpoint.parse().map_err(invalid_input)?;
         Ok(S3Storage {
-            bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.clone(), region.clone()).map_err(invalid_input)?,
+            bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.clone(), region.clone())
+                .map_err(invalid_input)?,
             credentials: CredentialProvider::new(credentials)?,
             prefix: prefix.clone(),
             client: Client::builder()
@@ -69,7 +76,10 @@ impl S3Storage {
                 .build()
                 .map_err(|error| invalid_input(describe_error(error)))?,
             throttle: upload_throttle,
-            runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?,
+            runtime: tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(2)
+                .enable_all()
+                .build()?,
         })
     }
 
@@ -83,15 +93,26 @@ impl S3Storage {
         let upload_time = Duration::from_secs(size / self.throttle.min_rate(MIN_RATE));
         loop {
             let result = match self.credentials.get(&self.runtime, wall_time()) {
-                Ok(credentials) => self.runtime.block_on(S3Response::receive(request(&credentials), upload_time)),
+                Ok(credentials) => self
+                    .runtime
+                    .block_on(S3Response::receive(request(&credentials), upload_time)),
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                    return Err(io::Error::new(error.kind(), self.error_message(path, &error)));
+                    return Err(io::Error::new(
+                        error.kind(),
+                        self.error_message(path, &error),
+                    ));
                 }
                 Err(error) => Err(error.to_string()),
             };
             let (reason, retry_after) = match result {
-                Ok(response) if response.is_transient() || (response.has_expired_token() && self.credentials.discard()) => {
-                    (format!("{} {}", response.status, response.code), response.retry_after)
+                Ok(response)
+                    if response.is_transient()
+                        || (response.has_expired_token() && self.credentials.discard()) =>
+                {
+                    (
+                        format!("{} {}", response.status, response.code),
+                        response.retry_after,
+                    )
                 }
                 Ok(response) => return Ok(response),
                 Err(reason) => (reason, None),
@@ -106,28 +127,49 @@ impl S3Storage {
     /// Like `send` without a body, but treats any status other than success as an error.
     fn send_ok(&self, path: &str, request: BuildRequest<'_>) -> io::Result<S3Response> {
         let response = self.send(path, 0, request)?;
-        if response.status.is_success() { Ok(response) } else { Err(self.status_error(path, &response)) }
+        if response.status.is_success() {
+            Ok(response)
+        } else {
+            Err(self.status_error(path, &response))
+        }
     }
 
     fn status_error(&self, path: &str, response: &S3Response) -> io::Error {
-        let S3Response { status, code, body, retry_after: _ } = response;
+        let S3Response {
+            status,
+            code,
+            body,
+            retry_after: _,
+        } = response;
         let kind = match *status {
             StatusCode::NOT_FOUND => io::ErrorKind::NotFound,
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => io::ErrorKind::PermissionDenied,
             _ => io::ErrorKind::Other,
         };
         let text = String::from_utf8_lossy(body);
-        let message = element(&text, "Message").chars().take(200).collect::<String>();
+        let message = element(&text, "Message")
+            .chars()
+            .take(200)
+            .collect::<String>();
         let hint = if response.has_expired_token() {
             "; the session token has expired, so update the secrets that hold the credentials"
-        } else if matches!(code.as_str(), "PermanentRedirect" | "AuthorizationQueryParametersError") {
+        } else if matches!(
+            code.as_str(),
+            "PermanentRedirect" | "AuthorizationQueryParametersError"
+        ) {
             "; set the bucket's region in the destination, as in s3://BUCKET/PREFIX?region=eu-central-1"
         } else if kind == io::ErrorKind::PermissionDenied {
             "; check that the access keys are correct and have access to this bucket"
         } else {
             ""
         };
-        io::Error::new(kind, self.error_message(path, format!("the server returned {status} {code} {message}{hint}")))
+        io::Error::new(
+            kind,
+            self.error_message(
+                path,
+                format!("the server returned {status} {code} {message}{hint}"),
+            ),
+        )
     }
 
     fn request<'a>(&self, method: Method, action: &impl S3Action<'a>) -> RequestBuilder {
@@ -138,21 +180,29 @@ impl S3Storage {
     fn get(&self, path: &str, range: Option<(u64, u64)>) -> io::Result<Bytes> {
         let object = format!("{}{path}", self.prefix);
         let request = |credentials: &Credentials| {
-            let request = self.request(Method::GET, &self.bucket.get_object(Some(credentials), &object));
+            let request = self.request(
+                Method::GET,
+                &self.bucket.get_object(Some(credentials), &object),
+            );
             match range {
-                Some((from, to)) => request.header(header::RANGE, format!("bytes={from}-{}", to - 1)),
+                Some((from, to)) => {
+                    request.header(header::RANGE, format!("bytes={from}-{}", to - 1))
+                }
                 None => request,
             }
         };
         let response = self.send_ok(path, &request)?;
         match range {
             // A server may ignore the range and return the whole file.
-            Some((from, to)) if response.status == StatusCode::OK && response.body.len() as u64 >= to => {
+            Some((from, to))
+                if response.status == StatusCode::OK && response.body.len() as u64 >= to =>
+            {
                 Ok(response.body.slice(from as usize..to as usize))
             }
-            Some((from, to)) if response.body.len() as u64 != to - from => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, self.error_message(path, "the file is truncated")))
-            }
+            Some((from, to)) if response.body.len() as u64 != to - from => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                self.error_message(path, "the file is truncated"),
+            )),
             _ => Ok(response.body),
         }
     }
@@ -177,8 +227,15 @@ impl S3Storage {
                     Ok::<_, io::Error>(chunk)
                 }
             });
-            let request = self.request(Method::PUT, &put).header("content-md5", &digest).header(header::CONTENT_LENGTH, length);
-            let request = if create_only { request.header(header::IF_NONE_MATCH, "*") } else { request };
+            let request = self
+                .request(Method::PUT, &put)
+                .header("content-md5", &digest)
+                .header(header::CONTENT_LENGTH, length);
+            let request = if create_only {
+                request.header(header::IF_NONE_MATCH, "*")
+            } else {
+                request
+            };
             request.body(reqwest::Body::wrap_stream(body))
         };
         let response = self.send(path, length, &request)?;
@@ -203,15 +260,27 @@ impl S3Storage {
         if self.get(path, None)? == content.concat() {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::AlreadyExists, self.error_message(path, "the object already exists with different content")))
+        Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            self.error_message(path, "the object already exists with different content"),
+        ))
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
         let object = format!("{}{path}", self.prefix);
-        let request = |credentials: &Credentials| self.request(Method::DELETE, &self.bucket.delete_object(Some(credentials), &object));
+        let request = |credentials: &Credentials| {
+            self.request(
+                Method::DELETE,
+                &self.bucket.delete_object(Some(credentials), &object),
+            )
+        };
         let response = self.send(path, 0, &request)?;
         let gone = response.status.is_success() || response.status == StatusCode::NOT_FOUND;
-        if gone { Ok(()) } else { Err(self.status_error(path, &response)) }
+        if gone {
+            Ok(())
+        } else {
+            Err(self.status_error(path, &response))
+        }
     }
 
     /// Lists the objects that start with `path`, as the rest of the key and the size.
@@ -229,11 +298,18 @@ impl S3Storage {
                 self.request(Method::GET, &list)
             };
             let body = self.send_ok(path, &request)?.body;
-            let page = parse_listing(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error)))?;
+            let page = parse_listing(&body).map_err(|error| {
+                io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error))
+            })?;
             for object in page.contents {
-                let Some(rest) = object.key.strip_prefix(&full_prefix) else { continue };
-                let size =
-                    object.size.ok_or_else(|| io::Error::other(self.error_message(path, "the server's listing has no object sizes")))?;
+                let Some(rest) = object.key.strip_prefix(&full_prefix) else {
+                    continue;
+                };
+                let size = object.size.ok_or_else(|| {
+                    io::Error::other(
+                        self.error_message(path, "the server's listing has no object sizes"),
+                    )
+                })?;
                 found.push((rest.to_owned(), size));
             }
             next = page.next_continuation_token;
@@ -262,11 +338,23 @@ impl Storage for S3Storage {
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>> {
         if kind == Kind::Config {
             let found = self.list_prefix(kind.dir())?;
-            return Ok(found.into_iter().filter(|(rest, _)| rest.is_empty()).map(|(_, size)| (Id::default(), size)).collect());
+            return Ok(found
+                .into_iter()
+                .filter(|(rest, _)| rest.is_empty())
+                .map(|(_, size)| (Id::default(), size))
+                .collect());
         }
-        let id = |rest: &str| rest.rsplit('/').next().filter(|name| name.len() == 64).and_then(|name| name.parse().ok());
+        let id = |rest: &str| {
+            rest.rsplit('/')
+                .next()
+                .filter(|name| name.len() == 64)
+                .and_then(|name| name.parse().ok())
+        };
         let found = self.list_prefix(&format!("{}/", kind.dir()))?;
-        Ok(found.into_iter().filter_map(|(rest, size)| Some((id(&rest)?, size))).collect())
+        Ok(found
+            .into_iter()
+            .filter_map(|(rest, size)| Some((id(&rest)?, size)))
+            .collect())
     }
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
@@ -297,16 +385,28 @@ impl Storage for S3Storage {
     fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
         let file = |(rest, size): (String, u64)| {
             let (path, at) = rest.rsplit_once('.')?;
-            Some(WalFile { at: Timestamp(at.parse().ok()?), path: path.to_owned(), size }).filter(|file| is_valid_path(&file.path))
+            Some(WalFile {
+                at: Timestamp(at.parse().ok()?),
+                path: path.to_owned(),
+                size,
+            })
+            .filter(|file| is_valid_path(&file.path))
         };
-        let mut found: Vec<WalFile> = self.list_prefix(&format!("wal/{name}/"))?.into_iter().filter_map(file).collect();
+        let mut found: Vec<WalFile> = self
+            .list_prefix(&format!("wal/{name}/"))?
+            .into_iter()
+            .filter_map(file)
+            .collect();
         found.sort();
         Ok(found)
     }
 
     fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
         // Request a range, so that a truncated file is detected.
-        self.get(&wal_path(name, file), (file.size > 0).then_some((0, file.size)))
+        self.get(
+            &wal_path(name, file),
+            (file.size > 0).then_some((0, file.size)),
+        )
     }
 
     fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {

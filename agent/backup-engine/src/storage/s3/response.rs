@@ -39,20 +39,42 @@ impl S3Response {
     /// Sends a request whose body may take `upload_time`. The timeout of the download grows with the bytes received.
     pub async fn receive(request: RequestBuilder, upload_time: Duration) -> Result<Self, String> {
         let response = timeout(REQUEST_TIMEOUT + upload_time, request.send()).await;
-        let mut response = response.map_err(|_| "timed out waiting for a response")?.map_err(describe_error)?;
+        let mut response = response
+            .map_err(|_| "timed out waiting for a response")?
+            .map_err(describe_error)?;
         let status = response.status();
         let started = Instant::now();
-        let seconds = response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let seconds = response
+            .headers()
+            .get(header::RETRY_AFTER)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
         let retry_after = seconds.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX));
-        let mut body = Vec::with_capacity(response.content_length().unwrap_or(0).min(RESERVE_MAX) as usize);
+        let mut body =
+            Vec::with_capacity(response.content_length().unwrap_or(0).min(RESERVE_MAX) as usize);
         loop {
             let chunk = timeout_at(started + download_timeout(body.len()), response.chunk()).await;
-            let chunk = chunk.map_err(|_| format!("timed out: the download is slower than {} KiB/s", MIN_RATE >> 10))?;
-            let Some(chunk) = chunk.map_err(describe_error)? else { break };
+            let chunk = chunk.map_err(|_| {
+                format!(
+                    "timed out: the download is slower than {} KiB/s",
+                    MIN_RATE >> 10
+                )
+            })?;
+            let Some(chunk) = chunk.map_err(describe_error)? else {
+                break;
+            };
             body.extend_from_slice(&chunk);
         }
-        let code = if status.is_success() { String::new() } else { element(&String::from_utf8_lossy(&body), "Code").to_owned() };
-        Ok(S3Response { status, code, retry_after, body: body.into() })
+        let code = if status.is_success() {
+            String::new()
+        } else {
+            element(&String::from_utf8_lossy(&body), "Code").to_owned()
+        };
+        Ok(S3Response {
+            status,
+            code,
+            retry_after,
+            body: body.into(),
+        })
     }
 
     /// Returns whether the same request may succeed later. A feature that the server does not implement never will.
@@ -86,15 +108,20 @@ pub(super) fn describe_error(error: reqwest::Error) -> String {
 
 /// Returns the text of an XML element. The elements read here are never nested.
 pub(super) fn element<'a>(xml: &'a str, name: &str) -> &'a str {
-    let rest = xml.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
+    let rest = xml
+        .split_once(&format!("<{name}>"))
+        .map_or("", |(_, rest)| rest);
     rest.split_once("</").map_or("", |(text, _)| text)
 }
 
 /// Parses a page of a listing in any XML namespace. rusty-s3 accepts only Amazon's, and Google Cloud Storage uses another.
 pub(super) fn parse_listing(body: &[u8]) -> Result<ListObjectsV2Response, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
-    let children = text.split_once("<ListBucketResult").and_then(|(_, rest)| rest.split_once('>'));
+    let children = text
+        .split_once("<ListBucketResult")
+        .and_then(|(_, rest)| rest.split_once('>'));
     let (_, children) = children.ok_or("the server's response is not a bucket listing")?;
-    let text = format!("<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{children}");
+    let text =
+        format!("<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{children}");
     ListObjectsV2::parse_response(&text).map_err(|error| error.to_string())
 }

@@ -23,11 +23,18 @@ fn serve(mut respond: impl FnMut(&str, String) -> (u16, String) + Send + 'static
             let mut head = String::new();
             while stream.read_line(&mut head).unwrap() > 2 {}
             let head = head.to_lowercase();
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
             let mut body = vec![0; length.unwrap_or(0)];
             stream.read_exact(&mut body).unwrap();
             let (status, body) = respond(&head, String::from_utf8(body).unwrap());
-            write!(stream.get_mut(), "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+            write!(
+                stream.get_mut(),
+                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            )
+            .unwrap();
         }
     });
     url
@@ -38,11 +45,21 @@ fn secret(text: &str) -> SecretValue {
 }
 
 fn key(token: Option<&str>) -> S3Credentials {
-    S3Credentials::Key { id: secret("id"), secret: secret("secret"), token: token.map(secret) }
+    S3Credentials::Key {
+        id: secret("id"),
+        secret: secret("secret"),
+        token: token.map(secret),
+    }
 }
 
 fn storage(endpoint: String, credentials: S3Credentials) -> S3Storage {
-    let location = S3Location { endpoint, region: "auto".into(), bucket: "backups".into(), prefix: "shop/".into(), credentials };
+    let location = S3Location {
+        endpoint,
+        region: "auto".into(),
+        bucket: "backups".into(),
+        prefix: "shop/".into(),
+        credentials,
+    };
     S3Storage::new(&location, Throttle::new(None)).unwrap()
 }
 
@@ -50,29 +67,56 @@ fn storage(endpoint: String, credentials: S3Credentials) -> S3Storage {
 fn bucket_accepting(token: &'static str) -> String {
     serve(move |head, _| {
         let is_accepted = head.contains(&format!("x-amz-security-token={token}&"));
-        if is_accepted { (200, "content".into()) } else { (400, "<Error><Code>ExpiredToken</Code></Error>".into()) }
+        if is_accepted {
+            (200, "content".into())
+        } else {
+            (400, "<Error><Code>ExpiredToken</Code></Error>".into())
+        }
     })
 }
 
 fn credentials_document(number: u64, expires_at: Timestamp) -> String {
-    format!(r#"{{"Code":"Success","AccessKeyId":"id","SecretAccessKey":"secret","Token":"token{number}","Expiration":"{expires_at}"}}"#)
+    format!(
+        r#"{{"Code":"Success","AccessKeyId":"id","SecretAccessKey":"secret","Token":"token{number}","Expiration":"{expires_at}"}}"#
+    )
 }
 
 #[test]
 fn listing_is_read_in_any_namespace() {
-    for namespace in [" xmlns='http://doc.s3.amazonaws.com/2006-03-01'", " xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"", ""] {
+    for namespace in [
+        " xmlns='http://doc.s3.amazonaws.com/2006-03-01'",
+        " xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"",
+        "",
+    ] {
         let endpoint = serve(move |head, _| {
             let (name, rest) = if head.contains("continuation-token=next") {
                 ("b", "<IsTruncated>false</IsTruncated>")
             } else {
-                ("a", "<IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>")
+                (
+                    "a",
+                    "<IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>",
+                )
             };
-            let object = format!("<Contents><Key>shop/keys/{name}</Key><Generation>1</Generation><Size>7</Size></Contents>");
-            (200, format!("<?xml version='1.0' encoding='UTF-8'?><ListBucketResult{namespace}>{rest}{object}</ListBucketResult>"))
+            let object = format!(
+                "<Contents><Key>shop/keys/{name}</Key><Generation>1</Generation><Size>7</Size></Contents>"
+            );
+            (
+                200,
+                format!(
+                    "<?xml version='1.0' encoding='UTF-8'?><ListBucketResult{namespace}>{rest}{object}</ListBucketResult>"
+                ),
+            )
         });
-        assert_eq!(storage(endpoint, key(None)).list_prefix("keys/").unwrap(), [("a".to_owned(), 7), ("b".to_owned(), 7)], "{namespace}");
+        assert_eq!(
+            storage(endpoint, key(None)).list_prefix("keys/").unwrap(),
+            [("a".to_owned(), 7), ("b".to_owned(), 7)],
+            "{namespace}"
+        );
     }
-    assert!(parse_listing(b"<html></html>").is_err(), "another document must not pass for an empty bucket");
+    assert!(
+        parse_listing(b"<html></html>").is_err(),
+        "another document must not pass for an empty bucket"
+    );
 }
 
 #[test]
@@ -88,29 +132,51 @@ fn config_is_created_once_without_conditional_writes() {
         if head.starts_with("put") {
             stored = Some(body);
         }
-        stored.clone().map_or((404, String::new()), |content| (200, content))
+        stored
+            .clone()
+            .map_or((404, String::new()), |content| (200, content))
     });
     let storage = storage(endpoint, key(None));
-    let write = |content: &'static str| storage.write(Kind::Config, &Id::default(), vec![Bytes::from(content)]);
+    let write = |content: &'static str| {
+        storage.write(Kind::Config, &Id::default(), vec![Bytes::from(content)])
+    };
     write("first").unwrap();
-    assert_eq!(rejected.load(Ordering::Relaxed), 1, "501 must not be retried");
+    assert_eq!(
+        rejected.load(Ordering::Relaxed),
+        1,
+        "501 must not be retried"
+    );
     write("first").unwrap();
-    assert_eq!(write("second").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+    assert_eq!(
+        write("second").unwrap_err().kind(),
+        io::ErrorKind::AlreadyExists
+    );
     assert_eq!(storage.read(Kind::Config, &Id::default()).unwrap(), "first");
 }
 
 #[test]
 fn session_token_is_signed_and_its_expiry_is_explained() {
     let endpoint = bucket_accepting("fresh");
-    assert_eq!(storage(endpoint.clone(), key(Some("fresh"))).get("config", None).unwrap(), "content");
-    let error = storage(endpoint, key(Some("stale"))).get("config", None).unwrap_err().to_string();
+    assert_eq!(
+        storage(endpoint.clone(), key(Some("fresh")))
+            .get("config", None)
+            .unwrap(),
+        "content"
+    );
+    let error = storage(endpoint, key(Some("stale")))
+        .get("config", None)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("the session token has expired"), "{error}");
 }
 
 #[test]
 fn download_timeout_allows_the_minimum_rate_at_any_size() {
     assert_eq!(response::download_timeout(0), response::REQUEST_TIMEOUT);
-    assert_eq!(response::download_timeout(16 << 20), response::REQUEST_TIMEOUT + Duration::from_secs(256));
+    assert_eq!(
+        response::download_timeout(16 << 20),
+        response::REQUEST_TIMEOUT + Duration::from_secs(256)
+    );
 }
 
 #[test]
@@ -118,27 +184,54 @@ fn imdsv2_credentials_are_cached_and_renewed_before_they_expire() {
     let start = Timestamp(1_800_000_000_000);
     let mut issued = 0;
     let url = serve(move |head, _| {
-        if head.starts_with("put /latest/api/token ") && head.contains("x-aws-ec2-metadata-token-ttl-seconds: ") {
+        if head.starts_with("put /latest/api/token ")
+            && head.contains("x-aws-ec2-metadata-token-ttl-seconds: ")
+        {
             (200, "session".into())
         } else if !head.contains("x-aws-ec2-metadata-token: session") {
             (401, String::new())
         } else if head.starts_with("get /latest/meta-data/iam/security-credentials/ ") {
             (200, "backups\n".into())
-        } else if head.starts_with("get /latest/meta-data/iam/security-credentials/backups ") && issued < 2 {
+        } else if head.starts_with("get /latest/meta-data/iam/security-credentials/backups ")
+            && issued < 2
+        {
             issued += 1;
-            (200, credentials_document(issued, start + Span::secs(3600 * issued)))
+            (
+                200,
+                credentials_document(issued, start + Span::secs(3600 * issued)),
+            )
         } else {
             (404, String::new())
         }
     });
-    let storage = storage(bucket_accepting("none"), S3Credentials::Role(RoleEndpoint::Ec2 { url }));
-    let get = |minutes: u64| storage.credentials.get(&storage.runtime, start + Span::secs(60 * minutes));
+    let storage = storage(
+        bucket_accepting("none"),
+        S3Credentials::Role(RoleEndpoint::Ec2 { url }),
+    );
+    let get = |minutes: u64| {
+        storage
+            .credentials
+            .get(&storage.runtime, start + Span::secs(60 * minutes))
+    };
     // The renewal at minute 118 fails, while the second credentials are still valid.
-    for (minutes, token) in [(0, "token1"), (50, "token1"), (57, "token2"), (118, "token2")] {
-        assert_eq!(get(minutes).unwrap().token(), Some(token), "minute {minutes}");
+    for (minutes, token) in [
+        (0, "token1"),
+        (50, "token1"),
+        (57, "token2"),
+        (118, "token2"),
+    ] {
+        assert_eq!(
+            get(minutes).unwrap().token(),
+            Some(token),
+            "minute {minutes}"
+        );
     }
     let error = get(121).unwrap_err();
-    assert!(error.kind() == io::ErrorKind::PermissionDenied && error.to_string().contains("check that the host has a role"), "{error}");
+    assert!(
+        error.kind() == io::ErrorKind::PermissionDenied
+            && error.to_string().contains("check that the host has a role"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -151,14 +244,29 @@ fn container_credentials_are_replaced_when_the_bucket_rejects_them() {
     let url = serve(move |head, _| {
         let mut seen = seen.lock();
         seen.push(head.to_owned());
-        (200, credentials_document(seen.len() as u64, wall_time() + Span::secs(3600)))
+        (
+            200,
+            credentials_document(seen.len() as u64, wall_time() + Span::secs(3600)),
+        )
     });
-    let endpoint = RoleEndpoint::Container { url: format!("{url}/v1/credentials"), token: None, token_file: Some(token_file) };
-    assert_eq!(storage(bucket_accepting("token2"), S3Credentials::Role(endpoint)).get("config", None).unwrap(), "content");
+    let endpoint = RoleEndpoint::Container {
+        url: format!("{url}/v1/credentials"),
+        token: None,
+        token_file: Some(token_file),
+    };
+    assert_eq!(
+        storage(bucket_accepting("token2"), S3Credentials::Role(endpoint))
+            .get("config", None)
+            .unwrap(),
+        "content"
+    );
     let heads = heads.lock();
     assert_eq!(heads.len(), 2);
     assert!(
-        heads.iter().all(|head| head.starts_with("get /v1/credentials ") && head.contains("authorization: pod-token\r\n")),
+        heads
+            .iter()
+            .all(|head| head.starts_with("get /v1/credentials ")
+                && head.contains("authorization: pod-token\r\n")),
         "{heads:?}"
     );
 }

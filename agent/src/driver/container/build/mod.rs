@@ -26,7 +26,9 @@ const READ_CHUNK_SIZE: usize = 256 << 10;
 const IMPORTED_REPOSITORY: &str = "optimus-lent";
 
 /// Streams a file in chunks, as a request body.
-fn file_chunks(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static {
+fn file_chunks(
+    file: tokio::fs::File,
+) -> impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static {
     stream::try_unfold(file, |mut file| async move {
         let mut chunk = vec![0; READ_CHUNK_SIZE];
         let n = file.read(&mut chunk).await?;
@@ -36,7 +38,12 @@ fn file_chunks(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::By
 }
 
 /// Exports an image to a file. Fails if it exceeds `size_max`.
-pub async fn save_image(engine: &Engine, image: &str, to: &Path, size_max: Bytes) -> Result<(), BuildError> {
+pub async fn save_image(
+    engine: &Engine,
+    image: &str,
+    to: &Path,
+    size_max: Bytes,
+) -> Result<(), BuildError> {
     let connection = engine.connection()?;
     let mut file = tokio::fs::File::create(to).await?;
     let mut chunks = std::pin::pin!(connection.docker.export_image(image));
@@ -45,7 +52,9 @@ pub async fn save_image(engine: &Engine, image: &str, to: &Path, size_max: Bytes
         let chunk = chunk.map_err(|error| engine.classify_error(error))?;
         size += chunk.len() as u64;
         if size > size_max.0 {
-            return Err(BuildError::Failed(format!("the image is larger than {size_max}")));
+            return Err(BuildError::Failed(format!(
+                "the image is larger than {size_max}"
+            )));
         }
         file.write_all(&chunk).await?;
     }
@@ -53,17 +62,31 @@ pub async fn save_image(engine: &Engine, image: &str, to: &Path, size_max: Bytes
 }
 
 /// Loads an image from a tar stream and returns the engine's name for it.
-async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static) -> Result<String, BuildError> {
+async fn load(
+    engine: &Engine,
+    tar: impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static,
+) -> Result<String, BuildError> {
     let connection = engine.connection()?;
-    let mut steps = std::pin::pin!(connection.docker.import_image(ImportImageOptions::default(), body_try_stream(tar), None));
+    let mut steps = std::pin::pin!(connection.docker.import_image(
+        ImportImageOptions::default(),
+        body_try_stream(tar),
+        None
+    ));
     let mut image = String::new();
     while let Some(step) = steps.next().await {
-        let BuildInfo { stream, error_detail, .. } = step.map_err(|error| engine.classify_error(error))?;
+        let BuildInfo {
+            stream,
+            error_detail,
+            ..
+        } = step.map_err(|error| engine.classify_error(error))?;
         if let Some(error) = error_detail {
             return Err(BuildError::Failed(error.message.unwrap_or_default()));
         }
         // The line is `Loaded image: NAME`, or `Loaded image ID: ID` for an untagged image.
-        if let Some((_, name)) = stream.as_deref().and_then(|line| line.strip_prefix("Loaded image")?.split_once(": ")) {
+        if let Some((_, name)) = stream
+            .as_deref()
+            .and_then(|line| line.strip_prefix("Loaded image")?.split_once(": "))
+        {
             name.trim().clone_into(&mut image);
         }
     }
@@ -73,38 +96,75 @@ async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>>
 /// Returns whether the workload's login may be sent to the registry of `image`. If the Dockerfile uses any registry
 /// other than Docker Hub, the login is assumed to be for that one.
 fn may_use_login(image: &str, all_images: &[&str]) -> bool {
-    registry_of(image) != DOCKER_HUB || all_images.iter().all(|other| registry_of(other) == DOCKER_HUB)
+    registry_of(image) != DOCKER_HUB
+        || all_images
+            .iter()
+            .all(|other| registry_of(other) == DOCKER_HUB)
 }
 
 impl ContainerDriver {
     /// Ensures that this node's engine has `image`, which is one of a Dockerfile's `all_images`. The workload's login
     /// names no registry, so it is used only after a pull without it has failed.
-    pub async fn pull_base_image(&self, image: &str, all_images: &[&str], settings: &BaseImagePull) -> Result<(), BuildError> {
+    pub async fn pull_base_image(
+        &self,
+        image: &str,
+        all_images: &[&str],
+        settings: &BaseImagePull,
+    ) -> Result<(), BuildError> {
         let images = &self.shared.images;
         self.shared.engine.connection()?; // an unavailable engine is the node's fault, not the build's
-        let pull = if settings.always { PullPolicy::Always } else { PullPolicy::Missing };
-        let container = Container { pull, ..Container::from_image(image) };
+        let pull = if settings.always {
+            PullPolicy::Always
+        } else {
+            PullPolicy::Missing
+        };
+        let container = Container {
+            pull,
+            ..Container::from_image(image)
+        };
         let mut pulled = images.ensure(&container).await;
-        if pulled.is_err() && (settings.auth.is_some() || settings.secret.is_some()) && may_use_login(image, all_images) {
-            let container = Container { auth: settings.auth.clone(), ..container };
-            pulled = images.ensure_with_login(&container, settings.secret.as_ref()).await;
+        if pulled.is_err()
+            && (settings.auth.is_some() || settings.secret.is_some())
+            && may_use_login(image, all_images)
+        {
+            let container = Container {
+                auth: settings.auth.clone(),
+                ..container
+            };
+            pulled = images
+                .ensure_with_login(&container, settings.secret.as_ref())
+                .await;
         }
         pulled.map_err(|error| BuildError::Failed(error.reason.to_string()))
     }
 
     /// Copies an image from this node's engine to the engine `to`, as `name`.
-    pub async fn copy_image_to(&self, image: &str, name: &str, to: &Engine) -> Result<(), BuildError> {
+    pub async fn copy_image_to(
+        &self,
+        image: &str,
+        name: &str,
+        to: &Engine,
+    ) -> Result<(), BuildError> {
         let engine = &self.shared.engine;
         let images = &self.shared.images;
         let connection = engine.connection()?;
-        let id =
-            images.id_of(image).await?.ok_or_else(|| BuildError::Failed(format!("image {image} was removed before it could be used")))?;
+        let id = images.id_of(image).await?.ok_or_else(|| {
+            BuildError::Failed(format!("image {image} was removed before it could be used"))
+        })?;
         let imported = format!("{IMPORTED_REPOSITORY}:{}", id.trim_start_matches("sha256:"));
         let wanted = imported.clone();
-        match to.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&wanted).await }).await {
+        match to
+            .call(CALL_TIMEOUT, |docker| async move {
+                docker.inspect_image(&wanted).await
+            })
+            .await
+        {
             Ok(_) => {}
             Err(error) if error.is_not_found() => {
-                let chunks = connection.docker.export_image(image).map(|chunk| chunk.map_err(io::Error::other));
+                let chunks = connection
+                    .docker
+                    .export_image(image)
+                    .map(|chunk| chunk.map_err(io::Error::other));
                 let loaded = load(to, chunks).await?;
                 tag(to, loaded, &imported).await?;
             }
@@ -116,8 +176,15 @@ impl ContainerDriver {
 
 async fn tag(engine: &Engine, image: String, name: &str) -> Result<(), BuildError> {
     let (repository, tag) = repository_and_tag(name);
-    let options = TagImageOptionsBuilder::default().repo(repository).tag(tag).build();
-    Ok(engine.call(CALL_TIMEOUT, |docker| async move { docker.tag_image(&image, Some(options)).await }).await?)
+    let options = TagImageOptionsBuilder::default()
+        .repo(repository)
+        .tag(tag)
+        .build();
+    Ok(engine
+        .call(CALL_TIMEOUT, |docker| async move {
+            docker.tag_image(&image, Some(options)).await
+        })
+        .await?)
 }
 
 impl super::Shared {

@@ -47,10 +47,18 @@ impl Progress {
         let mut lines = Vec::new();
         let status = Message(status);
         // A message may hold the start, the output and the end of one step, in any order.
-        status.all(VERTEX).for_each(|vertex| self.start(vertex, &mut lines));
+        status
+            .all(VERTEX)
+            .for_each(|vertex| self.start(vertex, &mut lines));
         status.all(LOG).for_each(|log| self.output(log, &mut lines));
-        status.all(VERTEX).for_each(|vertex| self.finish(vertex, &mut lines));
-        lines.extend(status.all(WARNING).map(|warning| format!("WARNING: {}", warning.text(WARNING_TEXT))));
+        status
+            .all(VERTEX)
+            .for_each(|vertex| self.finish(vertex, &mut lines));
+        lines.extend(
+            status
+                .all(WARNING)
+                .map(|warning| format!("WARNING: {}", warning.text(WARNING_TEXT))),
+        );
         lines
     }
 
@@ -58,16 +66,27 @@ impl Progress {
         let digest = vertex.bytes(DIGEST);
         let name = vertex.text(NAME);
         let is_internal = name.starts_with("[internal]") || name == "copy /context /";
-        let is_shown = vertex.all(STARTED).next().is_some() && (!is_internal || !vertex.bytes(ERROR).is_empty());
+        let is_shown = vertex.all(STARTED).next().is_some()
+            && (!is_internal || !vertex.bytes(ERROR).is_empty());
         if is_shown && self.steps.len() < STEPS_MAX && !self.steps.contains_key(digest) {
             let number = self.steps.len() + 1;
             lines.push(format!("#{number} {name}"));
-            self.steps.insert(digest.to_vec(), Step { number, partial: Vec::new(), completed: false, failed: false });
+            self.steps.insert(
+                digest.to_vec(),
+                Step {
+                    number,
+                    partial: Vec::new(),
+                    completed: false,
+                    failed: false,
+                },
+            );
         }
     }
 
     fn output(&mut self, log: Message<'_>, lines: &mut Vec<String>) {
-        let Some(step) = self.steps.get_mut(log.bytes(DIGEST)) else { return };
+        let Some(step) = self.steps.get_mut(log.bytes(DIGEST)) else {
+            return;
+        };
         for piece in log.bytes(LOG_TEXT).split_inclusive(|byte| *byte == b'\n') {
             step.partial.extend_from_slice(piece);
             if piece.ends_with(b"\n") || step.partial.len() >= LINE_MAX {
@@ -77,7 +96,12 @@ impl Progress {
     }
 
     fn finish(&mut self, vertex: Message<'_>, lines: &mut Vec<String>) {
-        let (Some(step), Some(end)) = (self.steps.get_mut(vertex.bytes(DIGEST)), vertex.time(COMPLETED)) else { return };
+        let (Some(step), Some(end)) = (
+            self.steps.get_mut(vertex.bytes(DIGEST)),
+            vertex.time(COMPLETED),
+        ) else {
+            return;
+        };
         lines.extend(step.take_line());
         let error = vertex.text(ERROR);
         if step.failed || (step.completed && error.is_empty()) {
@@ -98,7 +122,13 @@ impl Progress {
 impl Step {
     fn take_line(&mut self) -> Option<String> {
         let line = std::mem::take(&mut self.partial);
-        (!line.is_empty()).then(|| format!("#{} {}", self.number, String::from_utf8_lossy(&line).trim_end()))
+        (!line.is_empty()).then(|| {
+            format!(
+                "#{} {}",
+                self.number,
+                String::from_utf8_lossy(&line).trim_end()
+            )
+        })
     }
 }
 
@@ -131,11 +161,20 @@ impl<'m> Message<'m> {
     }
 
     fn all(self, field: u64) -> impl Iterator<Item = Message<'m>> {
-        self.values(field).filter_map(|value| if let Value::Bytes(bytes) = value { Some(Message(bytes)) } else { None })
+        self.values(field).filter_map(|value| {
+            if let Value::Bytes(bytes) = value {
+                Some(Message(bytes))
+            } else {
+                None
+            }
+        })
     }
 
     fn bytes(self, field: u64) -> &'m [u8] {
-        self.all(field).next().map(|message| message.0).unwrap_or_default()
+        self.all(field)
+            .next()
+            .map(|message| message.0)
+            .unwrap_or_default()
     }
 
     fn text(self, field: u64) -> String {
@@ -143,12 +182,18 @@ impl<'m> Message<'m> {
     }
 
     fn number(self, field: u64) -> u64 {
-        if let Some(Value::Number(number)) = self.values(field).next() { number } else { 0 }
+        if let Some(Value::Number(number)) = self.values(field).next() {
+            number
+        } else {
+            0
+        }
     }
 
     /// Returns a timestamp in seconds.
     fn time(self, field: u64) -> Option<f64> {
-        self.all(field).next().map(|time| time.number(SECONDS) as f64 + time.number(NANOS) as f64 / 1e9)
+        self.all(field)
+            .next()
+            .map(|time| time.number(SECONDS) as f64 + time.number(NANOS) as f64 / 1e9)
     }
 }
 
@@ -178,11 +223,27 @@ mod tests {
     }
 
     fn vertex(name: &str, more: &[Vec<u8>]) -> Vec<u8> {
-        field(VERTEX, &[field(DIGEST, name.as_bytes()), field(NAME, name.as_bytes()), field(STARTED, b""), more.concat()].concat())
+        field(
+            VERTEX,
+            &[
+                field(DIGEST, name.as_bytes()),
+                field(NAME, name.as_bytes()),
+                field(STARTED, b""),
+                more.concat(),
+            ]
+            .concat(),
+        )
     }
 
     fn log(name: &str, text: &str) -> Vec<u8> {
-        field(LOG, &[field(DIGEST, name.as_bytes()), field(LOG_TEXT, text.as_bytes())].concat())
+        field(
+            LOG,
+            &[
+                field(DIGEST, name.as_bytes()),
+                field(LOG_TEXT, text.as_bytes()),
+            ]
+            .concat(),
+        )
     }
 
     #[test]
@@ -191,10 +252,20 @@ mod tests {
         let step = "CsEBCkdzaGEyNTY6N2Y0MWNjNDgwOTcxMjc0MDQ1OTYzODlkNzY5YTYyMDUxM2ZhODJmZDVlMjE2NTFjNzRkNmFlYjA4ZTRlNDNlZBJHc2hhMjU2OmNiNmVjNmE5\
                     ZmEzZDQ5ZGUwYjhkOTAzMGNlMjUwOGRhMGI5OTlhZjRjYzlkOGI3Y2U5ODE3ZWRhNGIzZjQzMDIaEVsyLzJdIFJVTiBlY2hvIGhpKgwIy8vA2QYQ2ceIxQMyDAjM\
                     y8DZBhCsvobUAQ==";
-        let status = [STANDARD.decode(output).unwrap(), STANDARD.decode(step).unwrap()].concat();
-        assert_eq!(Progress::default().render(&status), ["#1 [2/2] RUN echo hi", "#1 hi", "#1 DONE 0.5s"]);
+        let status = [
+            STANDARD.decode(output).unwrap(),
+            STANDARD.decode(step).unwrap(),
+        ]
+        .concat();
+        assert_eq!(
+            Progress::default().render(&status),
+            ["#1 [2/2] RUN echo hi", "#1 hi", "#1 DONE 0.5s"]
+        );
         for length in 0..status.len() {
-            assert!(Progress::default().render(&status[..length]).is_empty(), "a truncated message must be ignored");
+            assert!(
+                Progress::default().render(&status[..length]).is_empty(),
+                "a truncated message must be ignored"
+            );
         }
     }
 
@@ -202,15 +273,31 @@ mod tests {
     fn parallel_steps_keep_their_own_lines_and_results() {
         let completed = || field(COMPLETED, b"");
         let messages = [
-            [vertex("[internal] load", &[completed()]), vertex("a", &[]), vertex("b", &[])].concat(),
-            [log("a", "one\ntw"), log("b", "no line break"), log("a", "o\n")].concat(),
+            [
+                vertex("[internal] load", &[completed()]),
+                vertex("a", &[]),
+                vertex("b", &[]),
+            ]
+            .concat(),
+            [
+                log("a", "one\ntw"),
+                log("b", "no line break"),
+                log("a", "o\n"),
+            ]
+            .concat(),
             vertex("b", &[completed(), field(ERROR, b"exit code: 1")]),
             vertex("a", &[completed(), field(ERROR, b"context canceled")]),
             vertex("c", &[completed(), vec![(CACHED << 3) as u8, 1]]),
             vertex("c", &[completed()]),
         ];
         let mut progress = Progress::default();
-        let lines: Vec<String> = messages.iter().flat_map(|message| progress.render(message)).collect();
-        assert_eq!(lines.join("|"), "#1 a|#2 b|#1 one|#1 two|#2 no line break|#2 ERROR: exit code: 1|#1 CANCELED|#3 c|#3 CACHED");
+        let lines: Vec<String> = messages
+            .iter()
+            .flat_map(|message| progress.render(message))
+            .collect();
+        assert_eq!(
+            lines.join("|"),
+            "#1 a|#2 b|#1 one|#1 two|#2 no line break|#2 ERROR: exit code: 1|#1 CANCELED|#3 c|#3 CACHED"
+        );
     }
 }

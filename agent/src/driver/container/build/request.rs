@@ -32,10 +32,22 @@ const PERIOD_USEC: u64 = 100_000;
 const MESSAGE_MAX: usize = 16 << 20;
 /// Parts of BuildKit's errors that are caused by how Optimus runs it, each with an explanation.
 const EXPLANATIONS: [(&str, &str); 4] = [
-    ("exec: \"git\"", "`ADD` of a Git repository is not supported; use `RUN git clone`"),
-    ("network.host is not allowed", "builds cannot use the host's network"),
-    ("no active sessions", "an image must be for the node's platform, and its name may use only $A, ${A}, ${A:-x} and ${A:+x}"),
-    ("unknown flag", "the Dockerfile frontend of the node's dockerd is used, so newer syntax needs a newer Docker Engine"),
+    (
+        "exec: \"git\"",
+        "`ADD` of a Git repository is not supported; use `RUN git clone`",
+    ),
+    (
+        "network.host is not allowed",
+        "builds cannot use the host's network",
+    ),
+    (
+        "no active sessions",
+        "an image must be for the node's platform, and its name may use only $A, ${A}, ${A:-x} and ${A:+x}",
+    ),
+    (
+        "unknown flag",
+        "the Dockerfile frontend of the node's dockerd is used, so newer syntax needs a newer Docker Engine",
+    ),
 ];
 
 /// The builder of a Docker Engine.
@@ -48,7 +60,12 @@ pub enum Builder {
 impl Builder {
     /// Chooses the builder for an engine version such as `26.1.5`. Development versions have no number and are recent.
     pub fn for_version(version: &str) -> Builder {
-        match version.trim_start_matches('v').split('.').next().and_then(|major| major.parse::<u32>().ok()) {
+        match version
+            .trim_start_matches('v')
+            .split('.')
+            .next()
+            .and_then(|major| major.parse::<u32>().ok())
+        {
             Some(major) if major < BUILDKIT_VERSION_MIN => Builder::Classic,
             _ => Builder::BuildKit,
         }
@@ -72,17 +89,37 @@ pub struct ImageBuild<'b> {
 impl ImageBuild<'_> {
     /// Builds the image. Output goes to `log`, and a failure carries the engine's final error message.
     pub async fn run(&self, engine: &Engine, log: impl Fn(&str)) -> Result<(), BuildError> {
-        let socket = engine.socket().ok_or_else(|| io::Error::other("the build engine has no socket"))?;
-        let body = StreamBody::new(file_chunks(tokio::fs::File::open(self.context).await?).map_ok(Frame::data));
-        let request = http::Request::post(self.uri()).header(HOST, "localhost").header(CONTENT_TYPE, "application/x-tar").body(body);
-        let request = request.map_err(|error| BuildError::Failed(format!("the build arguments are too large: {error}")))?;
+        let socket = engine
+            .socket()
+            .ok_or_else(|| io::Error::other("the build engine has no socket"))?;
+        let body = StreamBody::new(
+            file_chunks(tokio::fs::File::open(self.context).await?).map_ok(Frame::data),
+        );
+        let request = http::Request::post(self.uri())
+            .header(HOST, "localhost")
+            .header(CONTENT_TYPE, "application/x-tar")
+            .body(body);
+        let request = request.map_err(|error| {
+            BuildError::Failed(format!("the build arguments are too large: {error}"))
+        })?;
         let stream = TokioIo::new(UnixStream::connect(socket).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(connection_lost)?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
+            .await
+            .map_err(connection_lost)?;
         let drive_connection = async {
             let _ = connection.await; // the request or its response reports the same error
             std::future::pending::<Infallible>().await
         };
-        let exchange = async { read_response(sender.send_request(request).await.map_err(connection_lost)?, log).await };
+        let exchange = async {
+            read_response(
+                sender
+                    .send_request(request)
+                    .await
+                    .map_err(connection_lost)?,
+                log,
+            )
+            .await
+        };
         tokio::select! {
             result = exchange => result,
             never = drive_connection => match never {},
@@ -90,10 +127,28 @@ impl ImageBuild<'_> {
     }
 
     fn uri(&self) -> String {
-        let ImageBuild { builder, dockerfile, args, hosts, plan, tag, context: _ } = self;
+        let ImageBuild {
+            builder,
+            dockerfile,
+            args,
+            hosts,
+            plan,
+            tag,
+            context: _,
+        } = self;
         let mut query = form_urlencoded::Serializer::new(String::new());
-        query.append_pair("dockerfile", dockerfile).append_pair("t", tag).append_pair("buildargs", &serde_json::json!(args).to_string());
-        query.append_pair("networkmode", if plan.network == BuildNetwork::None { "none" } else { "default" });
+        query
+            .append_pair("dockerfile", dockerfile)
+            .append_pair("t", tag)
+            .append_pair("buildargs", &serde_json::json!(args).to_string());
+        query.append_pair(
+            "networkmode",
+            if plan.network == BuildNetwork::None {
+                "none"
+            } else {
+                "default"
+            },
+        );
         query.extend_pairs(plan.target.iter().map(|target| ("target", target)));
         query.extend_pairs(hosts.iter().map(|host| ("extrahosts", host)));
         match builder {
@@ -102,8 +157,16 @@ impl ImageBuild<'_> {
                 // These limits only let programs see what they may use; the cgroup around all steps enforces them.
                 let Bytes(memory) = plan.memory;
                 let quota = u64::from(plan.cpu.0) * PERIOD_USEC / 1000;
-                let numbers = [("forcerm", 1), ("memory", memory), ("memswap", memory), ("cpuperiod", PERIOD_USEC), ("cpuquota", quota)];
-                query.append_pair("version", "1").extend_pairs(numbers.map(|(name, number)| (name, number.to_string())))
+                let numbers = [
+                    ("forcerm", 1),
+                    ("memory", memory),
+                    ("memswap", memory),
+                    ("cpuperiod", PERIOD_USEC),
+                    ("cpuquota", quota),
+                ];
+                query
+                    .append_pair("version", "1")
+                    .extend_pairs(numbers.map(|(name, number)| (name, number.to_string())))
             }
         };
         format!("/build?{}", query.finish())
@@ -115,17 +178,24 @@ fn connection_lost(error: hyper::Error) -> BuildError {
 }
 
 /// Reads the response, which has one JSON message on each line.
-async fn read_response(response: http::Response<Incoming>, log: impl Fn(&str)) -> Result<(), BuildError> {
+async fn read_response(
+    response: http::Response<Incoming>,
+    log: impl Fn(&str),
+) -> Result<(), BuildError> {
     let status = response.status();
     let mut body = response.into_body();
     let mut line = Vec::new();
     let mut progress = Progress::default();
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(connection_lost)?.into_data() else { continue };
+        let Ok(data) = frame.map_err(connection_lost)?.into_data() else {
+            continue;
+        };
         for piece in data.split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(piece);
             if line.len() > MESSAGE_MAX {
-                return Err(io::Error::other("the build engine sent a message that is too long").into());
+                return Err(
+                    io::Error::other("the build engine sent a message that is too long").into(),
+                );
             }
             if piece.ends_with(b"\n") {
                 let text = render(&std::mem::take(&mut line), &mut progress)?;
@@ -143,18 +213,30 @@ async fn read_response(response: http::Response<Incoming>, log: impl Fn(&str)) -
 
 /// Returns the text to log for one message, or the error that the message reports.
 fn render(line: &[u8], progress: &mut Progress) -> Result<String, BuildError> {
-    let message: Value = serde_json::from_slice(line).map_err(|error| io::Error::other(format!("invalid build output: {error}")))?;
-    if let Some(error) = message["errorDetail"]["message"].as_str().or(message["message"].as_str()) {
+    let message: Value = serde_json::from_slice(line)
+        .map_err(|error| io::Error::other(format!("invalid build output: {error}")))?;
+    if let Some(error) = message["errorDetail"]["message"]
+        .as_str()
+        .or(message["message"].as_str())
+    {
         let explanation = EXPLANATIONS.iter().find(|(part, _)| error.contains(part));
-        let text = explanation.map_or_else(|| error.to_owned(), |(_, explanation)| format!("{explanation} ({error})"));
+        let text = explanation.map_or_else(
+            || error.to_owned(),
+            |(_, explanation)| format!("{explanation} ({error})"),
+        );
         return Err(BuildError::Failed(shorten(&text)));
     }
     if message["id"] == "moby.buildkit.trace" {
-        let status = STANDARD.decode(message["aux"].as_str().unwrap_or_default()).unwrap_or_default();
+        let status = STANDARD
+            .decode(message["aux"].as_str().unwrap_or_default())
+            .unwrap_or_default();
         return Ok(progress.render(&status).join("\n"));
     }
     // Strip the red color that the classic builder adds to stderr.
-    let text = message["stream"].as_str().or(message["status"].as_str()).unwrap_or_default();
+    let text = message["stream"]
+        .as_str()
+        .or(message["status"].as_str())
+        .unwrap_or_default();
     Ok(text.replace("\u{1b}[91m", "").replace("\u{1b}[0m", ""))
 }
 
@@ -175,8 +257,18 @@ mod tests {
 
     #[test]
     fn errors_in_the_stream_and_in_the_response_fail_the_build() {
-        let error = |line: &str| render(line.as_bytes(), &mut Progress::default()).unwrap_err().to_string();
-        assert_eq!(error(r#"{"message":"dockerfile parse error"}"#), "dockerfile parse error");
-        assert!(error(r#"{"errorDetail":{"message":"network.host is not allowed"}}"#).starts_with("builds cannot use the host's network"));
+        let error = |line: &str| {
+            render(line.as_bytes(), &mut Progress::default())
+                .unwrap_err()
+                .to_string()
+        };
+        assert_eq!(
+            error(r#"{"message":"dockerfile parse error"}"#),
+            "dockerfile parse error"
+        );
+        assert!(
+            error(r#"{"errorDetail":{"message":"network.host is not allowed"}}"#)
+                .starts_with("builds cannot use the host's network")
+        );
     }
 }

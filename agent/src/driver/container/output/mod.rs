@@ -78,7 +78,13 @@ impl OutputStore {
     /// Opens the store at its checkpoint. `size` is the workload's log budget. Blocking.
     pub fn open(run_dir: &Path, size: Bytes) -> io::Result<Self> {
         let position_path = run_dir.join(POSITION_FILE);
-        let position_file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o640).open(position_path)?;
+        let position_file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o640)
+            .open(position_path)?;
         let position = read_position(&position_file);
         for segment in segments::list_run_dir(run_dir)? {
             // Segments past the checkpoint are read again. Without a checkpoint, all are.
@@ -111,9 +117,18 @@ impl OutputStore {
     pub fn resume(&mut self) -> i32 {
         self.next = self.position;
         self.pending.clear();
-        self.catch_up = self.position.streams.map(|cursor| CatchUp { active: cursor.ns > 0, seen: 0 });
+        self.catch_up = self.position.streams.map(|cursor| CatchUp {
+            active: cursor.ns > 0,
+            seen: 0,
+        });
         self.partial_line = [false; 2];
-        let newest = self.position.streams.iter().map(|cursor| cursor.ns).max().unwrap_or(0);
+        let newest = self
+            .position
+            .streams
+            .iter()
+            .map(|cursor| cursor.ns)
+            .max()
+            .unwrap_or(0);
         i32::try_from((newest / 1_000_000_000).saturating_sub(SKEW_SECS)).unwrap_or(0)
     }
 
@@ -121,10 +136,17 @@ impl OutputStore {
     pub fn push(&mut self, fragment: &LogOutput) {
         let (stream, message) = match fragment {
             LogOutput::StdErr { message } => (1, message),
-            LogOutput::StdOut { message } | LogOutput::Console { message } | LogOutput::StdIn { message } => (0, message),
+            LogOutput::StdOut { message }
+            | LogOutput::Console { message }
+            | LogOutput::StdIn { message } => (0, message),
         };
         let head = message.iter().position(|b| *b == b' ');
-        let time = head.and_then(|end| std::str::from_utf8(&message[..end]).ok()?.parse::<jiff::Timestamp>().ok());
+        let time = head.and_then(|end| {
+            std::str::from_utf8(&message[..end])
+                .ok()?
+                .parse::<jiff::Timestamp>()
+                .ok()
+        });
         let time = time.and_then(|t| u64::try_from(t.as_nanosecond()).ok());
         // A message without a timestamp is kept, with the time of the previous line.
         let (ns, text) = match (time, head) {
@@ -135,7 +157,14 @@ impl OutputStore {
             return;
         }
         let cursor = &mut self.next.streams[stream];
-        *cursor = if cursor.ns == ns { StreamCursor { ns, count: cursor.count + 1 } } else { StreamCursor { ns, count: 1 } };
+        *cursor = if cursor.ns == ns {
+            StreamCursor {
+                ns,
+                count: cursor.count + 1,
+            }
+        } else {
+            StreamCursor { ns, count: 1 }
+        };
         let (text, is_complete) = match text.strip_suffix(b"\n") {
             Some(line) => (line, true),
             None => (text, false),
@@ -150,9 +179,11 @@ impl OutputStore {
         let mut fragments = text.chunks(FRAGMENT_MAX);
         let first = fragments.next().unwrap_or_default(); // an empty line also counts
         for fragment in std::iter::once(first).chain(fragments) {
-            self.pending.extend_from_slice(format!("{} {letter} ", ns / 1_000_000).as_bytes());
+            self.pending
+                .extend_from_slice(format!("{} {letter} ", ns / 1_000_000).as_bytes());
             // Store one line per fragment: an embedded newline would be read as a new record.
-            self.pending.extend(fragment.iter().map(|b| if *b == b'\n' { b' ' } else { *b }));
+            self.pending
+                .extend(fragment.iter().map(|b| if *b == b'\n' { b' ' } else { *b }));
             self.pending.push(b'\n');
         }
     }
@@ -177,11 +208,19 @@ impl OutputStore {
     pub fn flush(&mut self) -> io::Result<()> {
         if self.pending.is_empty() {
             if self.next != self.position {
-                self.save_position(Position { segment: self.position.segment, offset: self.position.offset, ..self.next })?;
+                self.save_position(Position {
+                    segment: self.position.segment,
+                    offset: self.position.offset,
+                    ..self.next
+                })?;
             }
             return Ok(());
         }
-        let Position { mut segment, mut offset, .. } = self.position;
+        let Position {
+            mut segment,
+            mut offset,
+            ..
+        } = self.position;
         if offset > 0 && offset + self.pending.len() as u64 > self.segment_bytes {
             // Create the segment before the checkpoint names it. After a crash in between, it is removed as past the
             // checkpoint.
@@ -197,7 +236,11 @@ impl OutputStore {
             }
             return Err(error);
         }
-        let position = Position { segment, offset: offset + self.pending.len() as u64, ..self.next };
+        let position = Position {
+            segment,
+            offset: offset + self.pending.len() as u64,
+            ..self.next
+        };
         self.save_position(position)?;
         self.pending.clear();
         if offset == 0
@@ -234,7 +277,12 @@ fn segment_path(run_dir: &Path, number: u64) -> PathBuf {
 }
 
 fn open_segment(run_dir: &Path, number: u64) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(false).mode(0o640).open(segment_path(run_dir, number))
+    OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o640)
+        .open(segment_path(run_dir, number))
 }
 
 #[cfg(test)]

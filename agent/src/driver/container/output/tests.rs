@@ -10,7 +10,11 @@ const SIZE: Bytes = Bytes(64 << 10);
 fn log_message(stderr: bool, ns: u64, text: &str) -> LogOutput {
     let at = jiff::Timestamp::from_nanosecond(i128::from(ns)).unwrap();
     let message = format!("{at:.9} {text}").into_bytes().into();
-    if stderr { LogOutput::StdErr { message } } else { LogOutput::StdOut { message } }
+    if stderr {
+        LogOutput::StdErr { message }
+    } else {
+        LogOutput::StdOut { message }
+    }
 }
 
 fn lines(dir: &Path) -> Vec<String> {
@@ -34,11 +38,22 @@ fn lines_keep_the_engines_time_and_stream() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = OutputStore::open(dir.path(), SIZE).unwrap();
     assert_eq!(store.resume(), 0);
-    store.push(&log_message(false, 1_700_000_000_123_456_789, "hello world\n"));
+    store.push(&log_message(
+        false,
+        1_700_000_000_123_456_789,
+        "hello world\n",
+    ));
     store.push(&log_message(true, 1_700_000_000_124_000_000, "\n"));
     store.flush().unwrap();
-    assert_eq!(lines(dir.path()), ["1700000000123 O hello world", "1700000000124 E "]);
-    assert_eq!(store.resume(), 1_699_999_990, "the request must start earlier, to cover skew between the streams");
+    assert_eq!(
+        lines(dir.path()),
+        ["1700000000123 O hello world", "1700000000124 E "]
+    );
+    assert_eq!(
+        store.resume(),
+        1_699_999_990,
+        "the request must start earlier, to cover skew between the streams"
+    );
 }
 
 #[test]
@@ -47,19 +62,37 @@ fn resent_lines_are_stored_once() {
     let base = 1_700_000_000_000_000_000;
     let mut messages = vec![];
     for n in 0..40u64 {
-        messages.push(log_message(n % 3 == 0, base + n / 4 * 10 + u64::from(n % 3 == 0), &format!("line {n}\n")));
+        messages.push(log_message(
+            n % 3 == 0,
+            base + n / 4 * 10 + u64::from(n % 3 == 0),
+            &format!("line {n}\n"),
+        ));
     }
-    let wanted: Vec<String> = (0..40u64).map(|n| format!("{} {} line {n}", base / 1_000_000, if n % 3 == 0 { 'E' } else { 'O' })).collect();
+    let wanted: Vec<String> = (0..40u64)
+        .map(|n| {
+            format!(
+                "{} {} line {n}",
+                base / 1_000_000,
+                if n % 3 == 0 { 'E' } else { 'O' }
+            )
+        })
+        .collect();
     for first in 0..40 {
         for second in [first, (first + 40) / 2, 40] {
             let dir = tempfile::tempdir().unwrap();
-            push_all(&mut OutputStore::open(dir.path(), SIZE).unwrap(), &messages[..first]);
+            push_all(
+                &mut OutputStore::open(dir.path(), SIZE).unwrap(),
+                &messages[..first],
+            );
             // Simulate a crash after lines were written but before the checkpoint. They are truncated and read again.
             let path = dir.path().join("log.0");
             let mut torn = OpenOptions::new().append(true).open(&path).unwrap();
             torn.write_all(b"1700000000000 O li").unwrap();
             fs::write(dir.path().join("log.1"), "1700000000000 O line 99\n").unwrap();
-            push_all(&mut OutputStore::open(dir.path(), SIZE).unwrap(), &messages[..second]);
+            push_all(
+                &mut OutputStore::open(dir.path(), SIZE).unwrap(),
+                &messages[..second],
+            );
             let mut store = OutputStore::open(dir.path(), SIZE).unwrap();
             push_all(&mut store, &messages);
             push_all(&mut store, &messages);
@@ -83,7 +116,10 @@ fn long_line_is_split_without_an_extra_empty_line() {
             log_message(false, at + 2, "\n"),
         ],
     );
-    let lengths: Vec<usize> = lines(dir.path()).iter().map(|l| l.len() - "1700000000000 O ".len()).collect();
+    let lengths: Vec<usize> = lines(dir.path())
+        .iter()
+        .map(|l| l.len() - "1700000000000 O ".len())
+        .collect();
     assert_eq!(lengths, [FRAGMENT_MAX, 64, 4, 0]);
 }
 
@@ -93,7 +129,11 @@ fn segments_stay_within_the_budget_and_go_oldest_first() {
     let mut store = OutputStore::open(dir.path(), SIZE).unwrap();
     store.resume();
     for n in 0..5000u64 {
-        store.push(&log_message(false, 1_700_000_000_000_000_000 + n, &format!("line {n}\n")));
+        store.push(&log_message(
+            false,
+            1_700_000_000_000_000_000 + n,
+            &format!("line {n}\n"),
+        ));
         if n % 50 == 0 {
             store.flush().unwrap();
         }
@@ -101,7 +141,10 @@ fn segments_stay_within_the_budget_and_go_oldest_first() {
     store.flush().unwrap();
     let stored_segments = segments::list_run_dir(dir.path()).unwrap();
     assert_eq!(stored_segments.len() as u64, SEGMENTS);
-    let bytes: u64 = stored_segments.iter().map(|(_, path)| fs::metadata(path).unwrap().len()).sum();
+    let bytes: u64 = stored_segments
+        .iter()
+        .map(|(_, path)| fs::metadata(path).unwrap().len())
+        .sum();
     assert!(bytes <= SIZE.0 / 2, "{bytes}");
     assert!(lines(dir.path()).last().unwrap().ends_with("line 4999"));
 }
@@ -109,7 +152,10 @@ fn segments_stay_within_the_budget_and_go_oldest_first() {
 #[test]
 fn unreadable_checkpoint_restarts_from_the_beginning() {
     let dir = tempfile::tempdir().unwrap();
-    let messages = [log_message(false, 1_700_000_000_000_000_000, "one\n"), log_message(false, 1_700_000_000_000_000_001, "two\n")];
+    let messages = [
+        log_message(false, 1_700_000_000_000_000_000, "one\n"),
+        log_message(false, 1_700_000_000_000_000_001, "two\n"),
+    ];
     push_all(&mut OutputStore::open(dir.path(), SIZE).unwrap(), &messages);
     fs::write(dir.path().join(POSITION_FILE), "{").unwrap();
     push_all(&mut OutputStore::open(dir.path(), SIZE).unwrap(), &messages);

@@ -37,16 +37,28 @@ struct ArchiveSummary {
 pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     const HEADLINE: &str = "cannot use the archive";
     let key = args.key.key(&terminal)?;
-    let export =
-        export::read_file(&args.from, &key).map_err(|error| failure_from_error(&format!("cannot read {}", args.from.display()), &error))?;
-    let archive = Archive::open(&args.dirs, export.head.cluster).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    let export = export::read_file(&args.from, &key).map_err(|error| {
+        failure_from_error(&format!("cannot read {}", args.from.display()), &error)
+    })?;
+    let archive = Archive::open(&args.dirs, export.head.cluster)
+        .map_err(|error| failure_from_error(HEADLINE, &error))?;
     let mut entries = 0;
-    let walk = archive.walk(export.head.covered_index, u64::MAX, &key, |_| -> Result<bool, ArchiveError> {
-        entries += 1;
-        Ok(true)
-    });
+    let walk = archive.walk(
+        export.head.covered_index,
+        u64::MAX,
+        &key,
+        |_| -> Result<bool, ArchiveError> {
+            entries += 1;
+            Ok(true)
+        },
+    );
     let walk = walk.map_err(|error| failure_from_error(HEADLINE, &error))?;
-    let verified = ArchiveSummary { from: export.head.covered_index + 1, to: walk.reached, segments: archive.len(), entries };
+    let verified = ArchiveSummary {
+        from: export.head.covered_index + 1,
+        to: walk.reached,
+        segments: archive.len(),
+        entries,
+    };
     let segments = pluralize(verified.segments as u64, "segment", "segments");
     if terminal.json {
         terminal.json_document(&verified)?;
@@ -57,7 +69,10 @@ pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
             archive.end()
         ))?;
     } else {
-        terminal.line(&format!("verified entries {} to {} in {segments}: complete and in order", verified.from, verified.to))?;
+        terminal.line(&format!(
+            "verified entries {} to {} in {segments}: complete and in order",
+            verified.from, verified.to
+        ))?;
     }
     Ok(())
 }

@@ -36,7 +36,10 @@ pub struct EncryptArgs {
 
 impl EncryptArgs {
     /// Returns the validated recipients or passphrase.
-    pub fn recipients_or_passphrase(&self, terminal: &Terminal) -> Result<(Vec<String>, Option<String>), Failure> {
+    pub fn recipients_or_passphrase(
+        &self,
+        terminal: &Terminal,
+    ) -> Result<(Vec<String>, Option<String>), Failure> {
         let passphrase = match &self.passphrase_file {
             Some(path) => Some(read_passphrase_file(path)?),
             None if self.passphrase => {
@@ -61,7 +64,9 @@ impl EncryptArgs {
         EncryptionKey::new(&self.recipients, passphrase).map_err(|error| {
             Failure::usage("cannot encrypt")
                 .because(error.to_string())
-                .hint("pass --recipient AGE1 (`age-keygen` creates a key) or --passphrase-file FILE")
+                .hint(
+                    "pass --recipient AGE1 (`age-keygen` creates a key) or --passphrase-file FILE",
+                )
         })
     }
 }
@@ -87,7 +92,9 @@ impl DecryptArgs {
         let key = match (&self.identity, &self.passphrase_file) {
             (Some(path), _) => {
                 let text = read(path, IDENTITIES_MAX)?;
-                let text = std::str::from_utf8(&text).map_err(|e| failure_from_error(&format!("cannot read {}", path.display()), &e))?;
+                let text = std::str::from_utf8(&text).map_err(|e| {
+                    failure_from_error(&format!("cannot read {}", path.display()), &e)
+                })?;
                 DecryptionKey::identities(text)
             }
             (None, Some(path)) => DecryptionKey::passphrase(read_passphrase_file(path)?),
@@ -111,7 +118,12 @@ pub struct RootKeyArgs {
     )]
     root_key_command: Option<String>,
     /// File with that passphrase in its first line; use another disk than the data, or a systemd credential
-    #[arg(long, value_name = "FILE", env = "OPTIMUS_ROOT_KEY_PASSPHRASE_FILE", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "OPTIMUS_ROOT_KEY_PASSPHRASE_FILE",
+        hide_env_values = true
+    )]
     root_key_passphrase_file: Option<PathBuf>,
 }
 
@@ -121,7 +133,8 @@ impl RootKeyArgs {
         let non_empty_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         RootKeyArgs {
             root_key_command: non_empty_var("OPTIMUS_ROOT_KEY_COMMAND"),
-            root_key_passphrase_file: non_empty_var("OPTIMUS_ROOT_KEY_PASSPHRASE_FILE").map(PathBuf::from),
+            root_key_passphrase_file: non_empty_var("OPTIMUS_ROOT_KEY_PASSPHRASE_FILE")
+                .map(PathBuf::from),
         }
     }
 
@@ -132,24 +145,37 @@ impl RootKeyArgs {
             (None, Some(path)) => Zeroizing::new(read_passphrase_file(path)?),
             (None, None) => return Ok(()),
         };
-        passphrase::set(passphrase).map_err(|cause| Failure::usage("cannot use the root key passphrase").because(cause))
+        passphrase::set(passphrase)
+            .map_err(|cause| Failure::usage("cannot use the root key passphrase").because(cause))
     }
 }
 
 /// Runs a command line and returns the first line of its output.
 fn run_passphrase_command(line: &str) -> Result<Zeroizing<String>, Failure> {
-    let failed = |cause: String| Failure::new(Exit::Failed, "cannot get the passphrase of the root key").because(cause);
-    let argv = optimus_common::spec::parse_line(line).map_err(|cause| failed(format!("--root-key-command: {cause}")))?.argv();
-    let (program, args) = argv.split_first().ok_or_else(|| failed("--root-key-command is empty".into()))?;
+    let failed = |cause: String| {
+        Failure::new(Exit::Failed, "cannot get the passphrase of the root key").because(cause)
+    };
+    let argv = optimus_common::spec::parse_line(line)
+        .map_err(|cause| failed(format!("--root-key-command: {cause}")))?
+        .argv();
+    let (program, args) = argv
+        .split_first()
+        .ok_or_else(|| failed("--root-key-command is empty".into()))?;
     let mut command = std::process::Command::new(program);
-    let output =
-        command.args(args).stderr(std::process::Stdio::inherit()).output().map_err(|error| failed(format!("{program}: {error}")))?;
+    let output = command
+        .args(args)
+        .stderr(std::process::Stdio::inherit())
+        .output()
+        .map_err(|error| failed(format!("{program}: {error}")))?;
     let text = Zeroizing::new(output.stdout);
     if !output.status.success() {
         return Err(failed(format!("{program} failed ({})", output.status)));
     }
-    let text = std::str::from_utf8(&text).map_err(|_| failed(format!("the output of {program} is not UTF-8")))?;
-    Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+    let text = std::str::from_utf8(&text)
+        .map_err(|_| failed(format!("the output of {program} is not UTF-8")))?;
+    Ok(Zeroizing::new(
+        text.lines().next().unwrap_or_default().to_owned(),
+    ))
 }
 
 /// Reads a root key from its own file, or from an encrypted backup that `key` decrypts.
@@ -159,29 +185,34 @@ pub fn read_root_key(path: &Path, key: Option<&DecryptionKey>) -> Result<RootKey
     let bytes = zeroize::Zeroizing::new(read(path, SEALED_MAX)?);
     let text = match key {
         _ if !crypt::is_age(&bytes) => bytes,
-        Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX).map_err(|error| failure_from_error(&headline, &error))?,
+        Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX)
+            .map_err(|error| failure_from_error(&headline, &error))?,
         None => {
             return Err(Failure::usage(headline)
                 .because("the file is encrypted")
                 .hint("pass --identity or --passphrase-file to decrypt it"));
         }
     };
-    RootKey::from_text(&text).ok_or_else(|| Failure::usage(headline).because("the file does not contain a root key"))
+    RootKey::from_text(&text)
+        .ok_or_else(|| Failure::usage(headline).because("the file does not contain a root key"))
 }
 
 fn read(path: &Path, max: usize) -> Result<Vec<u8>, Failure> {
-    files::read_bounded(path, max).map_err(|error| failure_from_error(&format!("cannot read {}", path.display()), &error))
+    files::read_bounded(path, max)
+        .map_err(|error| failure_from_error(&format!("cannot read {}", path.display()), &error))
 }
 
 fn read_passphrase_file(path: &Path) -> Result<String, Failure> {
     let headline = format!("cannot read the passphrase in {}", path.display());
     let bytes = read(path, PASSPHRASE_MAX + 2)?;
-    let text = String::from_utf8(bytes).map_err(|_| Failure::usage(headline).because("the file is not UTF-8 text"))?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| Failure::usage(headline).because("the file is not UTF-8 text"))?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Prompts for a passphrase.
 fn prompt_passphrase(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
-    password_prompt::prompt_hidden(prompt, terminal)
-        .map_err(|failure| failure.hint("pass --passphrase-file FILE, or --identity FILE for an age identity"))
+    password_prompt::prompt_hidden(prompt, terminal).map_err(|failure| {
+        failure.hint("pass --passphrase-file FILE, or --identity FILE for an age identity")
+    })
 }

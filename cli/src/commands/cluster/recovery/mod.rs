@@ -16,7 +16,11 @@ use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
-pub(super) async fn run(command: ClusterCommand, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+pub(super) async fn run(
+    command: ClusterCommand,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let session = || Session::open(global, &ScopeArgs::default(), terminal);
     match command {
         ClusterCommand::Join { .. } => Err(Failure::usage("`cluster join` starts a server")),

@@ -65,18 +65,25 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     let dir = ServerDir::locate(args.data_dir)?;
     RootKeyArgs::from_env().unlock()?;
     let given_key = match &args.root_key {
-        Some(path) if args.key.is_given() => Some(read_root_key(path, Some(&args.key.key(&terminal)?))?),
+        Some(path) if args.key.is_given() => {
+            Some(read_root_key(path, Some(&args.key.key(&terminal)?))?)
+        }
         Some(path) => Some(read_root_key(path, None)?),
         None => None,
     };
     let _owner = dir.act_as_owner(&terminal)?;
     let survivor = recover::inspect(&dir.path).map_err(|error| match error {
-        RecoverError::Lock(LockError::Taken { .. }) => dir.with_stop_hint(failure_from_error(HEADLINE, &error)),
+        RecoverError::Lock(LockError::Taken { .. }) => {
+            dir.with_stop_hint(failure_from_error(HEADLINE, &error))
+        }
         _ => failure_from_error(HEADLINE, &error),
     })?;
-    let root = survivor.root_key(given_key).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    let root = survivor
+        .root_key(given_key)
+        .map_err(|error| failure_from_error(HEADLINE, &error))?;
     terminal.note("checking whether the other servers are reachable...");
-    let probe_result = recover::refuse_reachable_majority(&survivor.salvaged, &QuicProbe::default()).await;
+    let probe_result =
+        recover::refuse_reachable_majority(&survivor.salvaged, &QuicProbe::default()).await;
     let probe_result = probe_result.map_err(|error| failure_from_error(HEADLINE, &error))?;
 
     let found = &survivor.salvaged;
@@ -112,16 +119,23 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
                     .hint("add --address HOST:PORT"));
             }
         };
-        let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failure_from_error(HEADLINE, &error))?;
+        let recovered = survivor
+            .write(&root, &address, &HostEnv::new())
+            .map_err(|error| failure_from_error(HEADLINE, &error))?;
         report.new_server = Some(recovered.timeline.server);
         report.new_index = Some(recovered.timeline.index);
         terminal.note(&format!(
             "recovered as server {}, the only member; the log continues at index {}",
             recovered.timeline.server, recovered.timeline.index
         ));
-        terminal.note(&format!("the old store is kept in {}", recovered.old_store.display()));
+        terminal.note(&format!(
+            "the old store is kept in {}",
+            recovered.old_store.display()
+        ));
         let start = dir.start_command();
-        terminal.note(&format!("next: run `{start}`, then join new servers; wipe the old servers before reusing them"));
+        terminal.note(&format!(
+            "next: run `{start}`, then join new servers; wipe the old servers before reusing them"
+        ));
         report.aside = Some(recovered.old_store);
     }
     if terminal.json {
@@ -131,16 +145,37 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
 }
 
 fn print_report(report: &RecoveryReport, terminal: &Terminal) -> Result<(), Failure> {
-    let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    let RecoveryReport { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = report;
+    let list = |ids: &[u64]| {
+        ids.iter()
+            .map(u64::to_string)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let RecoveryReport {
+        server,
+        term,
+        index,
+        committed,
+        lost,
+        workloads,
+        nodes,
+        answering,
+        silent,
+        ..
+    } = report;
     terminal.line(&format!(
         "server      {server}: {}, {}",
         pluralize(*workloads as u64, "workload", "workloads"),
         pluralize(*nodes as u64, "node", "nodes")
     ))?;
-    terminal.line(&format!("log         ends at index {index} of term {term}; committed up to index {committed}"))?;
+    terminal.line(&format!(
+        "log         ends at index {index} of term {term}; committed up to index {committed}"
+    ))?;
     if index > committed {
-        terminal.line(&format!("            entries {} to {index} are kept: some may never have been acknowledged", committed + 1))?;
+        terminal.line(&format!(
+            "            entries {} to {index} are kept: some may never have been acknowledged",
+            committed + 1
+        ))?;
     }
     if *lost > 0 {
         terminal.line(&format!(

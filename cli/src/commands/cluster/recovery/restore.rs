@@ -77,9 +77,16 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         (None, Some(at)) => RestoreUntil::Time(at),
         (None, None) => RestoreUntil::End,
     };
-    let source = RestoreSource { export: &args.file, archives: &args.archives, until, key: &key };
+    let source = RestoreSource {
+        export: &args.file,
+        archives: &args.archives,
+        until,
+        key: &key,
+    };
     let restored = restore::read(&source).map_err(|error| failure_from_error(HEADLINE, &error))?;
-    restored.check_root_key(&root).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    restored
+        .check_root_key(&root)
+        .map_err(|error| failure_from_error(HEADLINE, &error))?;
     let to = restored.reached_at.unwrap_or(restored.export.taken_at);
     let mut report = RestoreReport {
         cluster: restored.export.cluster.to_string(),
@@ -104,7 +111,17 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         terminal.json_document(&report)?;
         return Ok(());
     }
-    let RestoreReport { cluster, exported_index, restored_index, replayed, left_out, workloads, nodes, server, .. } = report;
+    let RestoreReport {
+        cluster,
+        exported_index,
+        restored_index,
+        replayed,
+        left_out,
+        workloads,
+        nodes,
+        server,
+        ..
+    } = report;
     let restored_to = local_time(to);
     let entries = |n: u64| pluralize(n, "archive entry", "archive entries");
     terminal.line(&format!(
@@ -113,16 +130,28 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         pluralize(nodes as u64, "node", "nodes")
     ))?;
     terminal.line(&format!("snapshot    index {exported_index}"))?;
-    terminal.line(&format!("restored    index {restored_index}, as of {restored_to} ({} replayed)", entries(replayed)))?;
+    terminal.line(&format!(
+        "restored    index {restored_index}, as of {restored_to} ({} replayed)",
+        entries(replayed)
+    ))?;
     terminal.line(&match (left_out, args.archives.is_empty()) {
         (0, true) => format!("lost        changes after {restored_to}: no archive was given"),
         (0, false) => format!("lost        changes after {restored_to}: the archive ends there"),
-        (n, _) => format!("skipped     {} after the restore point, and all later changes", entries(n)),
+        (n, _) => format!(
+            "skipped     {} after the restore point, and all later changes",
+            entries(n)
+        ),
     })?;
     match server {
         Some(server) => {
-            terminal.note(&format!("created server {server} with its data in {}", dir.path.display()));
-            terminal.note(&format!("next: run `{}` at the address the agents use; keep the old servers off", dir.start_command()));
+            terminal.note(&format!(
+                "created server {server} with its data in {}",
+                dir.path.display()
+            ));
+            terminal.note(&format!(
+                "next: run `{}` at the address the agents use; keep the old servers off",
+                dir.start_command()
+            ));
             terminal.note("scheduling is paused: `optimus cluster` shows what resuming will stop, and `optimus cluster resume` resumes it");
         }
         None => terminal.note("nothing was written (--dry-run)"),
@@ -132,5 +161,6 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
 
 fn parse_time(text: &str) -> Result<Timestamp, String> {
     let quoted = serde_json::Value::String(text.to_owned());
-    serde_json::from_value(quoted).map_err(|_| "expected a time with a time zone, such as 2026-11-23T10:30:00Z".to_owned())
+    serde_json::from_value(quoted)
+        .map_err(|_| "expected a time with a time zone, such as 2026-11-23T10:30:00Z".to_owned())
 }

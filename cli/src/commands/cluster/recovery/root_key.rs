@@ -48,9 +48,17 @@ enum RootKeyCommand {
     },
 }
 
-pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(
+    args: Args,
+    session: impl FnOnce() -> Result<Session, Failure>,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     match args.what {
-        RootKeyCommand::Export { to, data_dir, lock: encrypt_args } => export(&to, data_dir, &encrypt_args, terminal),
+        RootKeyCommand::Export {
+            to,
+            data_dir,
+            lock: encrypt_args,
+        } => export(&to, data_dir, &encrypt_args, terminal),
         RootKeyCommand::Rotate { yes } => rotate(&session()?, yes).await,
     }
 }
@@ -60,7 +68,11 @@ async fn rotate(session: &Session, yes: bool) -> Result<(), Failure> {
     confirm_if_interactive(&session.terminal, yes, warning)?;
     let empty_body = serde_json::json!({});
     let headline = "cannot rotate the root key";
-    let response = session.client.post::<ActionResponse>("/v1/cluster:rotate-root-key", &empty_body, headline).await?.value;
+    let response = session
+        .client
+        .post::<ActionResponse>("/v1/cluster:rotate-root-key", &empty_body, headline)
+        .await?
+        .value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&response)?);
     }
@@ -71,7 +83,12 @@ async fn rotate(session: &Session, yes: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn export(to: &Path, data_dir: Option<PathBuf>, encryption: &EncryptArgs, terminal: Terminal) -> Result<(), Failure> {
+fn export(
+    to: &Path,
+    data_dir: Option<PathBuf>,
+    encryption: &EncryptArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     const HEADLINE: &str = "cannot export the root key";
     let dir = ServerDir::locate(data_dir)?;
     let encryption = encryption.encryption_key(&terminal)?;
@@ -85,7 +102,8 @@ fn export(to: &Path, data_dir: Option<PathBuf>, encryption: &EncryptArgs, termin
             .because(format!("no root key found in {}", dir.path.display()))
             .hint("pass a server's data directory with --data-dir")
     })?;
-    let sealed = crypt::encrypt(&encryption, key.to_text().as_bytes()).map_err(|error| failure_from_error(HEADLINE, &error))?;
+    let sealed = crypt::encrypt(&encryption, key.to_text().as_bytes())
+        .map_err(|error| failure_from_error(HEADLINE, &error))?;
     files::write_private(to, &sealed).map_err(|error| failure_from_error(HEADLINE, &error))?;
     terminal.note(&format!("wrote {}; store it separately from snapshots: together they give full access to the cluster", to.display()));
     Ok(())

@@ -40,7 +40,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum SnapshotCommand {
     /// Verify a snapshot and summarise its contents
-    #[command(after_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt \\\n    --root-key root.key.age")]
+    #[command(
+        after_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt \\\n    --root-key root.key.age"
+    )]
     Verify {
         /// Snapshot file
         #[arg(value_name = "FILE")]
@@ -55,22 +57,40 @@ enum SnapshotCommand {
 
 pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     match args.what {
-        Some(SnapshotCommand::Verify { file, key, root_key }) => verify(&file, &key, root_key.as_deref(), terminal),
+        Some(SnapshotCommand::Verify {
+            file,
+            key,
+            root_key,
+        }) => verify(&file, &key, root_key.as_deref(), terminal),
         None => take_snapshot(args.to, &args.lock, global, terminal).await,
     }
 }
 
-async fn take_snapshot(to: Option<PathBuf>, encryption: &EncryptArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let to = to.ok_or_else(|| Failure::usage(EXPORT_ERROR).because("no output file was given").hint("add --to FILE"))?;
+async fn take_snapshot(
+    to: Option<PathBuf>,
+    encryption: &EncryptArgs,
+    global: &GlobalArgs,
+    terminal: Terminal,
+) -> Result<(), Failure> {
+    let to = to.ok_or_else(|| {
+        Failure::usage(EXPORT_ERROR)
+            .because("no output file was given")
+            .hint("add --to FILE")
+    })?;
     let (recipients, passphrase) = encryption.recipients_or_passphrase(&terminal)?;
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let mut out = AtomicFile::create(&to)?;
-    let request = SnapshotRequest { recipients, passphrase };
+    let request = SnapshotRequest {
+        recipients,
+        passphrase,
+    };
     let mut bytes = 0u64;
-    let index = session.client.download("/v1/cluster/snapshot", &request, EXPORT_ERROR, |chunk| {
-        bytes += chunk.len() as u64;
-        out.file.write_all(chunk)
-    });
+    let index = session
+        .client
+        .download("/v1/cluster/snapshot", &request, EXPORT_ERROR, |chunk| {
+            bytes += chunk.len() as u64;
+            out.file.write_all(chunk)
+        });
     let index = index.await?;
     out.finish(&to)?;
     #[derive(Serialize)]
@@ -80,9 +100,17 @@ async fn take_snapshot(to: Option<PathBuf>, encryption: &EncryptArgs, global: &G
         bytes: u64,
     }
     if terminal.json {
-        terminal.json_document(&SnapshotOutput { file: &to, index, bytes })?;
+        terminal.json_document(&SnapshotOutput {
+            file: &to,
+            index,
+            bytes,
+        })?;
     }
-    terminal.note(&format!("wrote {} ({bytes} bytes) at index {}", to.display(), index.unwrap_or(0)));
+    terminal.note(&format!(
+        "wrote {} ({bytes} bytes) at index {}",
+        to.display(),
+        index.unwrap_or(0)
+    ));
     terminal.note("  hint: the snapshot does not contain the root key; back it up with `optimus cluster root-key export`");
     Ok(())
 }
@@ -96,18 +124,40 @@ struct AtomicFile {
 
 impl AtomicFile {
     fn create(to: &Path) -> Result<Self, Failure> {
-        let mut name =
-            to.file_name().ok_or_else(|| Failure::usage(EXPORT_ERROR).because(format!("{} is not a file path", to.display())))?.to_owned();
+        let mut name = to
+            .file_name()
+            .ok_or_else(|| {
+                Failure::usage(EXPORT_ERROR).because(format!("{} is not a file path", to.display()))
+            })?
+            .to_owned();
         name.push(format!(".tmp.{}", std::process::id()));
         let path = to.with_file_name(name);
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = file.map_err(|error| failure_from_error(EXPORT_ERROR, &error).because(path.display().to_string()))?;
-        Ok(AtomicFile { file, path, done: false })
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&path);
+        let file = file.map_err(|error| {
+            failure_from_error(EXPORT_ERROR, &error).because(path.display().to_string())
+        })?;
+        Ok(AtomicFile {
+            file,
+            path,
+            done: false,
+        })
     }
 
     fn finish(mut self, to: &Path) -> Result<(), Failure> {
-        let parent = to.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let moved = self.file.sync_all().and_then(|()| fs::rename(&self.path, to)).and_then(|()| File::open(parent)?.sync_all());
+        let parent = to
+            .parent()
+            .filter(|p| !p.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let moved = self
+            .file
+            .sync_all()
+            .and_then(|()| fs::rename(&self.path, to))
+            .and_then(|()| File::open(parent)?.sync_all());
         moved.map_err(|error| failure_from_error(EXPORT_ERROR, &error))?;
         self.done = true;
         Ok(())
@@ -138,10 +188,16 @@ struct SnapshotSummary {
     root_key_fits: Option<bool>,
 }
 
-fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Terminal) -> Result<(), Failure> {
+fn verify(
+    file: &Path,
+    key: &DecryptArgs,
+    root: Option<&Path>,
+    terminal: Terminal,
+) -> Result<(), Failure> {
     let key = key.key(&terminal)?;
     let headline = format!("{} is not a restorable snapshot", file.display());
-    let export = export::read_file(file, &key).map_err(|error| failure_from_error(&headline, &error))?;
+    let export =
+        export::read_file(file, &key).map_err(|error| failure_from_error(&headline, &error))?;
     let key_matches = match root {
         Some(path) => {
             let root = read_root_key(path, Some(&key))?;
@@ -163,8 +219,22 @@ fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Termina
     if terminal.json {
         terminal.json_document(&verified)?;
     } else {
-        let SnapshotSummary { cluster, index, term, taken_at: _, version, workloads, nodes, copies: replicas, root_key_fits } = verified;
-        let counts = [(workloads, "workload", "workloads"), (replicas, "replica", "replicas"), (nodes, "node", "nodes")];
+        let SnapshotSummary {
+            cluster,
+            index,
+            term,
+            taken_at: _,
+            version,
+            workloads,
+            nodes,
+            copies: replicas,
+            root_key_fits,
+        } = verified;
+        let counts = [
+            (workloads, "workload", "workloads"),
+            (replicas, "replica", "replicas"),
+            (nodes, "node", "nodes"),
+        ];
         let root = match root_key_fits {
             Some(true) => "matches",
             Some(false) => "DOES NOT MATCH",
@@ -175,15 +245,23 @@ fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Termina
             ("index", format!("{index} (term {term})")),
             ("created", local_time(export.head.taken_at)),
             ("written by", format!("optimus {version}")),
-            ("contains", counts.map(|(n, one, many)| pluralize(n as u64, one, many)).join(", ")),
+            (
+                "contains",
+                counts
+                    .map(|(n, one, many)| pluralize(n as u64, one, many))
+                    .join(", "),
+            ),
             ("root key", root.to_owned()),
         ] {
             terminal.line(&format!("{name:<12}{value}"))?;
         }
     }
     match key_matches {
-        Some(false) => Err(Failure::new(Exit::Failed, "the root key cannot decrypt this snapshot's CA key")
-            .hint("the key belongs to another cluster; use `root.key` from a server of this cluster")),
+        Some(false) => Err(Failure::new(
+            Exit::Failed,
+            "the root key cannot decrypt this snapshot's CA key",
+        )
+        .hint("the key belongs to another cluster; use `root.key` from a server of this cluster")),
         _ => Ok(()),
     }
 }

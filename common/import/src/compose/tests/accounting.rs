@@ -32,34 +32,85 @@ const KEYS: &[(&str, &str)] = &[
          no_cache=true no_cache_filter additional_contexts={a:b} network=host provenance=true sbom=true pull=true target shm_size \
          extra_hosts=[x] isolation privileged=true secrets=[s] tags=[x] ulimits={nofile:7} platforms=[linux/arm64]",
     ),
-    ("services.web.deploy", "mode=global endpoint_mode=dnsrr replicas labels={a:b} rollback_config={parallelism:7}"),
-    ("services.web.deploy.update_config", "parallelism delay=7s failure_action=pause monitor=7s max_failure_ratio order=stop-first"),
-    ("services.web.deploy.resources.limits", "cpus memory=7m pids"),
-    ("services.web.deploy.resources.reservations", "cpus memory=7m generic_resources=[x] devices=[{count:1}]"),
-    ("services.web.deploy.restart_policy", "condition=none delay=7s max_attempts window=7s"),
-    ("services.web.deploy.placement", "constraints=[x] preferences=[{spread:x}] max_replicas_per_node"),
-    ("services.web.depends_on.db", "condition=service_completed_successfully restart=true required=false"),
-    ("services.web.env_file.0", "path=b.env format=raw required=true"),
-    ("services.web.healthcheck", "disable=true interval=7s retries test=y timeout=7s start_period=7s start_interval=7s"),
+    (
+        "services.web.deploy",
+        "mode=global endpoint_mode=dnsrr replicas labels={a:b} rollback_config={parallelism:7}",
+    ),
+    (
+        "services.web.deploy.update_config",
+        "parallelism delay=7s failure_action=pause monitor=7s max_failure_ratio order=stop-first",
+    ),
+    (
+        "services.web.deploy.resources.limits",
+        "cpus memory=7m pids",
+    ),
+    (
+        "services.web.deploy.resources.reservations",
+        "cpus memory=7m generic_resources=[x] devices=[{count:1}]",
+    ),
+    (
+        "services.web.deploy.restart_policy",
+        "condition=none delay=7s max_attempts window=7s",
+    ),
+    (
+        "services.web.deploy.placement",
+        "constraints=[x] preferences=[{spread:x}] max_replicas_per_node",
+    ),
+    (
+        "services.web.depends_on.db",
+        "condition=service_completed_successfully restart=true required=false",
+    ),
+    (
+        "services.web.env_file.0",
+        "path=b.env format=raw required=true",
+    ),
+    (
+        "services.web.healthcheck",
+        "disable=true interval=7s retries test=y timeout=7s start_period=7s start_interval=7s",
+    ),
     (
         "services.web.networks.default",
         "aliases=[x] interface_name ipv4_address ipv6_address link_local_ips=[x] mac_address driver_opts={a:b} priority gw_priority",
     ),
-    ("services.web.ports.0", "name mode=host host_ip=127.0.0.1 target published protocol=udp app_protocol=http"),
-    ("services.web.pre_stop.0", "command user privileged=true working_dir environment={A:b}"),
+    (
+        "services.web.ports.0",
+        "name mode=host host_ip=127.0.0.1 target published protocol=udp app_protocol=http",
+    ),
+    (
+        "services.web.pre_stop.0",
+        "command user privileged=true working_dir environment={A:b}",
+    ),
     ("services.web.secrets.0", "source target uid gid mode"),
     ("services.web.configs.0", "source target uid gid mode"),
-    ("services.web.volumes.0", "type=tmpfs source=other target=/y read_only=true consistency=cached tmpfs={size:7} image={subpath:x}"),
-    ("services.web.volumes.0.bind", "propagation=shared create_host_path=true recursive=disabled selinux=z"),
-    ("services.web.volumes.0.volume", "labels={a:b} nocopy=true subpath"),
+    (
+        "services.web.volumes.0",
+        "type=tmpfs source=other target=/y read_only=true consistency=cached tmpfs={size:7} image={subpath:x}",
+    ),
+    (
+        "services.web.volumes.0.bind",
+        "propagation=shared create_host_path=true recursive=disabled selinux=z",
+    ),
+    (
+        "services.web.volumes.0.volume",
+        "labels={a:b} nocopy=true subpath",
+    ),
     (
         "networks.default",
         "name driver=macvlan driver_opts={a:b} ipam={driver:x} external=true internal=true enable_ipv4=false enable_ipv6=true \
          attachable=true labels={a:b}",
     ),
-    ("volumes.data", "name driver=nfs driver_opts={a:b} external=true labels={a:b}"),
-    ("secrets.s", "name environment=A file=a.env external=true labels={a:b} driver driver_opts={a:b} template_driver"),
-    ("configs.c", "name content environment=A file=a.env external=true labels={a:b} template_driver"),
+    (
+        "volumes.data",
+        "name driver=nfs driver_opts={a:b} external=true labels={a:b}",
+    ),
+    (
+        "secrets.s",
+        "name environment=A file=a.env external=true labels={a:b} driver driver_opts={a:b} template_driver",
+    ),
+    (
+        "configs.c",
+        "name content environment=A file=a.env external=true labels={a:b} template_driver",
+    ),
 ];
 
 /// The keys that need no equivalent, because they do not change how the workloads run.
@@ -83,8 +134,14 @@ const NO_EFFECT: [&str; 16] = [
 ];
 
 fn outcome(document: &Value) -> String {
-    let result = convert(&document.to_string(), &[("Dockerfile", ""), ("a.env", "A='1'"), ("b.env", "A=2")]);
-    format!("{}{:?}{:?}", result.text, result.imported.lost, result.imported.secrets)
+    let result = convert(
+        &document.to_string(),
+        &[("Dockerfile", ""), ("a.env", "A='1'"), ("b.env", "A=2")],
+    );
+    format!(
+        "{}{:?}{:?}",
+        result.text, result.imported.lost, result.imported.secrets
+    )
 }
 
 #[test]
@@ -105,8 +162,16 @@ fn every_key_of_the_specification_is_converted_or_reported() {
             let (key, value) = entry.split_once('=').unwrap_or((entry, "7"));
             let path: Vec<&str> = parent.split_terminator('.').chain([key]).collect();
             let mut document = base.clone();
-            let slot = path.iter().fold(&mut document, |value, key| if *key == "0" { &mut value[0] } else { &mut value[*key] });
-            *slot = crate::compose::yaml::parse(&value.replace(':', ": ")).unwrap().remove(0);
+            let slot = path.iter().fold(&mut document, |value, key| {
+                if *key == "0" {
+                    &mut value[0]
+                } else {
+                    &mut value[*key]
+                }
+            });
+            *slot = crate::compose::yaml::parse(&value.replace(':', ": "))
+                .unwrap()
+                .remove(0);
             if outcome(&document) == unchanged {
                 silent.push(path.join("."));
             }
@@ -119,7 +184,13 @@ fn every_key_of_the_specification_is_converted_or_reported() {
 fn value_that_cannot_be_converted_is_reported() {
     let compose = "services: { a: { image: x, mem_limit: much, stop_signal: SIGWINCH, environment: { 1a: c, D: [1] }, ports: [x] } }";
     let result = convert(compose, &[]);
-    for key in ["mem_limit", "stop_signal", "environment.1a", "environment.D", "ports.0"] {
+    for key in [
+        "mem_limit",
+        "stop_signal",
+        "environment.1a",
+        "environment.D",
+        "ports.0",
+    ] {
         result.assert_warns(&format!("a.{key}"), "skipped");
     }
 }

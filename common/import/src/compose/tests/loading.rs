@@ -16,10 +16,20 @@ services:
     let env = "TAG=1.4\nDATA=./data\nDB_PASSWORD=hunter1\nRANDOM_HEX=hunter2\nURL=redis://:${DB_PASSWORD}@x\nOTHER=mysql://a:hunter3@x";
     let result = convert(compose, &[(".env", env)]);
     let web = result.service("web");
-    assert_eq!((&web["image"], &web["volumes"]), (&json!("example/shop:1.4"), &json!(["data at /data"])));
+    assert_eq!(
+        (&web["image"], &web["volumes"]),
+        (&json!("example/shop:1.4"), &json!(["data at /data"]))
+    );
     assert_eq!(web["env"]["URL"], "redis://:{{ secret.DB_PASSWORD }}@x");
-    assert_eq!((result.secret("DB_PASSWORD"), result.secret("RANDOM_HEX")), (Some("hunter1"), Some("hunter2")));
-    assert!(!format!("{}{:?}", result.text, result.imported.lost).contains("hunter"), "{}", result.text);
+    assert_eq!(
+        (result.secret("DB_PASSWORD"), result.secret("RANDOM_HEX")),
+        (Some("hunter1"), Some("hunter2"))
+    );
+    assert!(
+        !format!("{}{:?}", result.text, result.imported.lost).contains("hunter"),
+        "{}",
+        result.text
+    );
     result.assert_warns("web.labels.login", "secret");
 }
 
@@ -30,9 +40,22 @@ services:
   web: { image: shop, environment: ['DATABASE_URL=postgres://app:${DB_PASSWORD}@db:5432/shop', API_TOKEN, COLOUR, SIZE=$SIZE] }
   db: { image: 'postgres:16', environment: { POSTGRES_PASSWORD: '${DB_PASSWORD}' } }";
     let result = convert(compose, &[]);
-    assert_eq!(result.service("web")["env"]["DATABASE_URL"], "postgres://app:{{ secret.DB_PASSWORD | urlencode }}@db:5432/shop");
-    assert_eq!(result.service("db")["env"]["POSTGRES_PASSWORD"], "{{ secret.DB_PASSWORD }}");
-    assert_eq!((result.imported.secrets.len(), result.secret("DB_PASSWORD"), result.secret("API_TOKEN")), (2, None, None));
+    assert_eq!(
+        result.service("web")["env"]["DATABASE_URL"],
+        "postgres://app:{{ secret.DB_PASSWORD | urlencode }}@db:5432/shop"
+    );
+    assert_eq!(
+        result.service("db")["env"]["POSTGRES_PASSWORD"],
+        "{{ secret.DB_PASSWORD }}"
+    );
+    assert_eq!(
+        (
+            result.imported.secrets.len(),
+            result.secret("DB_PASSWORD"),
+            result.secret("API_TOKEN")
+        ),
+        (2, None, None)
+    );
     result.assert_warns("web.environment.COLOUR", "not set");
     result.assert_warns("$SIZE", "empty");
 }
@@ -44,10 +67,19 @@ services:
   a: { image: x, env_file: [a.env, { path: none.env, required: false }], environment: { MODE: live } }
   b: { image: x, env_file: [a.env, b.env] }";
     let a = "\u{feff}FIRST=1\r\nCOLOUR=green # or blue\r\nMODE=test\r\nPASSWORD='a$b'\r\n";
-    let result = convert(compose, &[("a.env", a), ("b.env", "PASSWORD=other\nMODE=${COLOUR}")]);
-    assert_eq!(result.service("a")["env"], json!({ "FIRST": "1", "COLOUR": "green", "MODE": "live", "PASSWORD": "{{ secret.PASSWORD }}" }));
+    let result = convert(
+        compose,
+        &[("a.env", a), ("b.env", "PASSWORD=other\nMODE=${COLOUR}")],
+    );
+    assert_eq!(
+        result.service("a")["env"],
+        json!({ "FIRST": "1", "COLOUR": "green", "MODE": "live", "PASSWORD": "{{ secret.PASSWORD }}" })
+    );
     assert_eq!(result.service("b")["env"]["MODE"], "green");
-    assert_eq!((result.secret("PASSWORD"), result.secret("PASSWORD2")), (Some("a$b"), Some("other")));
+    assert_eq!(
+        (result.secret("PASSWORD"), result.secret("PASSWORD2")),
+        (Some("a$b"), Some("other"))
+    );
 }
 
 #[test]
@@ -73,23 +105,45 @@ services:
     volumes: ['new:/data']";
     let files = [
         ("compose.override.yaml", overrides),
-        ("cache/compose.yaml", "services: { cache: { image: 'redis:$TAG', volumes: ['./redis.conf:/redis.conf:ro'] } }"),
+        (
+            "cache/compose.yaml",
+            "services: { cache: { image: 'redis:$TAG', volumes: ['./redis.conf:/redis.conf:ro'] } }",
+        ),
         ("cache/.env", "TAG=7"),
         ("cache/redis.conf", ""),
-        ("lib/base.yaml", "services: { base: { build: ., environment: { B: 2 } } }"),
+        (
+            "lib/base.yaml",
+            "services: { base: { build: ., environment: { B: 2 } } }",
+        ),
     ];
     let result = convert(compose, &files);
     let web = result.service("web");
     let cache = result.service("cache");
     assert_eq!(web["env"], json!({ "A": "1", "B": "2", "MODE": "live" }));
     assert_eq!(
-        json!([web["run"], web["port"], web["user"], web["volumes"], web["dir"]]),
+        json!([
+            web["run"],
+            web["port"],
+            web["user"],
+            web["volumes"],
+            web["dir"]
+        ]),
         json!([["serve"], 9000, null, ["new at /data"], "lib"])
     );
-    assert_eq!(json!([cache["image"], cache["container"]["mounts"]]), json!(["redis:7", ["./cache/redis.conf:/redis.conf:ro"]]));
+    assert_eq!(
+        json!([cache["image"], cache["container"]["mounts"]]),
+        json!(["redis:7", ["./cache/redis.conf:/redis.conf:ro"]])
+    );
 
-    let only_one = Options { files: vec!["compose.yaml".into()], ..Options::default() };
-    let result = try_convert(&[&[("compose.yaml", compose)], &files[..]].concat(), &only_one).unwrap();
+    let only_one = Options {
+        files: vec!["compose.yaml".into()],
+        ..Options::default()
+    };
+    let result = try_convert(
+        &[&[("compose.yaml", compose)], &files[..]].concat(),
+        &only_one,
+    )
+    .unwrap();
     assert_eq!(result.service("web")["env"]["MODE"], "test");
     result.assert_warns("compose.override.yaml", "not merged");
 }
@@ -101,7 +155,11 @@ fn profiles_select_services_and_the_shell_overrides_dotenv() {
     assert!(result.service("debug").is_null());
     result.assert_warns("debug.profiles", "COMPOSE_PROFILES=tools");
     let environment = [("TAG".to_owned(), "2".to_owned())].into();
-    let options = Options { profiles: vec!["tools".into()], environment, ..Options::default() };
+    let options = Options {
+        profiles: vec!["tools".into()],
+        environment,
+        ..Options::default()
+    };
     let result = try_convert(&[("compose.yaml", compose), (".env", "TAG=1")], &options).unwrap();
     assert!(result.service("debug").is_object() && result.service("web")["image"] == "x:2");
 }
@@ -110,30 +168,52 @@ fn profiles_select_services_and_the_shell_overrides_dotenv() {
 fn byte_order_mark_and_line_ends_do_not_matter() {
     let compose = "services:\n  web:\n    image: x # comment\n    command: |\n      a\n      b\n";
     for end in ["\r\n", "\r"] {
-        assert_eq!(convert(&format!("\u{feff}{}", compose.replace('\n', end)), &[]).text, convert(compose, &[]).text);
+        assert_eq!(
+            convert(&format!("\u{feff}{}", compose.replace('\n', end)), &[]).text,
+            convert(compose, &[]).text
+        );
     }
 }
 
 #[test]
 fn invalid_projects_are_refused_with_the_cause() {
-    let doubling: String = (1..40).map(|n| format!("x-{n}: &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
+    let doubling: String = (1..40)
+        .map(|n| format!("x-{n}: &a{n} [*a{0}, *a{0}]\n", n - 1))
+        .collect();
     for (compose, expected) in [
         ("a: [", "compose.yaml: "),
         ("[]", "must be a mapping"),
         ("version: '3'", "no `services`"),
         ("services: {}", "no services"),
         ("services: { a: x }", "not a mapping"),
-        ("services:\n  a: {}\n  a: {}", "line 3: the key `a` is defined twice"),
+        (
+            "services:\n  a: {}\n  a: {}",
+            "line 3: the key `a` is defined twice",
+        ),
         ("services: { a: {} }", "neither `image` nor `build`"),
-        ("services: { a: { image: 'x:${TAG}' } }", "`x:` is not a valid image"),
-        ("services: { a: { image: '${IMAGE:?choose one}' } }", "IMAGE is not set"),
-        ("services: { a: { image: x, volumes: ['${DATA}:/data'] } }", "empty source"),
-        ("services: { a: { image: x, env_file: none.env } }", "cannot read none.env"),
+        (
+            "services: { a: { image: 'x:${TAG}' } }",
+            "`x:` is not a valid image",
+        ),
+        (
+            "services: { a: { image: '${IMAGE:?choose one}' } }",
+            "IMAGE is not set",
+        ),
+        (
+            "services: { a: { image: x, volumes: ['${DATA}:/data'] } }",
+            "empty source",
+        ),
+        (
+            "services: { a: { image: x, env_file: none.env } }",
+            "cannot read none.env",
+        ),
         ("services: { a: { extends: a } }", "cycle"),
         ("include: [compose.yaml]", "cycle"),
         (&format!("x-0: &a0 x\n{doubling}"), "aliases expand"),
     ] {
-        let error = try_convert(&[("compose.yaml", compose)], &Options::default()).err().unwrap();
+        let error = try_convert(&[("compose.yaml", compose)], &Options::default())
+            .err()
+            .unwrap();
         assert!(error.contains(expected), "{compose}: {error}");
     }
 }
@@ -144,8 +224,19 @@ fn confined_project_cannot_read_files_outside() {
     let dir = temp.path().canonicalize().unwrap().join("shop");
     fs::create_dir(&dir).unwrap();
     fs::write(temp.path().join("private.env"), "A=1").unwrap();
-    fs::write(dir.join("compose.yaml"), "services: { a: { image: x, env_file: ../private.env } }").unwrap();
+    fs::write(
+        dir.join("compose.yaml"),
+        "services: { a: { image: x, env_file: ../private.env } }",
+    )
+    .unwrap();
     read(&dir, &Options::default()).unwrap();
-    let error = read(&dir, &Options { confine_to: Some(dir.clone()), ..Options::default() }).unwrap_err();
+    let error = read(
+        &dir,
+        &Options {
+            confine_to: Some(dir.clone()),
+            ..Options::default()
+        },
+    )
+    .unwrap_err();
     assert!(error.contains("outside of the repository"), "{error}");
 }

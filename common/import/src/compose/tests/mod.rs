@@ -25,12 +25,22 @@ impl Converted {
     }
 
     fn secret(&self, name: &str) -> Option<&str> {
-        self.imported.secrets[name].value.as_ref().map(|value| value.reveal())
+        self.imported.secrets[name]
+            .value
+            .as_ref()
+            .map(|value| value.reveal())
     }
 
     #[track_caller]
     fn assert_warns(&self, what: &str, why: &str) {
-        assert!(self.imported.lost.iter().any(|lost| lost.what == what && lost.why.contains(why)), "{:#?}", self.imported.lost);
+        assert!(
+            self.imported
+                .lost
+                .iter()
+                .any(|lost| lost.what == what && lost.why.contains(why)),
+            "{:#?}",
+            self.imported.lost
+        );
     }
 }
 
@@ -43,12 +53,24 @@ fn try_convert(files: &[(&str, &str)], options: &Options) -> Result<Converted, S
     }
     let imported = read(&dir, options)?;
     let text = imported.to_project_file("compose.yaml");
-    let context = ParseContext { default_project: "shop".parse().ok(), base_dir: dir, environment: None };
+    let context = ParseContext {
+        default_project: "shop".parse().ok(),
+        base_dir: dir,
+        environment: None,
+    };
     parse_toml("optimus.toml", &text, &context).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
-    Ok(Converted { imported, file: toml::from_str(&text).unwrap(), text })
+    Ok(Converted {
+        imported,
+        file: toml::from_str(&text).unwrap(),
+        text,
+    })
 }
 
 /// Converts `compose` as compose.yaml, next to `files`.
 fn convert(compose: &str, files: &[(&str, &str)]) -> Converted {
-    try_convert(&[&[("compose.yaml", compose)], files].concat(), &Options::default()).unwrap()
+    try_convert(
+        &[&[("compose.yaml", compose)], files].concat(),
+        &Options::default(),
+    )
+    .unwrap()
 }

@@ -15,10 +15,16 @@ services:
   queue: { image: 'redis:7' }
   mail: { image: custom }";
     let result = convert(compose, &[("web.env", "CACHE=cache:7000")]);
-    assert_eq!(result.service("web")["env"], json!({ "DB_HOST": "db", "API_HOST": "api", "API_PORT": "81", "CACHE": "cache:7000" }));
+    assert_eq!(
+        result.service("web")["env"],
+        json!({ "DB_HOST": "db", "API_HOST": "api", "API_PORT": "81", "CACHE": "cache:7000" })
+    );
     for (name, port) in [("db", 5432), ("cache", 7000), ("api", 81), ("queue", 6379)] {
         let service = result.service(name);
-        assert!(service["expose"] == port && service["port"].is_null() && service["ports"].is_null(), "{service}");
+        assert!(
+            service["expose"] == port && service["port"].is_null() && service["ports"].is_null(),
+            "{service}"
+        );
     }
     result.assert_warns("mail", "its port is unknown");
 }
@@ -31,8 +37,14 @@ services:
   my_db: { image: postgres, container_name: pg }";
     let result = convert(compose, &[]);
     let web = result.service("web");
-    assert_eq!(web["env"], json!({ "URL": "postgres://my_db@my-db/my_db", "NAME": "my_db" }));
-    assert_eq!(json!([web["run"], web["after"]]), json!([["wait", "-h", "my-db"], ["my-db"]]));
+    assert_eq!(
+        web["env"],
+        json!({ "URL": "postgres://my_db@my-db/my_db", "NAME": "my_db" })
+    );
+    assert_eq!(
+        json!([web["run"], web["after"]]),
+        json!([["wait", "-h", "my-db"], ["my-db"]])
+    );
     result.assert_warns("my_db", "does not resolve");
     result.assert_warns("my_db.container_name", "does not resolve");
 }
@@ -48,17 +60,32 @@ services:
     let dns = result.service("dns");
     let db = result.service("db");
     let web = result.service("web");
-    assert_eq!(dns["ports"], json!({ "http": "auto", "p53": 53, "udp8000": 7000, "udp8001": 7001 }));
+    assert_eq!(
+        dns["ports"],
+        json!({ "http": "auto", "p53": 53, "udp8000": 7000, "udp8001": 7001 })
+    );
     assert_eq!(dns["container"]["ports"]["p53"], "53/tcp+udp");
-    assert_eq!(json!([db["ports"], db["container"]["bind"]]), json!([{ "p5432": 15432 }, "127.0.0.1"]));
-    assert_eq!(json!([web["ports"], web["expose"], web["env"]]), json!([{ "http": 8080, "p9000": "auto" }, 9229, null]));
+    assert_eq!(
+        json!([db["ports"], db["container"]["bind"]]),
+        json!([{ "p5432": 15432 }, "127.0.0.1"])
+    );
+    assert_eq!(
+        json!([web["ports"], web["expose"], web["env"]]),
+        json!([{ "http": 8080, "p9000": "auto" }, 9229, null])
+    );
     result.assert_warns("dns.ports", "belongs to the ingress");
 }
 
 #[test]
 fn variable_names_with_dots_are_kept() {
-    let result = convert("services: { search: { image: 'elasticsearch:8', environment: [discovery.type=single-node] } }", &[]);
-    assert_eq!(result.service("search")["env"], json!({ "discovery.type": "single-node" }));
+    let result = convert(
+        "services: { search: { image: 'elasticsearch:8', environment: [discovery.type=single-node] } }",
+        &[],
+    );
+    assert_eq!(
+        result.service("search")["env"],
+        json!({ "discovery.type": "single-node" })
+    );
 }
 
 #[test]
@@ -70,7 +97,10 @@ services:
     labels: ['traefik.http.routers.web.rule=Host(`shop.example`)', traefik.http.services.web.loadbalancer.server.port=8000, team=shop]";
     let result = convert(compose, &[]);
     let web = result.service("web");
-    assert_eq!(json!([web["domain"], web["expose"], web["ingress"]["port"]]), json!([["shop.example"], 8000, "main"]));
+    assert_eq!(
+        json!([web["domain"], web["expose"], web["ingress"]["port"]]),
+        json!([["shop.example"], 8000, "main"])
+    );
     assert_eq!(web["labels"], json!({ "team": "shop" }));
 }
 
@@ -81,13 +111,39 @@ services:
   db: { image: postgres, volumes: ['pg_data:/var/lib/postgresql/data', './init-db:/docker-entrypoint-initdb.d:ro', 'files:/files'] }
   web: { image: x, volumes: ['./conf:/etc/shop:ro', '~/saves:/saves', './data:/srv/state', 'files:/files', 'inner:/files/inner'] }
 volumes: { pg_data: , files: , inner: }";
-    let result = convert(compose, &[("conf/shop.ini", "colour = green"), ("init-db/1.sql", ""), ("data/app.db", "")]);
+    let result = convert(
+        compose,
+        &[
+            ("conf/shop.ini", "colour = green"),
+            ("init-db/1.sql", ""),
+            ("data/app.db", ""),
+        ],
+    );
     let db = result.service("db");
     let web = result.service("web");
-    assert_eq!(db["volumes"], json!(["shared files at /files", "pg-data at /var/lib/postgresql/data"]));
-    assert_eq!(db["container"]["mounts"], json!(["./init-db:/docker-entrypoint-initdb.d:ro"]));
-    assert_eq!(web["volumes"], json!(["shared files at /files", "saves at /saves", "data at /srv/state"]));
-    assert_eq!(web["container"]["mounts"], json!(["./conf:/etc/shop:ro", "inner:/files/inner"]));
+    assert_eq!(
+        db["volumes"],
+        json!([
+            "shared files at /files",
+            "pg-data at /var/lib/postgresql/data"
+        ])
+    );
+    assert_eq!(
+        db["container"]["mounts"],
+        json!(["./init-db:/docker-entrypoint-initdb.d:ro"])
+    );
+    assert_eq!(
+        web["volumes"],
+        json!([
+            "shared files at /files",
+            "saves at /saves",
+            "data at /srv/state"
+        ])
+    );
+    assert_eq!(
+        web["container"]["mounts"],
+        json!(["./conf:/etc/shop:ro", "inner:/files/inner"])
+    );
     result.assert_warns("web.volumes.2", "starts empty");
 }
 
@@ -101,16 +157,33 @@ services:
     depends_on: { migrate: { condition: service_completed_successfully } }
   migrate: { image: shop, command: ./migrate, restart: 'on-failure:5', depends_on: { db: { condition: service_healthy } } }
   db: { image: 'mysql:8', healthcheck: { test: mysqladmin ping, interval: 1.5s, start_period: 10m } }";
-    let result = convert(compose, &[("Dockerfile", "FROM scratch AS live\nFROM scratch AS tools\n")]);
+    let result = convert(
+        compose,
+        &[(
+            "Dockerfile",
+            "FROM scratch AS live\nFROM scratch AS tools\n",
+        )],
+    );
     let web = result.service("web");
     let migrate = &result.file["job"]["migrate"];
     let db = result.service("db");
-    assert_eq!(web["build"], json!({ "dockerfile": "Dockerfile", "target": "live", "args": { "VERSION": "1" } }));
     assert_eq!(
-        json!([web["after"], migrate["after"], migrate["runs"], migrate["build"]]),
+        web["build"],
+        json!({ "dockerfile": "Dockerfile", "target": "live", "args": { "VERSION": "1" } })
+    );
+    assert_eq!(
+        json!([
+            web["after"],
+            migrate["after"],
+            migrate["runs"],
+            migrate["build"]
+        ]),
         json!([["migrate"], ["db"], { "retries": 5 }, web["build"]])
     );
-    assert_eq!(json!([db["health"]["command"], db["health"]["timeout"]]), json!([["/bin/sh", "-c", "mysqladmin ping"], "30s"]));
+    assert_eq!(
+        json!([db["health"]["command"], db["health"]["timeout"]]),
+        json!([["/bin/sh", "-c", "mysqladmin ping"], "30s"])
+    );
     assert_eq!(json!([db["memory"], db["pids"]]), json!(["256M..2G", 4096]));
     result.assert_warns("db", "2G of memory");
 }
@@ -120,10 +193,21 @@ fn secret_in_a_command_reaches_the_program_unchanged() {
     let compose = r#"services: { a: { image: x, entrypoint: printf, command: ["%s|", "it's $$HOME", "-p${DB_PASSWORD}", ""] } }"#;
     let result = convert(compose, &[]);
     let service = result.service("a");
-    assert_eq!(service["env"], json!({ "SECRET_DB_PASSWORD": "{{ secret.DB_PASSWORD }}" }));
-    let argv: Vec<String> = serde_json::from_value(service["container"]["entrypoint"].clone()).unwrap();
-    let output = std::process::Command::new(&argv[0]).args(&argv[1..]).env("SECRET_DB_PASSWORD", "a 'b' $c").output().unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), "it's $HOME|-pa 'b' $c||");
+    assert_eq!(
+        service["env"],
+        json!({ "SECRET_DB_PASSWORD": "{{ secret.DB_PASSWORD }}" })
+    );
+    let argv: Vec<String> =
+        serde_json::from_value(service["container"]["entrypoint"].clone()).unwrap();
+    let output = std::process::Command::new(&argv[0])
+        .args(&argv[1..])
+        .env("SECRET_DB_PASSWORD", "a 'b' $c")
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8(output.stdout).unwrap(),
+        "it's $HOME|-pa 'b' $c||"
+    );
 }
 
 #[test]
@@ -135,8 +219,20 @@ secrets: { db-password: { file: password.txt }, token: { external: true } }
 configs: { inline: { content: '{{ x }} ${API_KEY}' }, site: { file: site.conf } }";
     let result = convert(compose, &[("password.txt", "hunter1\n"), ("site.conf", "")]);
     let service = result.service("a");
-    assert_eq!(service["files"]["db-password"], json!({ "secret": "DB_PASSWORD", "at": "/run/secrets/db-password" }));
-    assert_eq!(service["files"]["inline"]["text"], "{{ '{' }}{ x }} {{ secret.API_KEY }}");
-    assert_eq!(service["container"]["mounts"], json!(["./site.conf:/site:ro"]));
-    assert_eq!((result.secret("DB_PASSWORD"), result.secret("TOKEN")), (Some("hunter1\n"), None));
+    assert_eq!(
+        service["files"]["db-password"],
+        json!({ "secret": "DB_PASSWORD", "at": "/run/secrets/db-password" })
+    );
+    assert_eq!(
+        service["files"]["inline"]["text"],
+        "{{ '{' }}{ x }} {{ secret.API_KEY }}"
+    );
+    assert_eq!(
+        service["container"]["mounts"],
+        json!(["./site.conf:/site:ro"])
+    );
+    assert_eq!(
+        (result.secret("DB_PASSWORD"), result.secret("TOKEN")),
+        (Some("hunter1\n"), None)
+    );
 }

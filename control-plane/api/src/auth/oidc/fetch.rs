@@ -73,17 +73,26 @@ pub fn client(ca_pem: Option<&str>) -> Result<Client, FetchError> {
     if let Some(pem) = ca_pem {
         builder = builder.tls_certs_only(parse_certificates(pem).map_err(FetchError::Unavailable)?);
     }
-    builder.build().map_err(|error| FetchError::Unavailable(root_cause(&error)))
+    builder
+        .build()
+        .map_err(|error| FetchError::Unavailable(root_cause(&error)))
 }
 
 /// Parses a PEM bundle, which must contain at least one certificate.
 pub fn parse_certificates(pem: &str) -> Result<Vec<Certificate>, String> {
     let found = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| root_cause(&error))?;
-    if found.is_empty() { Err("no certificate found".into()) } else { Ok(found) }
+    if found.is_empty() {
+        Err("no certificate found".into())
+    } else {
+        Ok(found)
+    }
 }
 
 pub async fn discover(client: &Client, issuer: &str) -> Result<DiscoveryDocument, FetchError> {
-    let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+    let url = format!(
+        "{}/.well-known/openid-configuration",
+        issuer.trim_end_matches('/')
+    );
     let document: DiscoveryDocument = send_json(client.get(url)).await?;
     if document.issuer != issuer {
         // Otherwise the provider could impersonate another issuer.
@@ -102,7 +111,11 @@ pub async fn keys(client: &Client, document: &DiscoveryDocument) -> Result<Vec<J
     }
     let set: Set = send_json(client.get(&document.jwks_uri)).await?;
     // Skip keys of unknown types, which may appear next to supported ones.
-    Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
+    Ok(set
+        .keys
+        .into_iter()
+        .filter_map(|key| serde_json::from_value(key).ok())
+        .collect())
 }
 
 /// Sends a request and parses the JSON response.
@@ -117,17 +130,32 @@ pub async fn send_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T
     let mut body = Vec::new();
     while let Some(bytes) = response.chunk().await.map_err(unavailable)? {
         if body.len() + bytes.len() > RESPONSE_MAX {
-            return Err(FetchError::Unavailable(format!("the response is larger than {} KiB", RESPONSE_MAX >> 10)));
+            return Err(FetchError::Unavailable(format!(
+                "the response is larger than {} KiB",
+                RESPONSE_MAX >> 10
+            )));
         }
         body.extend_from_slice(&bytes);
     }
     if status.is_success() {
-        return serde_json::from_slice(&body).map_err(|error| FetchError::Unavailable(format!("invalid response: {error}")));
+        return serde_json::from_slice(&body)
+            .map_err(|error| FetchError::Unavailable(format!("invalid response: {error}")));
     }
     match serde_json::from_slice::<OAuthErrorResponse>(&body) {
-        Ok(OAuthErrorResponse { error, error_description }) if status.is_client_error() => {
-            let message = error_description.map_or(error.clone(), |description| format!("{error}: {description}"));
-            Err(FetchError::Refused(message.chars().filter(|c| !c.is_control()).take(300).collect()))
+        Ok(OAuthErrorResponse {
+            error,
+            error_description,
+        }) if status.is_client_error() => {
+            let message = error_description.map_or(error.clone(), |description| {
+                format!("{error}: {description}")
+            });
+            Err(FetchError::Refused(
+                message
+                    .chars()
+                    .filter(|c| !c.is_control())
+                    .take(300)
+                    .collect(),
+            ))
         }
         _ => Err(FetchError::Unavailable(format!("HTTP status {status}"))),
     }

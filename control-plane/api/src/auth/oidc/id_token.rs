@@ -81,16 +81,26 @@ pub enum IdTokenError {
 ///
 /// # Errors
 /// [`IdTokenError`]. No claim of a rejected token is used.
-pub fn verify(token: &str, keys: &[Jwk], expected: ExpectedClaims<'_>) -> Result<Claims, IdTokenError> {
-    let (signed, signature) = token.rsplit_once('.').filter(|_| token.len() <= TOKEN_MAX).ok_or(IdTokenError::Malformed)?;
+pub fn verify(
+    token: &str,
+    keys: &[Jwk],
+    expected: ExpectedClaims<'_>,
+) -> Result<Claims, IdTokenError> {
+    let (signed, signature) = token
+        .rsplit_once('.')
+        .filter(|_| token.len() <= TOKEN_MAX)
+        .ok_or(IdTokenError::Malformed)?;
     let (header, claims) = signed.split_once('.').ok_or(IdTokenError::Malformed)?;
     let read = |part: &str| decode_base64url(part).ok_or(IdTokenError::Malformed);
-    let header: Header = serde_json::from_slice(&read(header)?).map_err(|_| IdTokenError::Malformed)?;
+    let header: Header =
+        serde_json::from_slice(&read(header)?).map_err(|_| IdTokenError::Malformed)?;
     if header.crit.is_some() {
         return Err(IdTokenError::Malformed);
     }
     if !["RS256", "PS256", "ES256", "EdDSA"].contains(&header.alg.as_str()) {
-        return Err(IdTokenError::Algorithm(header.alg.chars().take(20).collect()));
+        return Err(IdTokenError::Algorithm(
+            header.alg.chars().take(20).collect(),
+        ));
     }
     let fits = |key: &&Jwk| {
         key.supports_algorithm(&header.alg)
@@ -105,7 +115,8 @@ pub fn verify(token: &str, keys: &[Jwk], expected: ExpectedClaims<'_>) -> Result
     if !candidates.any(|key| key.verifies_signature(&header.alg, signed.as_bytes(), &signature)) {
         return Err(IdTokenError::Signature);
     }
-    let claims: Claims = serde_json::from_slice(&read(claims)?).map_err(|_| IdTokenError::Malformed)?;
+    let claims: Claims =
+        serde_json::from_slice(&read(claims)?).map_err(|_| IdTokenError::Malformed)?;
     check_claims(&claims, expected)?;
     Ok(claims)
 }
@@ -130,12 +141,31 @@ fn check_claims(claims: &Claims, expected: ExpectedClaims<'_>) -> Result<(), IdT
     for (name, valid) in [
         ("iss", text("iss") == Some(expected.issuer)),
         ("aud", audience),
-        ("azp", is_program || claims.get("azp").is_none_or(|azp| azp.as_str() == Some(expected.client))),
+        (
+            "azp",
+            is_program
+                || claims
+                    .get("azp")
+                    .is_none_or(|azp| azp.as_str() == Some(expected.client)),
+        ),
         ("sub", text("sub").is_some_and(|sub| !sub.is_empty())),
         ("exp", seconds("exp").is_some_and(|exp| now < exp + skew)),
-        ("nbf", claims.get("nbf").is_none() || seconds("nbf").is_some_and(|nbf| nbf <= now + skew)),
-        ("iat", seconds("iat").is_some_and(|iat| iat <= now + skew && (is_program || now <= iat + skew + age_max))),
-        ("nonce", expected.nonce.is_none_or(|nonce| text("nonce") == Some(nonce))),
+        (
+            "nbf",
+            claims.get("nbf").is_none() || seconds("nbf").is_some_and(|nbf| nbf <= now + skew),
+        ),
+        (
+            "iat",
+            seconds("iat").is_some_and(|iat| {
+                iat <= now + skew && (is_program || now <= iat + skew + age_max)
+            }),
+        ),
+        (
+            "nonce",
+            expected
+                .nonce
+                .is_none_or(|nonce| text("nonce") == Some(nonce)),
+        ),
     ] {
         if !valid {
             return Err(IdTokenError::Claim(name));
@@ -156,20 +186,36 @@ impl Jwk {
     }
 
     fn verifies_signature(&self, algorithm: &str, message: &[u8], signature_bytes: &[u8]) -> bool {
-        let part = |part: &Option<String>| part.as_deref().and_then(decode_base64url).unwrap_or_default();
+        let part = |part: &Option<String>| {
+            part.as_deref()
+                .and_then(decode_base64url)
+                .unwrap_or_default()
+        };
         let verify_with = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
-            UnparsedPublicKey::new(algorithm, key).verify(message, signature_bytes).is_ok()
+            UnparsedPublicKey::new(algorithm, key)
+                .verify(message, signature_bytes)
+                .is_ok()
         };
         // ring requires integers without leading zeros.
         let rsa = |parameters| {
-            let trimmed = |part: Vec<u8>| part.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>();
-            let key = RsaPublicKeyComponents { n: trimmed(part(&self.n)), e: trimmed(part(&self.e)) };
+            let trimmed = |part: Vec<u8>| {
+                part.into_iter()
+                    .skip_while(|byte| *byte == 0)
+                    .collect::<Vec<u8>>()
+            };
+            let key = RsaPublicKeyComponents {
+                n: trimmed(part(&self.n)),
+                e: trimmed(part(&self.e)),
+            };
             key.verify(parameters, message, signature_bytes).is_ok()
         };
         match algorithm {
             "RS256" => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
             "PS256" => rsa(&signature::RSA_PSS_2048_8192_SHA256),
-            "ES256" => verify_with(&signature::ECDSA_P256_SHA256_FIXED, [vec![4], part(&self.x), part(&self.y)].concat()),
+            "ES256" => verify_with(
+                &signature::ECDSA_P256_SHA256_FIXED,
+                [vec![4], part(&self.x), part(&self.y)].concat(),
+            ),
             "EdDSA" => verify_with(&signature::ED25519, part(&self.x)),
             _ => false,
         }
@@ -208,8 +254,12 @@ mod tests {
     use super::*;
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
-    const EXPECTED: ExpectedClaims<'static> =
-        ExpectedClaims { issuer: "https://id.example", client: "optimus", nonce: Some("n1"), now: NOW };
+    const EXPECTED: ExpectedClaims<'static> = ExpectedClaims {
+        issuer: "https://id.example",
+        client: "optimus",
+        nonce: Some("n1"),
+        now: NOW,
+    };
 
     fn b64(bytes: impl AsRef<[u8]>) -> String {
         URL_SAFE_NO_PAD.encode(bytes)
@@ -223,7 +273,10 @@ mod tests {
     fn provider() -> (Ed25519KeyPair, Jwk) {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
         let x = b64(pair.public_key());
-        (pair, key(json!({"kty": "OKP", "crv": "Ed25519", "kid": "k1", "x": x})))
+        (
+            pair,
+            key(json!({"kty": "OKP", "crv": "Ed25519", "kid": "k1", "x": x})),
+        )
     }
 
     fn token(pair: &Ed25519KeyPair, header: &Value, claims: &Value) -> String {
@@ -252,21 +305,73 @@ mod tests {
         let keys = [key];
         assert_eq!(verify(&valid, &keys, EXPECTED).unwrap()["sub"], "42");
         let refused = |expected| verify(&valid, &keys, expected).unwrap_err();
-        assert_eq!(refused(ExpectedClaims { nonce: Some("n2"), ..EXPECTED }), IdTokenError::Claim("nonce"));
-        assert_eq!(refused(ExpectedClaims { issuer: "https://id.example/", ..EXPECTED }), IdTokenError::Claim("iss"));
-        assert_eq!(refused(ExpectedClaims { client: "another", ..EXPECTED }), IdTokenError::Claim("aud"));
-        assert_eq!(refused(ExpectedClaims { now: NOW + Span::secs(361), ..EXPECTED }), IdTokenError::Claim("exp"));
-        assert_eq!(refused(ExpectedClaims { now: Timestamp(NOW.0 - 61_000), ..EXPECTED }), IdTokenError::Claim("iat"));
+        assert_eq!(
+            refused(ExpectedClaims {
+                nonce: Some("n2"),
+                ..EXPECTED
+            }),
+            IdTokenError::Claim("nonce")
+        );
+        assert_eq!(
+            refused(ExpectedClaims {
+                issuer: "https://id.example/",
+                ..EXPECTED
+            }),
+            IdTokenError::Claim("iss")
+        );
+        assert_eq!(
+            refused(ExpectedClaims {
+                client: "another",
+                ..EXPECTED
+            }),
+            IdTokenError::Claim("aud")
+        );
+        assert_eq!(
+            refused(ExpectedClaims {
+                now: NOW + Span::secs(361),
+                ..EXPECTED
+            }),
+            IdTokenError::Claim("exp")
+        );
+        assert_eq!(
+            refused(ExpectedClaims {
+                now: Timestamp(NOW.0 - 61_000),
+                ..EXPECTED
+            }),
+            IdTokenError::Claim("iat")
+        );
         // A small clock skew is tolerated.
         for now in [NOW + Span::secs(359), Timestamp(NOW.0 - 59_000)] {
             assert!(verify(&valid, &keys, ExpectedClaims { now, ..EXPECTED }).is_ok());
         }
         assert_eq!(verify(&valid, &[], EXPECTED), Err(IdTokenError::UnknownKey));
         // A program's token is accepted at any age until it expires.
-        let old = token(&pair, &header(), &with(claims(), "iat", json!(NOW.0 / 1000 - 3600)));
-        assert!(verify(&old, &keys, ExpectedClaims { nonce: None, ..EXPECTED }).is_ok());
+        let old = token(
+            &pair,
+            &header(),
+            &with(claims(), "iat", json!(NOW.0 / 1000 - 3600)),
+        );
+        assert!(
+            verify(
+                &old,
+                &keys,
+                ExpectedClaims {
+                    nonce: None,
+                    ..EXPECTED
+                }
+            )
+            .is_ok()
+        );
         assert_eq!(
-            verify(&old, &keys, ExpectedClaims { nonce: None, now: NOW + Span::secs(361), ..EXPECTED }),
+            verify(
+                &old,
+                &keys,
+                ExpectedClaims {
+                    nonce: None,
+                    now: NOW + Span::secs(361),
+                    ..EXPECTED
+                }
+            ),
             Err(IdTokenError::Claim("exp"))
         );
     }
@@ -288,9 +393,19 @@ mod tests {
             ("nonce", json!(null)),
         ] {
             let other = token(&pair, &header(), &with(claims(), name, value));
-            assert!(matches!(verify(&other, std::slice::from_ref(&key), EXPECTED), Err(IdTokenError::Claim(_))), "{name}");
+            assert!(
+                matches!(
+                    verify(&other, std::slice::from_ref(&key), EXPECTED),
+                    Err(IdTokenError::Claim(_))
+                ),
+                "{name}"
+            );
         }
-        let several = with(with(claims(), "aud", json!(["optimus", "another"])), "azp", json!("optimus"));
+        let several = with(
+            with(claims(), "aud", json!(["optimus", "another"])),
+            "azp",
+            json!("optimus"),
+        );
         assert!(verify(&token(&pair, &header(), &several), &[key], EXPECTED).is_ok());
     }
 
@@ -300,10 +415,27 @@ mod tests {
         let keys = [key];
         let check = |audience: Value| {
             let claims = with(with(claims(), "aud", audience), "azp", json!("pipeline"));
-            verify(&token(&pair, &header(), &claims), &keys, ExpectedClaims { nonce: None, ..EXPECTED }).map(drop)
+            verify(
+                &token(&pair, &header(), &claims),
+                &keys,
+                ExpectedClaims {
+                    nonce: None,
+                    ..EXPECTED
+                },
+            )
+            .map(drop)
         };
-        assert_eq!((check(json!("optimus")), check(json!(["another", "optimus"]))), (Ok(()), Ok(())));
-        assert_eq!(check(json!(["another", "pipeline"])), Err(IdTokenError::Claim("aud")));
+        assert_eq!(
+            (
+                check(json!("optimus")),
+                check(json!(["another", "optimus"]))
+            ),
+            (Ok(()), Ok(()))
+        );
+        assert_eq!(
+            check(json!(["another", "pipeline"])),
+            Err(IdTokenError::Claim("aud"))
+        );
     }
 
     #[test]
@@ -314,12 +446,26 @@ mod tests {
         // Use the public key as an HMAC secret, as would happen if the token could choose the algorithm.
         let shared = key(json!({"kty": "oct", "kid": "k1", "k": secret}));
         let keys = [key1.clone(), shared];
-        for change in [json!("none"), json!("HS256"), json!("eddsa"), json!("RS512")] {
+        for change in [
+            json!("none"),
+            json!("HS256"),
+            json!("eddsa"),
+            json!("RS512"),
+        ] {
             let header = with(header(), "alg", change);
             let signed = format!("{}.{}", b64(header.to_string()), b64(claims().to_string()));
-            let mac = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &public), signed.as_bytes());
+            let mac = ring::hmac::sign(
+                &ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &public),
+                signed.as_bytes(),
+            );
             for signature in [String::new(), b64(mac), b64(pair.sign(signed.as_bytes()))] {
-                assert!(matches!(verify(&format!("{signed}.{signature}"), &keys, EXPECTED), Err(IdTokenError::Algorithm(_))), "{header}");
+                assert!(
+                    matches!(
+                        verify(&format!("{signed}.{signature}"), &keys, EXPECTED),
+                        Err(IdTokenError::Algorithm(_))
+                    ),
+                    "{header}"
+                );
             }
         }
         for (name, value, why) in [
@@ -327,32 +473,65 @@ mod tests {
             ("kid", json!("k2"), IdTokenError::UnknownKey),
             ("crit", json!(["exp"]), IdTokenError::Malformed),
         ] {
-            assert_eq!(verify(&token(&pair, &with(header(), name, value), &claims()), &keys, EXPECTED), Err(why), "{name}");
+            assert_eq!(
+                verify(
+                    &token(&pair, &with(header(), name, value), &claims()),
+                    &keys,
+                    EXPECTED
+                ),
+                Err(why),
+                "{name}"
+            );
         }
         let valid = token(&pair, &header(), &claims());
         let other = Ed25519KeyPair::from_seed_unchecked(&[8; 32]).unwrap();
         let wrong_signer = token(&other, &header(), &claims());
         let (head, signature) = valid.rsplit_once('.').unwrap();
-        let changed = format!("{}.{}.{signature}", head.split_once('.').unwrap().0, b64(with(claims(), "sub", json!("1")).to_string()));
+        let changed = format!(
+            "{}.{}.{signature}",
+            head.split_once('.').unwrap().0,
+            b64(with(claims(), "sub", json!("1")).to_string())
+        );
         for forged in [wrong_signer, changed] {
-            assert_eq!(verify(&forged, &keys, EXPECTED), Err(IdTokenError::Signature));
+            assert_eq!(
+                verify(&forged, &keys, EXPECTED),
+                Err(IdTokenError::Signature)
+            );
         }
         for garbage in ["", ".", "..", "a.b.c", &"x".repeat(TOKEN_MAX + 1)] {
-            assert_eq!(verify(garbage, &keys, EXPECTED), Err(IdTokenError::Malformed));
+            assert_eq!(
+                verify(garbage, &keys, EXPECTED),
+                Err(IdTokenError::Malformed)
+            );
         }
         // An encryption key must not verify signatures.
-        let encrypts = Jwk { usage: Some("enc".into()), ..key1 };
-        assert_eq!(verify(&valid, &[encrypts], EXPECTED), Err(IdTokenError::UnknownKey));
+        let encrypts = Jwk {
+            usage: Some("enc".into()),
+            ..key1
+        };
+        assert_eq!(
+            verify(&valid, &[encrypts], EXPECTED),
+            Err(IdTokenError::UnknownKey)
+        );
     }
 
     #[test]
     fn es256_tokens_are_verified() {
         let random = SystemRandom::new();
-        let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).unwrap();
+        let pkcs8 =
+            EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
+        let pair =
+            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random)
+                .unwrap();
         let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
-        let keys = [key(json!({"kty": "EC", "crv": "P-256", "x": b64(x), "y": b64(y)}))];
-        let signed = format!("{}.{}", b64(json!({"alg": "ES256"}).to_string()), b64(claims().to_string()));
+        let keys = [key(
+            json!({"kty": "EC", "crv": "P-256", "x": b64(x), "y": b64(y)}),
+        )];
+        let signed = format!(
+            "{}.{}",
+            b64(json!({"alg": "ES256"}).to_string()),
+            b64(claims().to_string())
+        );
         let signature = pair.sign(&random, signed.as_bytes()).unwrap();
         assert!(verify(&format!("{signed}.{}", b64(signature)), &keys, EXPECTED).is_ok());
     }
@@ -374,13 +553,39 @@ mod tests {
         ];
         let rsa = key(json!({"kty": "RSA", "n": n, "e": "AQAB"}));
         for (algorithm, signature) in signed {
-            let token = |algorithm: &str| format!("{}.{claims}.{signature}", b64(json!({"alg": algorithm}).to_string()));
-            let only = Jwk { alg: Some(algorithm.into()), ..rsa.clone() };
-            assert_eq!(verify(&token(algorithm), &[only], EXPECTED).unwrap()["sub"], "42", "{algorithm}");
-            let other = if algorithm == "RS256" { "PS256" } else { "RS256" };
-            assert_eq!(verify(&token(other), std::slice::from_ref(&rsa), EXPECTED), Err(IdTokenError::Signature));
+            let token = |algorithm: &str| {
+                format!(
+                    "{}.{claims}.{signature}",
+                    b64(json!({"alg": algorithm}).to_string())
+                )
+            };
+            let only = Jwk {
+                alg: Some(algorithm.into()),
+                ..rsa.clone()
+            };
             assert_eq!(
-                verify(&token(algorithm), &[Jwk { alg: Some(other.into()), ..rsa.clone() }], EXPECTED),
+                verify(&token(algorithm), &[only], EXPECTED).unwrap()["sub"],
+                "42",
+                "{algorithm}"
+            );
+            let other = if algorithm == "RS256" {
+                "PS256"
+            } else {
+                "RS256"
+            };
+            assert_eq!(
+                verify(&token(other), std::slice::from_ref(&rsa), EXPECTED),
+                Err(IdTokenError::Signature)
+            );
+            assert_eq!(
+                verify(
+                    &token(algorithm),
+                    &[Jwk {
+                        alg: Some(other.into()),
+                        ..rsa.clone()
+                    }],
+                    EXPECTED
+                ),
                 Err(IdTokenError::UnknownKey)
             );
         }
@@ -389,8 +594,13 @@ mod tests {
     #[test]
     fn claims_are_found_by_name_and_by_path() {
         let claims = json!({"realm_access": {"roles": ["ops"]}, "https://x.example/groups": "dev", "verified": true});
-        let Value::Object(claims) = claims else { unreachable!() };
-        assert!(claim_matches(&claims, "realm_access.roles", "ops") && claim_matches(&claims, "https://x.example/groups", "dev"));
+        let Value::Object(claims) = claims else {
+            unreachable!()
+        };
+        assert!(
+            claim_matches(&claims, "realm_access.roles", "ops")
+                && claim_matches(&claims, "https://x.example/groups", "dev")
+        );
         assert!(
             claim_matches(&claims, "verified", "true")
                 && !claim_matches(&claims, "realm_access", "ops")

@@ -136,7 +136,11 @@ pub struct OidcClient {
 
 impl Default for OidcClient {
     fn default() -> Self {
-        OidcClient { cache: Mutex::default(), breakers: Mutex::default(), permits: Semaphore::new(CONCURRENT_REQUESTS_MAX) }
+        OidcClient {
+            cache: Mutex::default(),
+            breakers: Mutex::default(),
+            permits: Semaphore::new(CONCURRENT_REQUESTS_MAX),
+        }
     }
 }
 
@@ -152,7 +156,9 @@ struct BreakerGuard<'a> {
 impl Drop for BreakerGuard<'_> {
     fn drop(&mut self) {
         let mut breakers = self.breakers.lock();
-        let Some(breaker) = breakers.get_mut(self.name) else { return };
+        let Some(breaker) = breakers.get_mut(self.name) else {
+            return;
+        };
         match self.succeeded {
             Some(success) => breaker.record(success, self.clock.monotonic()),
             None => breaker.abandon(self.clock.monotonic()),
@@ -177,9 +183,15 @@ struct LoginSecrets {
 
 impl LoginSecrets {
     fn derive(tokens: &dyn TokenBox, name: &Name, seed: &[u8]) -> Self {
-        let derive_secret =
-            |purpose: &str| URL_SAFE_NO_PAD.encode(tokens.derive(purpose, &[name.as_str().as_bytes(), b" ", seed].concat()));
-        LoginSecrets { state: derive_secret("state"), nonce: derive_secret("nonce"), verifier: derive_secret("verifier") }
+        let derive_secret = |purpose: &str| {
+            URL_SAFE_NO_PAD
+                .encode(tokens.derive(purpose, &[name.as_str().as_bytes(), b" ", seed].concat()))
+        };
+        LoginSecrets {
+            state: derive_secret("state"),
+            nonce: derive_secret("nonce"),
+            verifier: derive_secret("verifier"),
+        }
     }
 }
 
@@ -191,7 +203,11 @@ fn encode_cookie(tokens: &dyn TokenBox, name: &Name, until: Timestamp, seed: &[u
 }
 
 /// Verifies a login cookie and returns its provider and login secrets.
-fn decode_cookie(tokens: &dyn TokenBox, cookie: &str, now: Timestamp) -> Option<(Name, LoginSecrets)> {
+fn decode_cookie(
+    tokens: &dyn TokenBox,
+    cookie: &str,
+    now: Timestamp,
+) -> Option<(Name, LoginSecrets)> {
     let (payload, mac) = cookie.rsplit_once('.')?;
     if !bool::from(decode_base64url(mac)?.ct_eq(&tokens.derive("cookie", payload.as_bytes()))) {
         return None;
@@ -202,7 +218,12 @@ fn decode_cookie(tokens: &dyn TokenBox, cookie: &str, now: Timestamp) -> Option<
     let seed = parts.next()?;
     let name = Name::new(name).ok()?;
     let until = Timestamp(until.parse().ok()?);
-    (now < until).then(|| (name.clone(), LoginSecrets::derive(tokens, &name, &decode_base64url(seed).unwrap_or_default())))
+    (now < until).then(|| {
+        (
+            name.clone(),
+            LoginSecrets::derive(tokens, &name, &decode_base64url(seed).unwrap_or_default()),
+        )
+    })
 }
 
 impl OidcClient {
@@ -220,12 +241,22 @@ impl OidcClient {
         let cached = self.discover(name, provider, &*env.clock).await?;
         let mut seed = [0u8; SEED_BYTES];
         env.entropy.fill(&mut seed);
-        let LoginSecrets { state, nonce, verifier } = LoginSecrets::derive(tokens, name, &seed);
+        let LoginSecrets {
+            state,
+            nonce,
+            verifier,
+        } = LoginSecrets::derive(tokens, name, &seed);
         let mut url = reqwest::Url::parse(&cached.discovery.authorization_endpoint)
             .ok()
             .filter(|url| url.scheme() == "https")
-            .ok_or_else(|| ProviderError::Unavailable("its authorization endpoint is not an https:// URL".into()))?;
-        let scopes: Vec<&str> = std::iter::once("openid").chain(provider.scopes.iter().map(String::as_str)).collect();
+            .ok_or_else(|| {
+                ProviderError::Unavailable(
+                    "its authorization endpoint is not an https:// URL".into(),
+                )
+            })?;
+        let scopes: Vec<&str> = std::iter::once("openid")
+            .chain(provider.scopes.iter().map(String::as_str))
+            .collect();
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", provider.client_id.as_str()),
@@ -233,20 +264,34 @@ impl OidcClient {
             ("scope", scopes.join(" ").as_str()),
             ("state", state.as_str()),
             ("nonce", nonce.as_str()),
-            ("code_challenge", URL_SAFE_NO_PAD.encode(Sha256::digest(&verifier)).as_str()),
+            (
+                "code_challenge",
+                URL_SAFE_NO_PAD.encode(Sha256::digest(&verifier)).as_str(),
+            ),
             ("code_challenge_method", "S256"),
         ]);
-        Ok(PendingLogin { url: url.into(), cookie: encode_cookie(tokens, name, env.clock.now() + PENDING_LOGIN_TTL, &seed) })
+        Ok(PendingLogin {
+            url: url.into(),
+            cookie: encode_cookie(tokens, name, env.clock.now() + PENDING_LOGIN_TTL, &seed),
+        })
     }
 
     /// Returns the name of the provider that a browser is returning from.
     ///
     /// # Errors
     /// [`ProviderError::NotStarted`] if the login was not started in this browser.
-    pub fn callback_provider(tokens: &dyn TokenBox, headers: &HeaderMap, state: &str, now: Timestamp) -> Result<Name, ProviderError> {
-        let found = super::session::cookie_named(COOKIE_NAME, headers).and_then(|cookie| decode_cookie(tokens, cookie, now));
+    pub fn callback_provider(
+        tokens: &dyn TokenBox,
+        headers: &HeaderMap,
+        state: &str,
+        now: Timestamp,
+    ) -> Result<Name, ProviderError> {
+        let found = super::session::cookie_named(COOKIE_NAME, headers)
+            .and_then(|cookie| decode_cookie(tokens, cookie, now));
         // The state check prevents login CSRF, in which another page logs this browser in as a different user.
-        let (name, _) = found.filter(|(_, flow)| flow.state.as_bytes().ct_eq(state.as_bytes()).into()).ok_or(ProviderError::NotStarted)?;
+        let (name, _) = found
+            .filter(|(_, flow)| flow.state.as_bytes().ct_eq(state.as_bytes()).into())
+            .ok_or(ProviderError::NotStarted)?;
         Ok(name)
     }
 
@@ -264,20 +309,42 @@ impl OidcClient {
         env: &Env,
     ) -> Result<VerifiedIdentity, ProviderError> {
         let clock = &*env.clock;
-        let found = super::session::cookie_named(COOKIE_NAME, headers).and_then(|cookie| decode_cookie(tokens, cookie, clock.now()));
+        let found = super::session::cookie_named(COOKIE_NAME, headers)
+            .and_then(|cookie| decode_cookie(tokens, cookie, clock.now()));
         let (_, flow) = found
-            .filter(|(cookie_provider, flow)| cookie_provider == name && flow.state == callback.state)
+            .filter(|(cookie_provider, flow)| {
+                cookie_provider == name && flow.state == callback.state
+            })
             .ok_or(ProviderError::NotStarted)?;
-        if callback.issuer.is_some_and(|issuer| issuer != provider.issuer) {
-            return Err(ProviderError::Refused("the callback came from a different issuer".into()));
+        if callback
+            .issuer
+            .is_some_and(|issuer| issuer != provider.issuer)
+        {
+            return Err(ProviderError::Refused(
+                "the callback came from a different issuer".into(),
+            ));
         }
         let cached = self.discover(name, provider, clock).await?;
         if cached.discovery.says_who && callback.issuer.is_none() {
-            return Err(ProviderError::Refused("the callback does not identify its issuer".into()));
+            return Err(ProviderError::Refused(
+                "the callback does not identify its issuer".into(),
+            ));
         }
-        let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
-        let token_response = exchange_code(&cached, secret, redirect_uri, callback.code, &flow.verifier).await?;
-        let mut claims = self.verify_token(name, &cached, &token_response.id_token, Some(&flow.nonce), clock).await?;
+        let _permit = self
+            .permits
+            .try_acquire()
+            .map_err(|_| ProviderError::Busy)?;
+        let token_response =
+            exchange_code(&cached, secret, redirect_uri, callback.code, &flow.verifier).await?;
+        let mut claims = self
+            .verify_token(
+                name,
+                &cached,
+                &token_response.id_token,
+                Some(&flow.nonce),
+                clock,
+            )
+            .await?;
         add_userinfo(&cached, &token_response, &mut claims).await?;
         identity_from_claims(provider, &claims)
     }
@@ -306,7 +373,12 @@ impl OidcClient {
         nonce: Option<&str>,
         clock: &dyn Clock,
     ) -> Result<Claims, ProviderError> {
-        let expected = |now| ExpectedClaims { issuer: &cached.config.issuer, client: &cached.config.client_id, nonce, now };
+        let expected = |now| ExpectedClaims {
+            issuer: &cached.config.issuer,
+            client: &cached.config.client_id,
+            nonce,
+            now,
+        };
         match id_token::verify(token, &cached.keys, expected(clock.now())) {
             Err(IdTokenError::UnknownKey) => {
                 let keys = self.refresh_keys(name, cached, clock).await?;
@@ -317,19 +389,42 @@ impl OidcClient {
     }
 
     /// Returns a provider's discovery document and keys, fetching them if they are not cached.
-    async fn discover(&self, name: &Name, provider: &Arc<IdentityProviderRow>, clock: &dyn Clock) -> Result<CachedProvider, ProviderError> {
+    async fn discover(
+        &self,
+        name: &Name,
+        provider: &Arc<IdentityProviderRow>,
+        clock: &dyn Clock,
+    ) -> Result<CachedProvider, ProviderError> {
         let lock_cache = || self.cache.lock();
         let now = clock.monotonic();
-        let fresh = |cached: &&CachedProvider| cached.config == *provider && now.saturating_sub(cached.fetched_at) < DISCOVERY_TTL;
+        let fresh = |cached: &&CachedProvider| {
+            cached.config == *provider && now.saturating_sub(cached.fetched_at) < DISCOVERY_TTL
+        };
         if let Some(cached) = lock_cache().get(name).filter(fresh) {
             return Ok(cached.clone());
         }
-        let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
-        let breaker_result = self.breakers.lock().entry(name.clone()).or_default().try_acquire(now);
+        let _permit = self
+            .permits
+            .try_acquire()
+            .map_err(|_| ProviderError::Busy)?;
+        let breaker_result = self
+            .breakers
+            .lock()
+            .entry(name.clone())
+            .or_default()
+            .try_acquire(now);
         breaker_result.map_err(|BreakerOpen(pause)| {
-            ProviderError::Unavailable(format!("it failed repeatedly; the circuit breaker allows a retry in {}", Span::from(pause)))
+            ProviderError::Unavailable(format!(
+                "it failed repeatedly; the circuit breaker allows a retry in {}",
+                Span::from(pause)
+            ))
         })?;
-        let mut guard = BreakerGuard { breakers: &self.breakers, name, clock, succeeded: None };
+        let mut guard = BreakerGuard {
+            breakers: &self.breakers,
+            name,
+            clock,
+            succeeded: None,
+        };
         let request = async {
             let client = fetch::client(provider.ca_pem.as_deref())?;
             let document = fetch::discover(&client, &provider.issuer).await?;
@@ -352,13 +447,25 @@ impl OidcClient {
     }
 
     /// Refetches a provider's keys, unless the last refetch was too recent.
-    async fn refresh_keys(&self, name: &Name, cached: &CachedProvider, clock: &dyn Clock) -> Result<Arc<Vec<Jwk>>, ProviderError> {
+    async fn refresh_keys(
+        &self,
+        name: &Name,
+        cached: &CachedProvider,
+        clock: &dyn Clock,
+    ) -> Result<Arc<Vec<Jwk>>, ProviderError> {
         let now = clock.monotonic();
-        if cached.keys_refreshed_at.is_some_and(|at| now.saturating_sub(at) < KEY_REFRESH_INTERVAL) {
+        if cached
+            .keys_refreshed_at
+            .is_some_and(|at| now.saturating_sub(at) < KEY_REFRESH_INTERVAL)
+        {
             return Err(IdTokenError::UnknownKey.into());
         }
         let keys = Arc::new(fetch::keys(&cached.client, &cached.discovery).await?);
-        let next = CachedProvider { keys: keys.clone(), keys_refreshed_at: Some(now), ..cached.clone() };
+        let next = CachedProvider {
+            keys: keys.clone(),
+            keys_refreshed_at: Some(now),
+            ..cached.clone()
+        };
         self.cache.lock().insert(name.clone(), next);
         Ok(keys)
     }
@@ -379,30 +486,67 @@ async fn exchange_code(
     verifier: &str,
 ) -> Result<TokenResponse, FetchError> {
     let client_id = cached.config.client_id.as_str();
-    let mut form = vec![("grant_type", "authorization_code"), ("code", code), ("redirect_uri", redirect_uri), ("code_verifier", verifier)];
+    let mut form = vec![
+        ("grant_type", "authorization_code"),
+        ("code", code),
+        ("redirect_uri", redirect_uri),
+        ("code_verifier", verifier),
+    ];
     let mut request = cached.client.post(&cached.discovery.token_endpoint);
-    let methods = cached.discovery.token_endpoint_auth_methods_supported.as_deref();
+    let methods = cached
+        .discovery
+        .token_endpoint_auth_methods_supported
+        .as_deref();
     let basic = methods.is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"));
     match &secret {
         Some(secret) if basic => {
             // Both parts are form-encoded before they are joined (RFC 6749, section 2.3.1).
-            let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-            let pair = zeroize::Zeroizing::new(format!("{}:{}", encoded(client_id), encoded(secret.reveal())));
-            request = request.header(http::header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(pair.as_bytes())));
+            let encoded =
+                |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            let pair = zeroize::Zeroizing::new(format!(
+                "{}:{}",
+                encoded(client_id),
+                encoded(secret.reveal())
+            ));
+            request = request.header(
+                http::header::AUTHORIZATION,
+                format!("Basic {}", STANDARD.encode(pair.as_bytes())),
+            );
         }
         Some(secret) => form.extend([("client_id", client_id), ("client_secret", secret.reveal())]),
         None => form.push(("client_id", client_id)),
     }
-    let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
-    fetch::send_json(request.header(http::header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(body)).await
+    let body = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(form)
+        .finish();
+    fetch::send_json(
+        request
+            .header(
+                http::header::CONTENT_TYPE,
+                "application/x-www-form-urlencoded",
+            )
+            .body(body),
+    )
+    .await
 }
 
 /// Adds claims from the userinfo endpoint, where many providers report names and groups. The ID token's claims take
 /// precedence.
-async fn add_userinfo(cached: &CachedProvider, token_response: &TokenResponse, claims: &mut Claims) -> Result<(), ProviderError> {
+async fn add_userinfo(
+    cached: &CachedProvider,
+    token_response: &TokenResponse,
+    claims: &mut Claims,
+) -> Result<(), ProviderError> {
     let provider = &cached.config;
-    let mut needed_claims = [&provider.name_claim, &provider.groups_claim].into_iter().chain(provider.require.keys());
-    let (Some(url), Some(token)) = (&cached.discovery.userinfo_endpoint, &token_response.access_token) else { return Ok(()) };
+    let mut needed_claims = [&provider.name_claim, &provider.groups_claim]
+        .into_iter()
+        .chain(provider.require.keys());
+    let (Some(url), Some(token)) = (
+        &cached.discovery.userinfo_endpoint,
+        &token_response.access_token,
+    ) else {
+        return Ok(());
+    };
     if needed_claims.all(|name| id_token::claim(claims, name).is_some()) {
         return Ok(());
     }
@@ -417,21 +561,40 @@ async fn add_userinfo(cached: &CachedProvider, token_response: &TokenResponse, c
 }
 
 /// Checks that all of the provider's required claims are present.
-fn check_required_claims(provider: &IdentityProviderRow, claims: &Claims) -> Result<(), ProviderError> {
-    match provider.require.iter().find(|(name, value)| !id_token::claim_matches(claims, name, value)) {
-        Some((name, value)) => Err(ProviderError::ClaimsRejected(format!("claim `{name}` is not `{value}`"))),
+fn check_required_claims(
+    provider: &IdentityProviderRow,
+    claims: &Claims,
+) -> Result<(), ProviderError> {
+    match provider
+        .require
+        .iter()
+        .find(|(name, value)| !id_token::claim_matches(claims, name, value))
+    {
+        Some((name, value)) => Err(ProviderError::ClaimsRejected(format!(
+            "claim `{name}` is not `{value}`"
+        ))),
         None => Ok(()),
     }
 }
 
 /// Builds the user's identity from the claims, according to the provider's configuration.
-fn identity_from_claims(provider: &IdentityProviderRow, claims: &Claims) -> Result<VerifiedIdentity, ProviderError> {
+fn identity_from_claims(
+    provider: &IdentityProviderRow,
+    claims: &Claims,
+) -> Result<VerifiedIdentity, ProviderError> {
     check_required_claims(provider, claims)?;
     let username = id_token::claim(claims, &provider.name_claim).and_then(Value::as_str);
-    let username =
-        username.ok_or_else(|| ProviderError::ClaimsRejected(format!("the username claim `{}` is missing", provider.name_claim)))?;
-    if provider.name_claim == "email" && id_token::claim_matches(claims, "email_verified", "false") {
-        return Err(ProviderError::ClaimsRejected("your email address is not verified".into()));
+    let username = username.ok_or_else(|| {
+        ProviderError::ClaimsRejected(format!(
+            "the username claim `{}` is missing",
+            provider.name_claim
+        ))
+    })?;
+    if provider.name_claim == "email" && id_token::claim_matches(claims, "email_verified", "false")
+    {
+        return Err(ProviderError::ClaimsRejected(
+            "your email address is not verified".into(),
+        ));
     }
     let name = UserName::new(&username.to_ascii_lowercase()).map_err(|error| {
         ProviderError::ClaimsRejected(format!(
@@ -441,15 +604,32 @@ fn identity_from_claims(provider: &IdentityProviderRow, claims: &Claims) -> Resu
         ))
     })?;
     let groups: BTreeSet<String> = match id_token::claim(claims, &provider.groups_claim) {
-        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        Some(Value::Array(all)) => all
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect(),
         Some(Value::String(one)) => BTreeSet::from([one.clone()]),
         _ => BTreeSet::new(),
     };
-    let subject = claims.get("sub").and_then(Value::as_str).ok_or(IdTokenError::Claim("sub"))?.to_owned();
-    let is_distributed = claims.get("_claim_names").is_some_and(|names| names.get(provider.groups_claim.as_str()).is_some());
-    let is_flagged = provider.groups_claim == "groups" && id_token::claim_matches(claims, "hasgroups", "true");
+    let subject = claims
+        .get("sub")
+        .and_then(Value::as_str)
+        .ok_or(IdTokenError::Claim("sub"))?
+        .to_owned();
+    let is_distributed = claims
+        .get("_claim_names")
+        .is_some_and(|names| names.get(provider.groups_claim.as_str()).is_some());
+    let is_flagged =
+        provider.groups_claim == "groups" && id_token::claim_matches(claims, "hasgroups", "true");
     let has_group_overage = groups.is_empty() && (is_distributed || is_flagged);
-    Ok(VerifiedIdentity { issuer: provider.issuer.clone(), subject, name, groups, has_group_overage })
+    Ok(VerifiedIdentity {
+        issuer: provider.issuer.clone(),
+        subject,
+        name,
+        groups,
+        has_group_overage,
+    })
 }
 
 #[cfg(test)]

@@ -47,17 +47,37 @@ struct AccessLogs {
 }
 
 /// Responds with the access log of all ingress nodes that are up, or only of `node`.
-pub(super) async fn respond(ctx: &Ctx, state: &State, selection: LogSelection, node: Option<&str>) -> Result<Response, ApiError> {
-    let only_node = node.map(|node| find_node(state, node)).transpose()?.map(|node| node.id);
+pub(super) async fn respond(
+    ctx: &Ctx,
+    state: &State,
+    selection: LogSelection,
+    node: Option<&str>,
+) -> Result<Response, ApiError> {
+    let only_node = node
+        .map(|node| find_node(state, node))
+        .transpose()?
+        .map(|node| node.id);
     let began = ctx.store().env.clock.now();
     let merge = LogMerger::new(selection.follow);
     let store = ctx.store().clone();
     let agents = ctx.shared.deps.agents.clone();
-    let mut logs = AccessLogs { store, agents, selection, only_node, nodes: BTreeMap::new(), merge };
+    let mut logs = AccessLogs {
+        store,
+        agents,
+        selection,
+        only_node,
+        nodes: BTreeMap::new(),
+        merge,
+    };
     let left_out = logs.track_nodes(state);
     if logs.nodes.is_empty() && !logs.selection.follow {
-        let detail = if only_node.is_some() { "the node is down or is not an ingress node" } else { "no ingress node is up" };
-        return Err(ApiError::not_found(detail).hint("access logs are stored on the ingress nodes; `optimus nodes` lists the nodes"));
+        let detail = if only_node.is_some() {
+            "the node is down or is not an ingress node"
+        } else {
+            "no ingress node is up"
+        };
+        return Err(ApiError::not_found(detail)
+            .hint("access logs are stored on the ingress nodes; `optimus nodes` lists the nodes"));
     }
     let permit = ctx.begin_wait()?;
     let failures = logs.open_streams().await;
@@ -72,29 +92,47 @@ pub(super) async fn respond(ctx: &Ctx, state: &State, selection: LogSelection, n
     }
     let mut notices = logs.unavailable_notices(failures);
     if left_out > 0 {
-        let text = format!("{left_out} ingress nodes are left out, because the limit is {NODES_MAX}; select one with the `node` parameter");
+        let text = format!(
+            "{left_out} ingress nodes are left out, because the limit is {NODES_MAX}; select one with the `node` parameter"
+        );
         notices.push(logs.notice(NOTICE_STREAM.into(), text));
     }
     // Streams that are opened later must not return the lines that `tail` has excluded.
     if logs.selection.tail.take().is_some() {
         logs.selection.since = logs.selection.since.max(Some(began));
     }
-    Ok(ndjson::respond(ctx, state.index, permit, move |lines| logs.stream(lines, notices)))
+    Ok(ndjson::respond(ctx, state.index, permit, move |lines| {
+        logs.stream(lines, notices)
+    }))
 }
 
 impl AccessLogs {
     /// Adds the ingress nodes that are up, and returns how many exceed the limit.
     fn track_nodes(&mut self, state: &State) -> usize {
-        self.nodes.retain(|id, log| log.is_open || state.nodes.contains_key(id));
+        self.nodes
+            .retain(|id, log| log.is_open || state.nodes.contains_key(id));
         let mut left_out = 0;
-        for node in state.nodes.values().filter(|node| self.only_node.is_none_or(|only| only == node.id)) {
-            if self.nodes.contains_key(&node.id) || !node.up || node.facts.proxy.is_none() || !is_ingress_node(state, node) {
+        for node in state
+            .nodes
+            .values()
+            .filter(|node| self.only_node.is_none_or(|only| only == node.id))
+        {
+            if self.nodes.contains_key(&node.id)
+                || !node.up
+                || node.facts.proxy.is_none()
+                || !is_ingress_node(state, node)
+            {
                 continue;
             }
             if self.nodes.len() < NODES_MAX {
                 self.nodes.insert(
                     node.id,
-                    NodeLog { name: node.facts.name.clone(), is_open: false, cursor: LogCursor::default(), notified: false },
+                    NodeLog {
+                        name: node.facts.name.clone(),
+                        is_open: false,
+                        cursor: LogCursor::default(),
+                        notified: false,
+                    },
                 );
             } else {
                 left_out += 1;
@@ -114,13 +152,23 @@ impl AccessLogs {
                 continue;
             }
             let since = log.cursor.at().or(selection.since);
-            let request = LogRequest { since, ..selection.request(access_log_id(&selection.key)) };
-            opening.push(async move { (id, tokio::time::timeout(OPEN_TIMEOUT, agents.logs(id, request)).await) });
+            let request = LogRequest {
+                since,
+                ..selection.request(access_log_id(&selection.key))
+            };
+            opening.push(async move {
+                (
+                    id,
+                    tokio::time::timeout(OPEN_TIMEOUT, agents.logs(id, request)).await,
+                )
+            });
         }
         let opened = join_all(opening).await;
         let mut failures = Vec::new();
         for (id, result) in opened {
-            let Some(log) = self.nodes.get_mut(&id) else { continue };
+            let Some(log) = self.nodes.get_mut(&id) else {
+                continue;
+            };
             match result.unwrap_or(Err(AgentCallError::TimedOut)) {
                 Ok(receiver) => {
                     log.is_open = true;
@@ -138,11 +186,20 @@ impl AccessLogs {
     }
 
     fn notice(&self, node: String, text: String) -> LogRecord {
-        LogRecord { at: self.store.env.clock.now(), copy: node, stream: NOTICE_STREAM.into(), text, allocation: None }
+        LogRecord {
+            at: self.store.env.clock.now(),
+            copy: node,
+            stream: NOTICE_STREAM.into(),
+            text,
+            allocation: None,
+        }
     }
 
     fn unavailable_notices(&self, failures: Vec<(String, AgentCallError)>) -> Vec<LogRecord> {
-        failures.into_iter().map(|(node, error)| self.notice(node, format!("access log not available: {error}"))).collect()
+        failures
+            .into_iter()
+            .map(|(node, error)| self.notice(node, format!("access log not available: {error}")))
+            .collect()
     }
 
     async fn stream(mut self, lines: NdjsonWriter, mut records: Vec<LogRecord>) {
@@ -169,8 +226,17 @@ impl AccessLogs {
             match next {
                 Some(MergeEvent::Lines(batch)) => {
                     for (id, line) in batch {
-                        let copy = self.nodes.get(&id).map_or_else(|| id.to_string(), |log| log.name.clone());
-                        records.push(LogRecord { at: line.at, copy, stream: "stdout".into(), text: line.text, allocation: None });
+                        let copy = self
+                            .nodes
+                            .get(&id)
+                            .map_or_else(|| id.to_string(), |log| log.name.clone());
+                        records.push(LogRecord {
+                            at: line.at,
+                            copy,
+                            stream: "stdout".into(),
+                            text: line.text,
+                            allocation: None,
+                        });
                     }
                 }
                 Some(MergeEvent::Ended(source)) => {

@@ -56,8 +56,16 @@ pub(crate) struct LogMerger<K> {
 
 impl<K: Copy + PartialEq> LogMerger<K> {
     pub fn new(follow: bool) -> Self {
-        let max_delay = if follow { MERGE_DELAY_FOLLOWING } else { MERGE_DELAY };
-        LogMerger { sources: Vec::new(), max_delay, max_hold: follow.then_some(HOLD_MAX_FOLLOWING) }
+        let max_delay = if follow {
+            MERGE_DELAY_FOLLOWING
+        } else {
+            MERGE_DELAY
+        };
+        LogMerger {
+            sources: Vec::new(),
+            max_delay,
+            max_hold: follow.then_some(HOLD_MAX_FOLLOWING),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -86,14 +94,21 @@ impl<K: Copy + PartialEq> LogMerger<K> {
 
     /// Stops reading a stream. It ends once its buffered lines are emitted.
     pub fn close(&mut self, key: K) {
-        self.sources.iter_mut().filter(|source| source.key == key).for_each(|source| source.receiver = None);
+        self.sources
+            .iter_mut()
+            .filter(|source| source.key == key)
+            .for_each(|source| source.receiver = None);
     }
 
     /// Returns the next lines in order. Cancel-safe: lines stay buffered until they are returned.
     pub async fn next(&mut self) -> MergeEvent<K> {
         loop {
             self.fill_ready();
-            if let Some(ended) = self.sources.iter().position(|source| source.receiver.is_none() && source.buffered.is_empty()) {
+            if let Some(ended) = self
+                .sources
+                .iter()
+                .position(|source| source.receiver.is_none() && source.buffered.is_empty())
+            {
                 return MergeEvent::Ended(self.sources.swap_remove(ended));
             }
             if self.sources.is_empty() {
@@ -104,12 +119,25 @@ impl<K: Copy + PartialEq> LogMerger<K> {
                 continue;
             }
             let now = Instant::now();
-            let empty = self.sources.iter().filter(|source| source.buffered.is_empty());
-            let Some(silent_at) = empty.map(|source| source.received_at + self.max_delay).max().filter(|at| *at > now) else {
+            let empty = self
+                .sources
+                .iter()
+                .filter(|source| source.buffered.is_empty());
+            let Some(silent_at) = empty
+                .map(|source| source.received_at + self.max_delay)
+                .max()
+                .filter(|at| *at > now)
+            else {
                 return MergeEvent::Lines(self.take(false));
             };
-            let waiting_since = self.sources.iter().filter_map(|source| source.waiting_since).min();
-            let until = waiting_since.zip(self.max_hold).map_or(silent_at, |(since, hold)| silent_at.min(since + hold));
+            let waiting_since = self
+                .sources
+                .iter()
+                .filter_map(|source| source.waiting_since)
+                .min();
+            let until = waiting_since
+                .zip(self.max_hold)
+                .map_or(silent_at, |(since, hold)| silent_at.min(since + hold));
             if until <= now {
                 return MergeEvent::Lines(self.take(true));
             }
@@ -122,10 +150,19 @@ impl<K: Copy + PartialEq> LogMerger<K> {
     fn take(&mut self, late: bool) -> Vec<(K, LogLine)> {
         let mut lines = Vec::new();
         while lines.len() < BATCH_SIZE {
-            let heads = self.sources.iter_mut().filter(|source| !source.buffered.is_empty());
+            let heads = self
+                .sources
+                .iter_mut()
+                .filter(|source| !source.buffered.is_empty());
             // Ties go to the first stream, which keeps the order stable within one timestamp.
-            let Some(source) = heads.min_by_key(|source| source.buffered.front().map(|line| line.at)) else { break };
-            let Some(line) = source.buffered.pop_front() else { break };
+            let Some(source) =
+                heads.min_by_key(|source| source.buffered.front().map(|line| line.at))
+            else {
+                break;
+            };
+            let Some(line) = source.buffered.pop_front() else {
+                break;
+            };
             lines.push((source.key, line));
             if source.buffered.is_empty() && !late && source.receiver.is_some() {
                 break; // this stream's next line may precede those of the others
@@ -137,7 +174,9 @@ impl<K: Copy + PartialEq> LogMerger<K> {
     fn fill_ready(&mut self) {
         for source in &mut self.sources {
             while source.buffered.is_empty() {
-                let Some(receiver) = &mut source.receiver else { break };
+                let Some(receiver) = &mut source.receiver else {
+                    break;
+                };
                 match receiver.try_recv() {
                     Ok(chunk) => source.push_chunk(chunk),
                     Err(mpsc::error::TryRecvError::Empty) => {
@@ -154,8 +193,14 @@ impl<K: Copy + PartialEq> LogMerger<K> {
     async fn receive(&mut self) {
         poll_fn(|cx| {
             let mut progress = false;
-            for source in self.sources.iter_mut().filter(|source| source.buffered.is_empty()) {
-                let Some(receiver) = &mut source.receiver else { continue };
+            for source in self
+                .sources
+                .iter_mut()
+                .filter(|source| source.buffered.is_empty())
+            {
+                let Some(receiver) = &mut source.receiver else {
+                    continue;
+                };
                 match receiver.poll_recv(cx) {
                     Poll::Ready(Some(chunk)) => source.push_chunk(chunk),
                     Poll::Ready(None) => source.receiver = None,
@@ -163,7 +208,11 @@ impl<K: Copy + PartialEq> LogMerger<K> {
                 }
                 progress = true;
             }
-            if progress { Poll::Ready(()) } else { Poll::Pending }
+            if progress {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }
@@ -172,7 +221,12 @@ impl<K: Copy + PartialEq> LogMerger<K> {
 impl<K> Source<K> {
     fn push_chunk(&mut self, chunk: LogChunk) {
         self.received_at = Instant::now();
-        self.buffered.extend(chunk.lines.into_iter().filter(|line| self.cursor.advance(line.at, &line.text)));
+        self.buffered.extend(
+            chunk
+                .lines
+                .into_iter()
+                .filter(|line| self.cursor.advance(line.at, &line.text)),
+        );
         if !self.buffered.is_empty() {
             self.has_new_lines = true;
             self.waiting_since.get_or_insert(self.received_at);
@@ -188,18 +242,28 @@ mod tests {
     use super::*;
 
     fn line(at: u64, text: &str) -> LogLine {
-        LogLine { at: Timestamp(at), stderr: false, text: text.into() }
+        LogLine {
+            at: Timestamp(at),
+            stderr: false,
+            text: text.into(),
+        }
     }
 
     async fn send(to: &mpsc::Sender<LogChunk>, times: &[u64]) {
-        to.send(LogChunk { lines: times.iter().map(|at| line(*at, &at.to_string())).collect() }).await.unwrap();
+        to.send(LogChunk {
+            lines: times.iter().map(|at| line(*at, &at.to_string())).collect(),
+        })
+        .await
+        .unwrap();
     }
 
     async fn all(merge: &mut LogMerger<u8>) -> Vec<(u8, u64)> {
         let mut merged = Vec::new();
         loop {
             match merge.next().await {
-                MergeEvent::Lines(lines) => merged.extend(lines.iter().map(|(key, line)| (*key, line.at.0))),
+                MergeEvent::Lines(lines) => {
+                    merged.extend(lines.iter().map(|(key, line)| (*key, line.at.0)))
+                }
                 MergeEvent::Ended(_) => {}
                 MergeEvent::Empty => return merged,
             }
@@ -217,7 +281,10 @@ mod tests {
         send(&a, &[9]).await;
         send(&b, &[2, 3, 5, 10]).await;
         drop((a, b));
-        assert_eq!(all(&mut merge).await, [(0, 1), (1, 2), (1, 3), (0, 4), (1, 5), (0, 9), (1, 10)]);
+        assert_eq!(
+            all(&mut merge).await,
+            [(0, 1), (1, 2), (1, 3), (0, 4), (1, 5), (0, 9), (1, 10)]
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -230,7 +297,9 @@ mod tests {
         send(&a, &[1, 2]).await;
         let began = Instant::now();
         assert!(matches!(merge.next().await, MergeEvent::Lines(lines) if lines.len() == 2));
-        assert!(began.elapsed() >= MERGE_DELAY_FOLLOWING && began.elapsed() < Duration::from_secs(1));
+        assert!(
+            began.elapsed() >= MERGE_DELAY_FOLLOWING && began.elapsed() < Duration::from_secs(1)
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -265,7 +334,9 @@ mod tests {
             let (sender, receiver) = mpsc::channel(1000);
             merge.add(key, receiver, LogCursor::default());
             tokio::spawn(async move {
-                let Some(offset) = offset else { return sender.closed().await };
+                let Some(offset) = offset else {
+                    return sender.closed().await;
+                };
                 for tick in 0..200 {
                     tokio::time::sleep_until(began + Duration::from_millis(tick * 100)).await;
                     send(&sender, &[offset + tick * 100]).await;
@@ -276,10 +347,14 @@ mod tests {
         let mut left = 200 * offsets.iter().flatten().count();
         let mut longest = Duration::ZERO;
         while left > 0 {
-            let MergeEvent::Lines(lines) = merge.next().await else { panic!("a stream ended") };
+            let MergeEvent::Lines(lines) = merge.next().await else {
+                panic!("a stream ended")
+            };
             left -= lines.len();
             for (key, line) in lines {
-                longest = longest.max(began.elapsed() - Duration::from_millis(line.at.0 - offsets[key].unwrap()));
+                longest = longest.max(
+                    began.elapsed() - Duration::from_millis(line.at.0 - offsets[key].unwrap()),
+                );
             }
         }
         longest

@@ -81,57 +81,108 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     let query: LogsQuery = ctx.query()?;
     let key = ctx.workload_key()?;
     if query.replica.is_some() && query.copy.is_some() {
-        return Err(ApiError::bad_request("query: `replica` is set twice: `copy` is its older name"));
+        return Err(ApiError::bad_request(
+            "query: `replica` is set twice: `copy` is its older name",
+        ));
     }
     if query.access && (query.replica.is_some() || query.copy.is_some()) {
-        return Err(ApiError::bad_request("query: `replica` cannot be combined with `access`").hint("filter the access log with `grep`"));
+        return Err(
+            ApiError::bad_request("query: `replica` cannot be combined with `access`")
+                .hint("filter the access log with `grep`"),
+        );
     }
     if query.node.is_some() && !query.access {
-        return Err(ApiError::bad_request("query: `node` requires `access=true`"));
+        return Err(ApiError::bad_request(
+            "query: `node` requires `access=true`",
+        ));
     }
     if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
-        return Err(ApiError::bad_request(format!("query: tail must be at most {TAIL_MAX}")));
+        return Err(ApiError::bad_request(format!(
+            "query: tail must be at most {TAIL_MAX}"
+        )));
     }
-    let since = query.since.as_deref().map(|text| parse_since(text, ctx.store().env.clock.now())).transpose()?;
+    let since = query
+        .since
+        .as_deref()
+        .map(|text| parse_since(text, ctx.store().env.clock.now()))
+        .transpose()?;
     if let Some(Err(error)) = query.grep.as_deref().map(pattern) {
         return Err(ApiError::bad_request(format!("query: grep: {error}")));
     }
     let state = ctx.read(query.fresh()).await?;
-    let selection =
-        LogSelection { key, replica: query.replica.or(query.copy), since, tail: query.tail, follow: query.follow, grep: query.grep };
+    let selection = LogSelection {
+        key,
+        replica: query.replica.or(query.copy),
+        since,
+        tail: query.tail,
+        follow: query.follow,
+        grep: query.grep,
+    };
     workloads::find_workload(&state, &selection.key)?;
     if query.access {
         return access::respond(&ctx, &state, selection, query.node.as_deref()).await;
     }
     let (replicas, left_out) = selection.initial_replicas(&state);
     if replicas.len() > REPLICAS_MAX {
-        let detail = format!("the workload has {} replicas; logs can be read from at most {REPLICAS_MAX} at once", replicas.len());
-        return Err(ApiError::bad_request(detail).hint("select one replica with the `replica` parameter"));
+        let detail = format!(
+            "the workload has {} replicas; logs can be read from at most {REPLICAS_MAX} at once",
+            replicas.len()
+        );
+        return Err(
+            ApiError::bad_request(detail).hint("select one replica with the `replica` parameter")
+        );
     }
     if replicas.is_empty() && !selection.follow {
         return Err(ApiError::not_found(match &selection.replica {
-            Some(name) => format!("workload {} has no replica `{}`", selection.key, name.chars().take(80).collect::<String>()),
+            Some(name) => format!(
+                "workload {} has no replica `{}`",
+                selection.key,
+                name.chars().take(80).collect::<String>()
+            ),
             None => format!("workload {} has no replicas yet", selection.key),
         }));
     }
     let permit = ctx.begin_wait()?;
     let follow = selection.follow;
-    let mut logs = ReplicaLogs::new(ctx.store().clone(), ctx.shared.deps.agents.clone(), selection, replicas, left_out);
+    let mut logs = ReplicaLogs::new(
+        ctx.store().clone(),
+        ctx.shared.deps.agents.clone(),
+        selection,
+        replicas,
+        left_out,
+    );
     // If no replica's logs can be read, an error is clearer than an empty stream.
     if !follow && let Some((replica, error)) = logs.open_all().await {
         let mut api_error = ApiError::from(error.clone());
         api_error.detail = format!("failed to read the logs of {replica}: {error}");
         return Err(api_error);
     }
-    Ok(ndjson::respond(&ctx, state.index, permit, move |lines| logs.stream(lines)))
+    Ok(ndjson::respond(&ctx, state.index, permit, move |lines| {
+        logs.stream(lines)
+    }))
 }
 
 /// Follows a workload's logs as one channel of a multiplexed stream. Returns when `lines` is closed.
-pub(super) async fn follow(lines: NdjsonWriter, store: Store, agents: Arc<dyn AgentCalls>, key: WorkloadKey, tail: Option<u32>) {
-    let selection = LogSelection { key, replica: None, since: None, tail, follow: true, grep: None };
+pub(super) async fn follow(
+    lines: NdjsonWriter,
+    store: Store,
+    agents: Arc<dyn AgentCalls>,
+    key: WorkloadKey,
+    tail: Option<u32>,
+) {
+    let selection = LogSelection {
+        key,
+        replica: None,
+        since: None,
+        tail,
+        follow: true,
+        grep: None,
+    };
     let (mut replicas, left_out) = selection.initial_replicas(&store.state());
     replicas.truncate(REPLICAS_MAX);
-    ReplicaLogs::new(store, agents, selection, replicas, left_out).stream(lines).await;
+    ReplicaLogs::new(store, agents, selection, replicas, left_out)
+        .stream(lines)
+        .await;
 }
 
 fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
@@ -141,9 +192,11 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
     // A `+` in a query string decodes to a space. Restore it for the time zone offset.
     let at: Result<jiff::Timestamp, _> = text.replace(' ', "+").parse();
     let millis = at.ok().map(|at| at.as_millisecond().max(0) as u64);
-    millis
-        .map(Timestamp)
-        .ok_or_else(|| ApiError::bad_request("query: since must be a timestamp (`2026-01-02T03:04:05Z`) or a duration (`10m`)"))
+    millis.map(Timestamp).ok_or_else(|| {
+        ApiError::bad_request(
+            "query: since must be a timestamp (`2026-01-02T03:04:05Z`) or a duration (`10m`)",
+        )
+    })
 }
 
 impl LogSelection {
@@ -151,7 +204,11 @@ impl LogSelection {
         let mut replicas = allocations::for_workload(state, &self.key);
         replicas.retain(|alloc| match self.replica.as_deref() {
             None => true,
-            Some(selector) => selector == alloc.name() || selector == alloc.index.to_string() || selector == alloc.id.to_string(),
+            Some(selector) => {
+                selector == alloc.name()
+                    || selector == alloc.index.to_string()
+                    || selector == alloc.id.to_string()
+            }
         });
         replicas
     }
@@ -165,14 +222,23 @@ impl LogSelection {
     }
 
     fn request(&self, alloc: AllocId) -> LogRequest {
-        LogRequest { alloc, since: self.since, tail: self.tail, follow: self.follow, grep: self.grep.clone() }
+        LogRequest {
+            alloc,
+            since: self.since,
+            tail: self.tail,
+            follow: self.follow,
+            grep: self.grep.clone(),
+        }
     }
 }
 
 /// Takes `(id, has_ended)` pairs and returns the oldest ended replicas in excess of [`REPLICAS_MAX`].
 fn excess_replicas(replicas: impl ExactSizeIterator<Item = (AllocId, bool)>) -> BTreeSet<AllocId> {
     let excess = replicas.len().saturating_sub(REPLICAS_MAX);
-    let mut ended: Vec<AllocId> = replicas.filter(|(_, ended)| *ended).map(|(id, _)| id).collect();
+    let mut ended: Vec<AllocId> = replicas
+        .filter(|(_, ended)| *ended)
+        .map(|(id, _)| id)
+        .collect();
     ended.sort_unstable(); // ids increase over time
     ended.into_iter().take(excess).collect()
 }
@@ -190,17 +256,32 @@ mod tests {
         // Each slot keeps two records of ended replicas, so 100 replicas have 300 records after two deployments.
         let oldest: BTreeSet<AllocId> = (0..300 - REPLICAS_MAX).map(id).collect();
         assert_eq!(excess_replicas((0..300).map(|n| (id(n), n < 200))), oldest);
-        assert!(excess_replicas((0..REPLICAS_MAX).map(|n| (id(n), true))).is_empty(), "no replica is left out within the limit");
-        assert!(excess_replicas((0..300).map(|n| (id(n), false))).is_empty(), "running replicas are never left out");
+        assert!(
+            excess_replicas((0..REPLICAS_MAX).map(|n| (id(n), true))).is_empty(),
+            "no replica is left out within the limit"
+        );
+        assert!(
+            excess_replicas((0..300).map(|n| (id(n), false))).is_empty(),
+            "running replicas are never left out"
+        );
     }
 
     #[test]
     fn since_accepts_a_timestamp_or_a_duration() {
         let now = Timestamp(1_000_000_000_000);
         assert!(matches!(parse_since("10m", now), Ok(at) if at == now - Span::secs(600)));
-        assert!(matches!(parse_since("1970-01-01T00:00:05Z", now), Ok(Timestamp(5000))));
-        assert!(matches!(parse_since("1970-01-01T01:00:05 01:00", now), Ok(Timestamp(5000))));
-        assert!(matches!(parse_since("1960-01-01T00:00:05Z", now), Ok(Timestamp(0))));
+        assert!(matches!(
+            parse_since("1970-01-01T00:00:05Z", now),
+            Ok(Timestamp(5000))
+        ));
+        assert!(matches!(
+            parse_since("1970-01-01T01:00:05 01:00", now),
+            Ok(Timestamp(5000))
+        ));
+        assert!(matches!(
+            parse_since("1960-01-01T00:00:05Z", now),
+            Ok(Timestamp(0))
+        ));
         for bad in ["", "yesterday", "-5m", "99999-01-01T00:00:00Z"] {
             assert!(parse_since(bad, now).is_err(), "{bad}");
         }

@@ -141,7 +141,8 @@ impl ReplicaLogs {
             if !follow && self.merge.is_empty() {
                 return;
             }
-            let may_merge = !self.merge.is_empty() && (self.first_opening == 0 || started.elapsed() >= REOPEN_DELAY);
+            let may_merge = !self.merge.is_empty()
+                && (self.first_opening == 0 || started.elapsed() >= REOPEN_DELAY);
             // Lines come last, so that a busy replica cannot delay the checks.
             let should_check = tokio::select! {
                 biased;
@@ -172,9 +173,20 @@ impl ReplicaLogs {
     }
 
     fn track(&mut self, alloc: Arc<Alloc>, tail: Option<u32>, complete_at: Option<Instant>) {
-        let stream = StreamState::Closed { retry_at: Instant::now() };
+        let stream = StreamState::Closed {
+            retry_at: Instant::now(),
+        };
         let since = self.selection.since;
-        let log = ReplicaLog { alloc, stream, cursor: LogCursor::default(), since, tail, follows: false, complete_at, notified: false };
+        let log = ReplicaLog {
+            alloc,
+            stream,
+            cursor: LogCursor::default(),
+            since,
+            tail,
+            follows: false,
+            complete_at,
+            notified: false,
+        };
         self.replicas.insert(log.alloc.id, log);
     }
 
@@ -184,7 +196,10 @@ impl ReplicaLogs {
         let now = Instant::now();
         self.finished.retain(|id| state.allocs.contains_key(id));
         for alloc in self.selection.matching_replicas(&state) {
-            if self.replicas.len() < TRACKED_MAX && !self.replicas.contains_key(&alloc.id) && !self.finished.contains(&alloc.id) {
+            if self.replicas.len() < TRACKED_MAX
+                && !self.replicas.contains_key(&alloc.id)
+                && !self.finished.contains(&alloc.id)
+            {
                 self.track(alloc, None, None);
             }
         }
@@ -211,7 +226,12 @@ impl ReplicaLogs {
             log.stream = StreamState::Opening;
             log.follows = self.selection.follow && log.complete_at.is_none_or(|at| at > now);
             let since = log.cursor.at().or(log.since);
-            let request = LogRequest { since, tail: log.tail, follow: log.follows, ..self.selection.request(id) };
+            let request = LogRequest {
+                since,
+                tail: log.tail,
+                follow: log.follows,
+                ..self.selection.request(id)
+            };
             let agents = Arc::clone(&self.agents);
             let node = log.alloc.node;
             self.opening.push(Box::pin(async move {
@@ -223,10 +243,16 @@ impl ReplicaLogs {
 
     fn on_opened(&mut self, id: AllocId, result: OpenResult) {
         self.first_opening = self.first_opening.saturating_sub(1);
-        let Some(log) = self.replicas.get_mut(&id) else { return };
+        let Some(log) = self.replicas.get_mut(&id) else {
+            return;
+        };
         // `tail` applies to the first attempt only. Later streams must return all lines written since, but not the
         // history that `tail` has excluded. An open stream that returns no line despite a tail has no history.
-        if log.tail.take().is_some_and(|tail| tail == 0 || result.is_err()) {
+        if log
+            .tail
+            .take()
+            .is_some_and(|tail| tail == 0 || result.is_err())
+        {
             log.since = log.since.max(Some(self.began));
         }
         match result {
@@ -238,17 +264,28 @@ impl ReplicaLogs {
             // The node has deleted the logs of the ended replica.
             Err(AgentCallError::Refused(_)) if log.complete_at.is_some() => self.finish(id),
             // The node has not received the new replica yet.
-            Err(AgentCallError::Refused(_)) if self.selection.follow && log.alloc.status.is_none() && !log.notified => {
-                log.stream = StreamState::Closed { retry_at: Instant::now() + POLL_INTERVAL };
+            Err(AgentCallError::Refused(_))
+                if self.selection.follow && log.alloc.status.is_none() && !log.notified =>
+            {
+                log.stream = StreamState::Closed {
+                    retry_at: Instant::now() + POLL_INTERVAL,
+                };
                 if let Some(alloc) = self.store.state().allocs.get(&id) {
                     log.alloc = Arc::clone(alloc);
                 }
             }
             Err(error) => {
-                log.stream = StreamState::Closed { retry_at: Instant::now() + REOPEN_DELAY };
+                log.stream = StreamState::Closed {
+                    retry_at: Instant::now() + REOPEN_DELAY,
+                };
                 if !std::mem::replace(&mut log.notified, true) {
                     let text = format!("logs not available: {error}");
-                    self.records.push(record(&log.alloc, self.store.env.clock.now(), NOTICE_STREAM, text));
+                    self.records.push(record(
+                        &log.alloc,
+                        self.store.env.clock.now(),
+                        NOTICE_STREAM,
+                        text,
+                    ));
                 }
                 if !self.store.state().allocs.contains_key(&id) {
                     self.finish(id);
@@ -262,18 +299,30 @@ impl ReplicaLogs {
             MergeEvent::Lines(batch) => {
                 for (id, LogLine { at, stderr, text }) in batch {
                     let stream = if stderr { "stderr" } else { "stdout" };
-                    self.records.extend(self.replicas.get(&id).map(|log| record(&log.alloc, at, stream, text)));
+                    self.records.extend(
+                        self.replicas
+                            .get(&id)
+                            .map(|log| record(&log.alloc, at, stream, text)),
+                    );
                 }
             }
             MergeEvent::Ended(source) => {
-                let Some(log) = self.replicas.get_mut(&source.key) else { return };
+                let Some(log) = self.replicas.get_mut(&source.key) else {
+                    return;
+                };
                 // A broken stream ends like a complete one, so a log is complete only once a read adds no line.
                 log.cursor = source.cursor;
                 if !log.follows && !source.has_new_lines {
                     return self.finish(source.key);
                 }
-                let delay = if log.complete_at.is_some() { Duration::ZERO } else { REOPEN_DELAY };
-                log.stream = StreamState::Closed { retry_at: Instant::now() + delay };
+                let delay = if log.complete_at.is_some() {
+                    Duration::ZERO
+                } else {
+                    REOPEN_DELAY
+                };
+                log.stream = StreamState::Closed {
+                    retry_at: Instant::now() + delay,
+                };
             }
             MergeEvent::Empty => {}
         }
@@ -286,5 +335,11 @@ impl ReplicaLogs {
 }
 
 fn record(alloc: &Alloc, at: Timestamp, stream: &str, text: String) -> LogRecord {
-    LogRecord { at, copy: alloc.name(), stream: stream.into(), text, allocation: Some(alloc.id) }
+    LogRecord {
+        at,
+        copy: alloc.name(),
+        stream: stream.into(),
+        text,
+        allocation: Some(alloc.id),
+    }
 }

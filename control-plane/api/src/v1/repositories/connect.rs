@@ -6,20 +6,26 @@ use std::time::Duration;
 use axum::response::Response;
 use http::{HeaderMap, Uri};
 use optimus_api_types::pipelines::{
-    ConnectRepositoryRequest, ConnectRepositoryResponse, DEFAULT_PIPELINE_ENVIRONMENT, DEFAULT_PIPELINE_ROLE, GitHostKind,
-    RepositorySettings,
+    ConnectRepositoryRequest, ConnectRepositoryResponse, DEFAULT_PIPELINE_ENVIRONMENT,
+    DEFAULT_PIPELINE_ROLE, GitHostKind, RepositorySettings,
 };
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Span};
 use optimus_control_plane::git::hosts::HostApi;
-use optimus_control_plane::git::{DeployKey, Git, GitError, Remote, RemoteUrl, generate_webhook_secret};
+use optimus_control_plane::git::{
+    DeployKey, Git, GitError, Remote, RemoteUrl, generate_webhook_secret,
+};
 use optimus_core::state::{
-    ApplyResult, Command, PipelineChange, Repository, RepositoryCredentials, RepositorySecret, SecretVersion, State, WrappedDataKey,
+    ApplyResult, Command, PipelineChange, Repository, RepositoryCredentials, RepositorySecret,
+    SecretVersion, State, WrappedDataKey,
 };
 use optimus_core::{ingress, view};
 use tokio::time::Instant;
 
-use super::{WEBHOOK_TIMEOUT, before_deadline, find_repository, git_client, git_error, remove_webhook, require_role, validate};
+use super::{
+    WEBHOOK_TIMEOUT, before_deadline, find_repository, git_client, git_error, remove_webhook,
+    require_role, validate,
+};
 use crate::middleware::ingress::Scheme;
 use crate::problem::ApiError;
 use crate::request::commit::{ChangeQuery, commit};
@@ -47,9 +53,13 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
     let (bytes, mut request) = read_body::<ConnectRepositoryRequest>(&mut ctx).await?;
     let url = validate::normalize(&mut request, ctx.shared.deps.webhooks.allows_loopback())?;
     // Blind the body, so that the stored request fingerprint reveals nothing about the token.
-    let fingerprint = RequestFingerprint::from_request(&ctx, &ctx.shared.deps.secrets.keyed_digest(&bytes))?;
+    let fingerprint =
+        RequestFingerprint::from_request(&ctx, &ctx.shared.deps.secrets.keyed_digest(&bytes))?;
     let before = ctx.read(Freshness::default()).await?;
-    let role = request.role.clone().unwrap_or_else(|| constant_name(DEFAULT_PIPELINE_ROLE));
+    let role = request
+        .role
+        .clone()
+        .unwrap_or_else(|| constant_name(DEFAULT_PIPELINE_ROLE));
     find_role(&before, &role)?;
     let previous = before.repository(&project);
     require_role(&ctx, &before, &project, &role)?;
@@ -57,27 +67,65 @@ pub(crate) async fn connect_repository(mut ctx: Ctx) -> Result<Response, ApiErro
         require_role(&ctx, &before, &project, &previous.settings.role)?;
     }
 
-    let mut connector = Connector { ctx: &ctx, git: git_client(&ctx), project: &project, dry_run: query.dry_run, warnings: Vec::new() };
-    let change = if fingerprint.has_stored_result(&before) { None } else { Some(connector.prepare(&before, url, role, request).await?) };
-    let command = change.map(|change| Command::Pipeline { project: project.clone(), change });
+    let mut connector = Connector {
+        ctx: &ctx,
+        git: git_client(&ctx),
+        project: &project,
+        dry_run: query.dry_run,
+        warnings: Vec::new(),
+    };
+    let change = if fingerprint.has_stored_result(&before) {
+        None
+    } else {
+        Some(connector.prepare(&before, url, role, request).await?)
+    };
+    let command = change.map(|change| Command::Pipeline {
+        project: project.clone(),
+        change,
+    });
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
     let row = find_repository(&committed.state, &project)?;
 
     let is_hosted = row.settings.host != GitHostKind::Git;
-    let webhook_url = is_hosted.then(|| format!("{}/v1/git-hooks/{project}", row.settings.cluster_url.as_deref().unwrap_or_default()));
+    let webhook_url = is_hosted.then(|| {
+        format!(
+            "{}/v1/git-hooks/{project}",
+            row.settings.cluster_url.as_deref().unwrap_or_default()
+        )
+    });
     let repository = view::repository(row);
     let index = committed.index();
-    let mut response = ConnectRepositoryResponse { repository, webhook_url, webhook_secret: None, warnings: Vec::new(), index };
+    let mut response = ConnectRepositoryResponse {
+        repository,
+        webhook_url,
+        webhook_secret: None,
+        warnings: Vec::new(),
+        index,
+    };
     // A retry must not reveal the secret of a connection that has replaced its own.
     if !query.dry_run && row.hook_id.is_none() && (!committed.replayed || row.revision == index) {
         let deadline = Instant::now() + WEBHOOK_TIMEOUT;
-        let address = |row: &Repository| (row.settings.host, row.settings.url.clone(), row.settings.cluster_url.clone());
+        let address = |row: &Repository| {
+            (
+                row.settings.host,
+                row.settings.url.clone(),
+                row.settings.cluster_url.clone(),
+            )
+        };
         if let Some(previous) = previous.filter(|previous| address(previous) != address(row))
-            && let Err(error) = before_deadline(deadline - WEBHOOK_TIMEOUT / 2, remove_webhook(&ctx, &before, previous)).await
+            && let Err(error) = before_deadline(
+                deadline - WEBHOOK_TIMEOUT / 2,
+                remove_webhook(&ctx, &before, previous),
+            )
+            .await
         {
-            connector.warnings.push(format!("failed to remove the previous webhook from the git host: {error}"));
+            connector.warnings.push(format!(
+                "failed to remove the previous webhook from the git host: {error}"
+            ));
         }
-        connector.set_up_webhook(&committed.state, row, deadline, &mut response).await?;
+        connector
+            .set_up_webhook(&committed.state, row, deadline, &mut response)
+            .await?;
     }
     response.warnings = connector.warnings;
     committed.respond(&ctx, &response)
@@ -104,23 +152,32 @@ impl Connector<'_> {
     ) -> Result<PipelineChange, ApiError> {
         let deadline = Instant::now() + PROBE_TIMEOUT;
         // Stored credentials are never sent to an address that they were not given for.
-        let kept = state
-            .repository(self.project)
-            .filter(|row| row.settings.url == url.to_string() && (request.api_url.is_none() || request.api_url == row.settings.api_url));
+        let kept = state.repository(self.project).filter(|row| {
+            row.settings.url == url.to_string()
+                && (request.api_url.is_none() || request.api_url == row.settings.api_url)
+        });
         let mut remote = match kept {
-            Some(row) => Remote::open(&*self.ctx.shared.deps.secrets, state, row).map_err(ApiError::internal)?,
-            None => Remote { api_url: request.api_url, ..Remote::new(url, GitHostKind::Git) },
+            Some(row) => Remote::open(&*self.ctx.shared.deps.secrets, state, row)
+                .map_err(ApiError::internal)?,
+            None => Remote {
+                api_url: request.api_url,
+                ..Remote::new(url, GitHostKind::Git)
+            },
         };
         remote.token = request.token.or(remote.token);
         remote.known_hosts = request.known_hosts.or(remote.known_hosts);
         remote.host = match request.host.or(kept.map(|row| row.settings.host)) {
             Some(host) => host,
-            None => tokio::time::timeout_at(deadline, self.git.detect_host(&remote)).await.unwrap_or(GitHostKind::Git),
+            None => tokio::time::timeout_at(deadline, self.git.detect_host(&remote))
+                .await
+                .unwrap_or(GitHostKind::Git),
         };
         let is_plain_git = remote.host == GitHostKind::Git;
         let previews = request.previews.unwrap_or_default();
         if is_plain_git && previews.enabled {
-            let error = ApiError::bad_request("previews need pull requests, which a plain git host does not have");
+            let error = ApiError::bad_request(
+                "previews need pull requests, which a plain git host does not have",
+            );
             return Err(error.hint("if the host runs GitHub, Gitea, Forgejo or GitLab, set `host`"));
         }
 
@@ -136,7 +193,9 @@ impl Connector<'_> {
             remote.deploy_key = Some(private);
             public_key = Some(public);
         }
-        let default_branch = self.default_branch(&remote, request.default_branch, awaits_key, deadline).await?;
+        let default_branch = self
+            .default_branch(&remote, request.default_branch, awaits_key, deadline)
+            .await?;
 
         let api_domain = || ingress::url_of(state, state.ingress.settings.api_domain.as_ref()?);
         let settings = RepositorySettings {
@@ -145,17 +204,32 @@ impl Connector<'_> {
             api_url: remote.api_url.clone(),
             directory: request.directory,
             default_branch,
-            environment: request.environment.unwrap_or_else(|| constant_name(DEFAULT_PIPELINE_ENVIRONMENT)),
-            poll_interval: request.poll_interval.or(is_plain_git.then_some(POLL_INTERVAL_DEFAULT)),
+            environment: request
+                .environment
+                .unwrap_or_else(|| constant_name(DEFAULT_PIPELINE_ENVIRONMENT)),
+            poll_interval: request
+                .poll_interval
+                .or(is_plain_git.then_some(POLL_INTERVAL_DEFAULT)),
             role,
             environments: request.environments,
             previews,
-            cluster_url: request.webhook_url.or_else(|| kept?.settings.cluster_url.clone()).or_else(api_domain),
+            cluster_url: request
+                .webhook_url
+                .or_else(|| kept?.settings.cluster_url.clone())
+                .or_else(api_domain),
         };
-        let mut sealer = Sealer { ctx: self.ctx, project: self.project, state: state.clone(), vault: None };
+        let mut sealer = Sealer {
+            ctx: self.ctx,
+            project: self.project,
+            state: state.clone(),
+            vault: None,
+        };
         let webhook_secret = match kept.and_then(|row| row.credentials.webhook_secret.clone()) {
             _ if is_plain_git => None,
-            None => sealer.seal(RepositorySecret::WebhookSecret, Some(generate_webhook_secret(&self.ctx.store().env)))?,
+            None => sealer.seal(
+                RepositorySecret::WebhookSecret,
+                Some(generate_webhook_secret(&self.ctx.store().env)),
+            )?,
             secret => secret,
         };
         let credentials = RepositoryCredentials {
@@ -175,14 +249,33 @@ impl Connector<'_> {
     }
 
     /// Adds a new deploy key at the git host. Returns false if the user has to add it.
-    async fn add_deploy_key(&mut self, remote: &Remote, public_key: &str, deadline: Instant) -> bool {
-        if let Some(api) = self.git.host_api(remote).filter(|api| api.has_token() && !self.dry_run) {
-            match before_deadline(deadline, api.add_deploy_key(&format!("optimus {}", self.project), public_key)).await {
+    async fn add_deploy_key(
+        &mut self,
+        remote: &Remote,
+        public_key: &str,
+        deadline: Instant,
+    ) -> bool {
+        if let Some(api) = self
+            .git
+            .host_api(remote)
+            .filter(|api| api.has_token() && !self.dry_run)
+        {
+            match before_deadline(
+                deadline,
+                api.add_deploy_key(&format!("optimus {}", self.project), public_key),
+            )
+            .await
+            {
                 Ok(_) => return true,
-                Err(error) => self.warnings.push(format!("failed to add the deploy key: {error}")),
+                Err(error) => self
+                    .warnings
+                    .push(format!("failed to add the deploy key: {error}")),
             }
         }
-        self.warnings.push("add the deploy key to the repository with read access; runs will fail until then".into());
+        self.warnings.push(
+            "add the deploy key to the repository with read access; runs will fail until then"
+                .into(),
+        );
         false
     }
 
@@ -195,12 +288,18 @@ impl Connector<'_> {
         awaits_key: bool,
         deadline: Instant,
     ) -> Result<String, ApiError> {
-        let listed = if awaits_key { None } else { Some(before_deadline(deadline, self.git.list_refs(remote)).await) };
+        let listed = if awaits_key {
+            None
+        } else {
+            Some(before_deadline(deadline, self.git.list_refs(remote)).await)
+        };
         let found = match listed {
             None => None,
             Some(Ok(refs)) => refs.default_branch,
             Some(Err(error @ GitError::Unavailable(_))) if requested.is_some() => {
-                self.warnings.push(format!("access to the repository was not verified: {error}"));
+                self.warnings.push(format!(
+                    "access to the repository was not verified: {error}"
+                ));
                 None
             }
             Some(Err(error)) => return Err(git_error(error)),
@@ -220,14 +319,31 @@ impl Connector<'_> {
         deadline: Instant,
         response: &mut ConnectRepositoryResponse,
     ) -> Result<(), ApiError> {
-        let (Some(url), Some((key, sealed))) = (&response.webhook_url, row.sealed(RepositorySecret::WebhookSecret)) else { return Ok(()) };
+        let (Some(url), Some((key, sealed))) = (
+            &response.webhook_url,
+            row.sealed(RepositorySecret::WebhookSecret),
+        ) else {
+            return Ok(());
+        };
         let shared = &self.ctx.shared;
-        let secret = shared.deps.secrets.open(state, &key, sealed).map_err(ApiError::internal)?;
+        let secret = shared
+            .deps
+            .secrets
+            .open(state, &key, sealed)
+            .map_err(ApiError::internal)?;
         let remote = Remote::open(&*shared.deps.secrets, state, row).map_err(ApiError::internal)?;
         if let Some(cluster_url) = &row.settings.cluster_url {
-            let is_api_domain = |host: &str| state.ingress.settings.api_domain.as_deref() == Some(host);
-            if url.parse::<Uri>().is_ok_and(|uri| shared.hosts.check(&uri, &HeaderMap::new(), Scheme::Https, is_api_domain).is_err()) {
-                self.warnings.push(format!("this server rejects requests for {cluster_url}; add its name with --allow-host"));
+            let is_api_domain =
+                |host: &str| state.ingress.settings.api_domain.as_deref() == Some(host);
+            if url.parse::<Uri>().is_ok_and(|uri| {
+                shared
+                    .hosts
+                    .check(&uri, &HeaderMap::new(), Scheme::Https, is_api_domain)
+                    .is_err()
+            }) {
+                self.warnings.push(format!(
+                    "this server rejects requests for {cluster_url}; add its name with --allow-host"
+                ));
             }
             if let Some(api) = self.git.host_api(&remote).filter(HostApi::has_token) {
                 match self.register_webhook(&api, url, &secret, deadline).await {
@@ -236,7 +352,9 @@ impl Connector<'_> {
                         response.index = index;
                         return Ok(());
                     }
-                    Err(error) => self.warnings.push(format!("failed to register the webhook: {error}")),
+                    Err(error) => self
+                        .warnings
+                        .push(format!("failed to register the webhook: {error}")),
                 }
             }
         }
@@ -245,11 +363,30 @@ impl Connector<'_> {
     }
 
     /// Registers the webhook, and returns the index at which its ID was stored.
-    async fn register_webhook(&self, api: &HostApi, url: &str, secret: &SecretValue, deadline: Instant) -> Result<u64, String> {
-        let hook_id = before_deadline(deadline, api.register_webhook(url, secret)).await.map_err(|error| error.to_string())?;
-        let command = Command::Pipeline { project: self.project.clone(), change: PipelineChange::HookRegistered { hook_id } };
-        match self.ctx.store().propose(command).await.map_err(|error| error.to_string())? {
-            ApplyResult::Done { index } | ApplyResult::Unchanged { index } | ApplyResult::Deployed { index, .. } => Ok(index),
+    async fn register_webhook(
+        &self,
+        api: &HostApi,
+        url: &str,
+        secret: &SecretValue,
+        deadline: Instant,
+    ) -> Result<u64, String> {
+        let hook_id = before_deadline(deadline, api.register_webhook(url, secret))
+            .await
+            .map_err(|error| error.to_string())?;
+        let command = Command::Pipeline {
+            project: self.project.clone(),
+            change: PipelineChange::HookRegistered { hook_id },
+        };
+        match self
+            .ctx
+            .store()
+            .propose(command)
+            .await
+            .map_err(|error| error.to_string())?
+        {
+            ApplyResult::Done { index }
+            | ApplyResult::Unchanged { index }
+            | ApplyResult::Deployed { index, .. } => Ok(index),
             ApplyResult::Refused(refusal) => Err(refusal.to_string()),
         }
     }
@@ -264,14 +401,30 @@ struct Sealer<'a> {
 }
 
 impl Sealer<'_> {
-    fn seal(&mut self, kind: RepositorySecret, value: Option<SecretValue>) -> Result<Option<Arc<SecretVersion>>, ApiError> {
+    fn seal(
+        &mut self,
+        kind: RepositorySecret,
+        value: Option<SecretValue>,
+    ) -> Result<Option<Arc<SecretVersion>>, ApiError> {
         let Some(value) = value else { return Ok(None) };
         let key = Repository::secret_key(self.project, kind);
-        let (sealed, vault) = self.ctx.shared.deps.secrets.seal(&self.state, &key, &value).map_err(ApiError::internal)?;
+        let (sealed, vault) = self
+            .ctx
+            .shared
+            .deps
+            .secrets
+            .seal(&self.state, &key, &value)
+            .map_err(ApiError::internal)?;
         // If the state has no data key yet, each call would generate a different one.
-        self.state.data_keys.insert(key.scope, Arc::new(vault.clone()));
+        self.state
+            .data_keys
+            .insert(key.scope, Arc::new(vault.clone()));
         self.vault = Some(vault);
-        Ok(Some(Arc::new(SecretVersion { number: 1, sealed, created_at: self.ctx.received_at })))
+        Ok(Some(Arc::new(SecretVersion {
+            number: 1,
+            sealed,
+            created_at: self.ctx.received_at,
+        })))
     }
 }
 

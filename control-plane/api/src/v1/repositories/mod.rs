@@ -48,7 +48,10 @@ impl ProjectQuery {
     /// Returns whether a project matches the filter and the caller may view all of it. A pipeline spans environments,
     /// so access to one of them is not enough.
     pub fn selects(&self, ctx: &Ctx, project: &Name) -> bool {
-        self.project.as_ref().is_none_or(|name| name == project) && ctx.principal().may(Permission::View, &Scope::Project(project.clone()))
+        self.project.as_ref().is_none_or(|name| name == project)
+            && ctx
+                .principal()
+                .may(Permission::View, &Scope::Project(project.clone()))
     }
 }
 
@@ -71,9 +74,23 @@ pub(crate) async fn list_repositories(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ProjectQuery = ctx.query()?;
     let request = query.page(&ctx, "repositories")?;
     let state = ctx.read(query.fresh()).await?;
-    let rows = state.pipelines.repositories.values().filter(|row| !row.disconnecting && query.selects(&ctx, &row.project));
-    let rows = rows.filter(|row| request.after.as_deref().is_none_or(|after| row.project.as_str() > after));
-    ctx.page(&request.list(state.index, rows, |row| row.project.to_string(), |row| Some(view::repository(row)))?)
+    let rows = state
+        .pipelines
+        .repositories
+        .values()
+        .filter(|row| !row.disconnecting && query.selects(&ctx, &row.project));
+    let rows = rows.filter(|row| {
+        request
+            .after
+            .as_deref()
+            .is_none_or(|after| row.project.as_str() > after)
+    });
+    ctx.page(&request.list(
+        state.index,
+        rows,
+        |row| row.project.to_string(),
+        |row| Some(view::repository(row)),
+    )?)
 }
 
 /// Get a project's repository connection. Its secrets are not returned.
@@ -83,7 +100,10 @@ pub(crate) async fn get_repository(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let project = ctx.name("project")?;
     let state = ctx.read(query.fresh()).await?;
-    ctx.object(&state, &view::repository(find_repository(&state, &project)?))
+    ctx.object(
+        &state,
+        &view::repository(find_repository(&state, &project)?),
+    )
 }
 
 /// Disconnect a project's repository.
@@ -98,39 +118,77 @@ pub(crate) async fn disconnect_repository(mut ctx: Ctx) -> Result<Response, ApiE
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let before = ctx.read(Freshness::default()).await?;
     let disconnect = |state: &State| {
-        let row = state.pipelines.repositories.get(&project).ok_or_else(|| not_connected(&project))?;
+        let row = state
+            .pipelines
+            .repositories
+            .get(&project)
+            .ok_or_else(|| not_connected(&project))?;
         require_role(&ctx, state, &project, &row.settings.role)?;
-        Ok((force || !row.disconnecting).then(|| Command::Pipeline { project: project.clone(), change: PipelineChange::Disconnect }))
+        Ok((force || !row.disconnecting).then(|| Command::Pipeline {
+            project: project.clone(),
+            change: PipelineChange::Disconnect,
+        }))
     };
-    let committed = commit(&ctx, RequestFingerprint::from_request(&ctx, &bytes)?, &ChangeQuery { dry_run }, disconnect).await?;
-    if let Some(row) = before.repository(&project).filter(|_| !dry_run && !committed.replayed) {
+    let committed = commit(
+        &ctx,
+        RequestFingerprint::from_request(&ctx, &bytes)?,
+        &ChangeQuery { dry_run },
+        disconnect,
+    )
+    .await?;
+    if let Some(row) = before
+        .repository(&project)
+        .filter(|_| !dry_run && !committed.replayed)
+    {
         // A webhook that stays behind is harmless, because its deliveries are rejected from now on.
-        if let Err(error) = before_deadline(Instant::now() + WEBHOOK_TIMEOUT, remove_webhook(&ctx, &before, row)).await {
+        if let Err(error) = before_deadline(
+            Instant::now() + WEBHOOK_TIMEOUT,
+            remove_webhook(&ctx, &before, row),
+        )
+        .await
+        {
             tracing::warn!(%project, %error, "failed to remove the webhook of a disconnected repository");
         }
     }
     committed.respond_removed(&ctx)
 }
 
-pub(super) fn find_repository<'a>(state: &'a State, project: &Name) -> Result<&'a Arc<state::Repository>, ApiError> {
-    state.repository(project).ok_or_else(|| not_connected(project))
+pub(super) fn find_repository<'a>(
+    state: &'a State,
+    project: &Name,
+) -> Result<&'a Arc<state::Repository>, ApiError> {
+    state
+        .repository(project)
+        .ok_or_else(|| not_connected(project))
 }
 
 fn not_connected(project: &Name) -> ApiError {
-    ApiError::not_found(format!("project {project} has no connected repository")).hint("connect one with `optimus repo connect URL`")
+    ApiError::not_found(format!("project {project} has no connected repository"))
+        .hint("connect one with `optimus repo connect URL`")
 }
 
 /// Fails unless the caller holds every permission that a pipeline with `role` has in the project.
 fn require_role(ctx: &Ctx, state: &State, project: &Name, role: &Name) -> Result<(), ApiError> {
-    let permissions = state.access.permissions(role).iter().filter(|permission| *permission != Permission::Approve).collect();
-    require_all_permissions(ctx.principal(), permissions, &Scope::Project(project.clone()))
+    let permissions = state
+        .access
+        .permissions(role)
+        .iter()
+        .filter(|permission| *permission != Permission::Approve)
+        .collect();
+    require_all_permissions(
+        ctx.principal(),
+        permissions,
+        &Scope::Project(project.clone()),
+    )
 }
 
 /// Removes a connection's webhook from the git host, if the cluster registered it.
 async fn remove_webhook(ctx: &Ctx, state: &State, row: &state::Repository) -> Result<(), GitError> {
     let Some(id) = row.hook_id else { return Ok(()) };
     let remote = Remote::open(&*ctx.shared.deps.secrets, state, row)?;
-    let Some(api) = git_client(ctx).host_api(&remote) else { return Ok(()) };
+    let Some(api) = git_client(ctx).host_api(&remote) else {
+        return Ok(());
+    };
     api.remove_webhook(id).await
 }
 
@@ -139,9 +197,16 @@ pub(super) fn git_client(ctx: &Ctx) -> Git {
 }
 
 /// Limits a call to a git host, whose own time limits can add up to more than that of the API request.
-pub(super) async fn before_deadline<T>(deadline: Instant, call: impl Future<Output = Result<T, GitError>>) -> Result<T, GitError> {
+pub(super) async fn before_deadline<T>(
+    deadline: Instant,
+    call: impl Future<Output = Result<T, GitError>>,
+) -> Result<T, GitError> {
     let result = tokio::time::timeout_at(deadline, call).await;
-    result.unwrap_or_else(|_| Err(GitError::Unavailable("the git host did not respond in time".into())))
+    result.unwrap_or_else(|_| {
+        Err(GitError::Unavailable(
+            "the git host did not respond in time".into(),
+        ))
+    })
 }
 
 /// Reports a git failure without a 5xx status, on which clients would retry against other servers.
@@ -149,8 +214,17 @@ fn git_error(error: GitError) -> ApiError {
     let hint = match error {
         GitError::Invalid(detail) => return ApiError::bad_request(detail),
         GitError::Unavailable(_) => "check that the servers can reach the git host, then try again",
-        GitError::Denied(_) | GitError::NotFound(_) => "check the URL; a private repository needs an access token or an SSH URL",
-        GitError::Local(_) => "check that git is installed on the servers and that their disks have free space",
+        GitError::Denied(_) | GitError::NotFound(_) => {
+            "check the URL; a private repository needs an access token or an SSH URL"
+        }
+        GitError::Local(_) => {
+            "check that git is installed on the servers and that their disks have free space"
+        }
     };
-    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, format!("failed to read the repository: {error}")).hint(hint)
+    ApiError::new(
+        StatusCode::UNPROCESSABLE_ENTITY,
+        code::BAD_REQUEST,
+        format!("failed to read the repository: {error}"),
+    )
+    .hint(hint)
 }

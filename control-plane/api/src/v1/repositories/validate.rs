@@ -18,7 +18,10 @@ const ENVIRONMENTS_MAX: usize = 100;
 const INTERVAL_MIN: Span = Span::secs(1);
 
 /// Validates the request, normalizes its directory and URLs, and returns the clone URL.
-pub(super) fn normalize(request: &mut ConnectRepositoryRequest, allow_loopback: bool) -> Result<RemoteUrl, ApiError> {
+pub(super) fn normalize(
+    request: &mut ConnectRepositoryRequest,
+    allow_loopback: bool,
+) -> Result<RemoteUrl, ApiError> {
     let url = RemoteUrl::parse(&request.url).map_err(|error| invalid("url", error))?;
     egress_policy::check_host(url.host(), allow_loopback).map_err(|why| invalid("url", why))?;
     if let Some(api_url) = &mut request.api_url {
@@ -29,33 +32,71 @@ pub(super) fn normalize(request: &mut ConnectRepositoryRequest, allow_loopback: 
         *webhook_url = base_url("webhook_url", webhook_url)?;
     }
     if let Some(directory) = request.directory.take() {
-        let parts: Vec<&str> = directory.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
-        if directory.len() > TEXT_MAX || parts.contains(&"..") || directory.contains(char::is_control) {
-            return Err(invalid("directory", format!("must be a path inside the repository, of at most {TEXT_MAX} bytes")));
+        let parts: Vec<&str> = directory
+            .split('/')
+            .filter(|part| !matches!(*part, "" | "."))
+            .collect();
+        if directory.len() > TEXT_MAX
+            || parts.contains(&"..")
+            || directory.contains(char::is_control)
+        {
+            return Err(invalid(
+                "directory",
+                format!("must be a path inside the repository, of at most {TEXT_MAX} bytes"),
+            ));
         }
         request.directory = (!parts.is_empty()).then(|| parts.join("/"));
     }
-    if request.default_branch.as_ref().is_some_and(|branch| !is_ref_name(&format!("refs/heads/{branch}"))) {
+    if request
+        .default_branch
+        .as_ref()
+        .is_some_and(|branch| !is_ref_name(&format!("refs/heads/{branch}")))
+    {
         return Err(invalid("default_branch", "not a valid branch name"));
     }
     if !url.is_ssh() && request.known_hosts.is_some() {
-        return Err(invalid("url", "host keys require an SSH URL, such as git@HOST:PATH"));
+        return Err(invalid(
+            "url",
+            "host keys require an SSH URL, such as git@HOST:PATH",
+        ));
     }
-    if request.known_hosts.as_ref().is_some_and(|keys| keys.trim().is_empty() || keys.len() > KNOWN_HOSTS_MAX) {
-        return Err(invalid("known_hosts", format!("must have 1 to {KNOWN_HOSTS_MAX} bytes")));
+    if request
+        .known_hosts
+        .as_ref()
+        .is_some_and(|keys| keys.trim().is_empty() || keys.len() > KNOWN_HOSTS_MAX)
+    {
+        return Err(invalid(
+            "known_hosts",
+            format!("must have 1 to {KNOWN_HOSTS_MAX} bytes"),
+        ));
     }
-    if request.poll_interval.is_some_and(|interval| interval < INTERVAL_MIN) {
-        return Err(invalid("poll_interval", format!("must be at least {INTERVAL_MIN}")));
+    if request
+        .poll_interval
+        .is_some_and(|interval| interval < INTERVAL_MIN)
+    {
+        return Err(invalid(
+            "poll_interval",
+            format!("must be at least {INTERVAL_MIN}"),
+        ));
     }
     if request.environments.len() > ENVIRONMENTS_MAX {
-        return Err(invalid("environments", format!("must have at most {ENVIRONMENTS_MAX} entries")));
+        return Err(invalid(
+            "environments",
+            format!("must have at most {ENVIRONMENTS_MAX} entries"),
+        ));
     }
     if let Some(previews) = &request.previews {
         if !(1..=PREVIEWS_MAX).contains(&previews.max) {
-            return Err(invalid("previews.max", format!("must be between 1 and {PREVIEWS_MAX}")));
+            return Err(invalid(
+                "previews.max",
+                format!("must be between 1 and {PREVIEWS_MAX}"),
+            ));
         }
         if previews.expiry < INTERVAL_MIN {
-            return Err(invalid("previews.expiry", format!("must be at least {INTERVAL_MIN}")));
+            return Err(invalid(
+                "previews.expiry",
+                format!("must be at least {INTERVAL_MIN}"),
+            ));
         }
     }
     Ok(url)
@@ -64,7 +105,10 @@ pub(super) fn normalize(request: &mut ConnectRepositoryRequest, allow_loopback: 
 /// Returns a URL that paths can be appended to. The error does not quote the URL, which may contain a token.
 fn base_url(field: &str, text: &str) -> Result<String, ApiError> {
     let is_base = |url: &Url| {
-        let has_extras = !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some();
+        let has_extras = !url.username().is_empty()
+            || url.password().is_some()
+            || url.query().is_some()
+            || url.fragment().is_some();
         matches!(url.scheme(), "http" | "https") && !has_extras && url.as_str().len() <= TEXT_MAX
     };
     let url = Url::parse(text).ok().filter(is_base);

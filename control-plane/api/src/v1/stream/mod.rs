@@ -22,7 +22,10 @@ const READ_BUFFER: usize = 1024;
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "documents the parameter; it is read before the credential is checked")]
+#[allow(
+    dead_code,
+    reason = "documents the parameter; it is read before the credential is checked"
+)]
 pub(crate) struct StreamQuery {
     /// A ticket from `POST /v1/stream-tickets`, for clients that cannot send headers.
     pub ticket: Option<String>,
@@ -44,15 +47,27 @@ pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     if by_cookie && !ctx.parts.headers.contains_key(ORIGIN) {
         return Err(crate::auth::AuthError::MissingOrigin.into());
     }
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|reason| upgrade_required(reason.body_text()))?;
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &())
+        .await
+        .map_err(|reason| upgrade_required(reason.body_text()))?;
     let upgrade = upgrade.protocols([PROTOCOL]);
     if upgrade.selected_protocol().is_none() {
-        return Err(upgrade_required(format!("Sec-WebSocket-Protocol must include `{PROTOCOL}`")));
+        return Err(upgrade_required(format!(
+            "Sec-WebSocket-Protocol must include `{PROTOCOL}`"
+        )));
     }
-    let permit = ctx.shared.streams.limiter.try_acquire_for(ctx.principal().name())?;
+    let permit = ctx
+        .shared
+        .streams
+        .limiter
+        .try_acquire_for(ctx.principal().name())?;
     let tasks = ctx.shared.streams.tasks.clone();
     let client = socket::StreamClient::new(&ctx, credential_headers(&ctx.parts.headers));
-    let upgrade = upgrade.read_buffer_size(READ_BUFFER).write_buffer_size(0).max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX);
+    let upgrade = upgrade
+        .read_buffer_size(READ_BUFFER)
+        .write_buffer_size(0)
+        .max_message_size(MESSAGE_MAX)
+        .max_frame_size(MESSAGE_MAX);
     Ok(upgrade.on_upgrade(move |socket| {
         tasks.track_future(async move {
             let _permit = permit;
@@ -62,7 +77,11 @@ pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn upgrade_required(reason: String) -> ApiError {
-    let mut error = ApiError::new(StatusCode::UPGRADE_REQUIRED, code::BAD_REQUEST, reason.trim_end_matches(['.', '\n']).to_owned());
+    let mut error = ApiError::new(
+        StatusCode::UPGRADE_REQUIRED,
+        code::BAD_REQUEST,
+        reason.trim_end_matches(['.', '\n']).to_owned(),
+    );
     error.upgrade = Some("websocket");
     error.hint("open a WebSocket with the subprotocol `optimus.v1+json`; GET /v1/events streams events without one")
 }
@@ -84,7 +103,11 @@ fn credential_headers(headers: &HeaderMap) -> HeaderMap {
 pub(crate) async fn create_stream_ticket(mut ctx: Ctx) -> Result<Response, ApiError> {
     crate::v1::actions::read_empty_body(&mut ctx).await?;
     let env = &ctx.store().env;
-    let ticket = ctx.shared.streams.tickets.issue(credential_headers(&ctx.parts.headers), env.clock.now(), &*env.entropy);
+    let ticket = ctx.shared.streams.tickets.issue(
+        credential_headers(&ctx.parts.headers),
+        env.clock.now(),
+        &*env.entropy,
+    );
     let mut response = ctx.json(ctx.store().state().index, &ticket)?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)

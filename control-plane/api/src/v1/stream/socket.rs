@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use axum::extract::ws::{Message, Utf8Bytes, WebSocket};
 use http::{HeaderMap, Method};
-use optimus_api_types::stream::{ByeReason, Since, StreamClientMessage, StreamLimits, StreamServerMessage, epoch_of};
+use optimus_api_types::stream::{
+    ByeReason, Since, StreamClientMessage, StreamLimits, StreamServerMessage, epoch_of,
+};
 use optimus_common::{Name, WorkloadKey};
 use optimus_core::state::{Command, State};
 use tokio::sync::{Notify, mpsc};
@@ -29,9 +31,11 @@ use crate::v1::logs;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Number of checks between heartbeats.
 const CHECKS_PER_HEARTBEAT: u32 = 5;
-const HEARTBEAT: Duration = Duration::from_secs(CHECK_INTERVAL.as_secs() * CHECKS_PER_HEARTBEAT as u64);
+const HEARTBEAT: Duration =
+    Duration::from_secs(CHECK_INTERVAL.as_secs() * CHECKS_PER_HEARTBEAT as u64);
 /// A client that is silent for this long is disconnected.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * HEARTBEAT.as_secs() + CHECK_INTERVAL.as_secs());
+const IDLE_TIMEOUT: Duration =
+    Duration::from_secs(2 * HEARTBEAT.as_secs() + CHECK_INTERVAL.as_secs());
 /// Time limit for the client's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that reads nothing for this long is disconnected.
@@ -113,7 +117,13 @@ impl StreamClient {
             return;
         };
         let label = serde_json::to_value(reason).ok();
-        metrics.ended.with_label_values(&[label.as_ref().and_then(|label| label.as_str()).unwrap_or("other")]).inc();
+        metrics
+            .ended
+            .with_label_values(&[label
+                .as_ref()
+                .and_then(|label| label.as_str())
+                .unwrap_or("other")])
+            .inc();
         let _ = timeout(BYE_TIMEOUT, session.bye(reason)).await;
         metrics.open.dec();
         session.end().await;
@@ -127,9 +137,20 @@ impl StreamClient {
         let at = clock.now();
         match self.principal.kind() {
             // Check the session instead of the original access token, which expires earlier.
-            PrincipalKind::User(..) => auth.revalidate(&self.principal, state, at).ok_or(AuthError::Invalid),
+            PrincipalKind::User(..) => auth
+                .revalidate(&self.principal, state, at)
+                .ok_or(AuthError::Invalid),
             PrincipalKind::Root => Ok(self.principal.clone()),
-            _ => auth.authenticate(AuthRequest { method: &Method::GET, headers: &self.credential, address: self.address, now, at }, state),
+            _ => auth.authenticate(
+                AuthRequest {
+                    method: &Method::GET,
+                    headers: &self.credential,
+                    address: self.address,
+                    now,
+                    at,
+                },
+                state,
+            ),
         }
     }
 
@@ -141,7 +162,11 @@ impl StreamClient {
         // that it is missing.
         let required_scope = channel.scope(&state).unwrap_or(Scope::Everything);
         let permission = channel.permission();
-        if principal.may(permission, &required_scope) { Ok(()) } else { Err(denial_error(&principal, permission, &required_scope).into()) }
+        if principal.may(permission, &required_scope) {
+            Ok(())
+        } else {
+            Err(denial_error(&principal, permission, &required_scope).into())
+        }
     }
 }
 
@@ -169,9 +194,15 @@ struct StreamSession {
 impl StreamSession {
     async fn serve(&mut self) -> Result<StreamEnd, StreamEnd> {
         let shared = self.client.shared.clone();
-        let hello = timeout(HELLO_TIMEOUT, self.hello()).await.map_err(|_| StreamEnd::Bye(ByeReason::Protocol))??;
+        let hello = timeout(HELLO_TIMEOUT, self.hello())
+            .await
+            .map_err(|_| StreamEnd::Bye(ByeReason::Protocol))??;
         let StreamClientMessage::Hello { client, subscriber } = hello else {
-            self.send_error(None, ApiError::bad_request("the first message must be `hello`")).await?;
+            self.send_error(
+                None,
+                ApiError::bad_request("the first message must be `hello`"),
+            )
+            .await?;
             return Err(StreamEnd::Bye(ByeReason::Protocol));
         };
         if let Some(name) = subscriber {
@@ -179,20 +210,34 @@ impl StreamSession {
                 // Subscriber names are scoped to the user.
                 Ok(name) => self.subscriber = Some(format!("{}/{name}", self.client.user)),
                 Err(error) => {
-                    self.send_error(None, ApiError::bad_request(format!("subscriber: {error}"))).await?;
+                    self.send_error(None, ApiError::bad_request(format!("subscriber: {error}")))
+                        .await?;
                     return Err(StreamEnd::Bye(ByeReason::Protocol));
                 }
             }
         }
-        let client: String = client.unwrap_or_default().chars().filter(|c| !c.is_control()).take(CLIENT_NAME_MAX).collect();
-        tracing::debug!(client, user = self.client.user, request_id = self.client.request_id, "stream opened");
+        let client: String = client
+            .unwrap_or_default()
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(CLIENT_NAME_MAX)
+            .collect();
+        tracing::debug!(
+            client,
+            user = self.client.user,
+            request_id = self.client.request_id,
+            "stream opened"
+        );
         let index = shared.streams.hub.published_index();
         self.send_json(&StreamServerMessage::<()>::Welcome {
             session: self.client.request_id.clone(),
             epoch: epoch_of(index),
             index,
             heartbeat_s: HEARTBEAT.as_secs(),
-            limits: StreamLimits { subscriptions: SUBSCRIPTIONS_MAX as u32, message: MESSAGE_MAX as u32 },
+            limits: StreamLimits {
+                subscriptions: SUBSCRIPTIONS_MAX as u32,
+                message: MESSAGE_MAX as u32,
+            },
             server_time: shared.deps.store.env.clock.now(),
         })
         .await?;
@@ -229,13 +274,22 @@ impl StreamSession {
     }
 
     /// Parses a received frame. Returns `None` for pings, pongs and malformed messages.
-    async fn parse_frame(&mut self, received: Option<Result<Message, axum::Error>>) -> Result<Option<StreamClientMessage>, StreamEnd> {
+    async fn parse_frame(
+        &mut self,
+        received: Option<Result<Message, axum::Error>>,
+    ) -> Result<Option<StreamClientMessage>, StreamEnd> {
         let message = received.and_then(Result::ok).ok_or(StreamEnd::Gone)?;
         self.last_received = Instant::now();
         match message {
             Message::Text(text) => match serde_json::from_str(&text) {
                 Ok(message) => return Ok(Some(message)),
-                Err(error) => self.send_error(None, ApiError::bad_request(format!("invalid message: {error}"))).await?,
+                Err(error) => {
+                    self.send_error(
+                        None,
+                        ApiError::bad_request(format!("invalid message: {error}")),
+                    )
+                    .await?
+                }
             },
             Message::Binary(_) => return Err(StreamEnd::Bye(ByeReason::Protocol)),
             Message::Close(_) => return Err(StreamEnd::Gone),
@@ -247,12 +301,23 @@ impl StreamSession {
     async fn handle_message(&mut self, message: StreamClientMessage) -> Result<(), StreamEnd> {
         match message {
             StreamClientMessage::Hello { .. } => {
-                self.send_error(None, ApiError::bad_request("`hello` is only allowed as the first message")).await
+                self.send_error(
+                    None,
+                    ApiError::bad_request("`hello` is only allowed as the first message"),
+                )
+                .await
             }
-            StreamClientMessage::Ping { t } => self.send_json(&StreamServerMessage::<()>::Pong { t }).await,
+            StreamClientMessage::Ping { t } => {
+                self.send_json(&StreamServerMessage::<()>::Pong { t }).await
+            }
             StreamClientMessage::Ack { seq } => {
                 if self.subscriber.is_none() {
-                    return self.send_error(None, ApiError::bad_request("`ack` needs a `subscriber` in `hello`")).await;
+                    return self
+                        .send_error(
+                            None,
+                            ApiError::bad_request("`ack` needs a `subscriber` in `hello`"),
+                        )
+                        .await;
                 }
                 // A client cannot acknowledge beyond the published index.
                 let seq = seq.min(self.client.shared.streams.hub.published_index());
@@ -263,7 +328,12 @@ impl StreamSession {
                 self.unsubscribe(&channel);
                 Ok(())
             }
-            StreamClientMessage::Sub { channel, since, tail, max_hz } => match self.subscribe(&channel, since, tail, max_hz).await {
+            StreamClientMessage::Sub {
+                channel,
+                since,
+                tail,
+                max_hz,
+            } => match self.subscribe(&channel, since, tail, max_hz).await {
                 Ok(()) => Ok(()),
                 Err(SubscribeError::End(end)) => Err(end),
                 Err(SubscribeError::Rejected(error)) => self.send_error(Some(channel), error).await,
@@ -271,44 +341,73 @@ impl StreamSession {
         }
     }
 
-    async fn subscribe(&mut self, channel: &str, since: Since, tail: Option<u32>, max_hz: Option<f64>) -> Result<(), SubscribeError> {
+    async fn subscribe(
+        &mut self,
+        channel: &str,
+        since: Since,
+        tail: Option<u32>,
+        max_hz: Option<f64>,
+    ) -> Result<(), SubscribeError> {
         let channel: Channel = channel.parse()?;
         if max_hz.is_some_and(|hz| !MAX_HZ_RANGE.contains(&hz)) {
-            return Err(
-                ApiError::bad_request(format!("`max_hz` must be between {} and {}", MAX_HZ_RANGE.start(), MAX_HZ_RANGE.end())).into()
-            );
+            return Err(ApiError::bad_request(format!(
+                "`max_hz` must be between {} and {}",
+                MAX_HZ_RANGE.start(),
+                MAX_HZ_RANGE.end()
+            ))
+            .into());
         }
-        if self.subscriptions.iter().any(|existing| existing.feed.channel == channel)
+        if self
+            .subscriptions
+            .iter()
+            .any(|existing| existing.feed.channel == channel)
             || self.logs.iter().any(|(existing, _)| *existing == channel)
         {
             return Err(ApiError::conflict(format!("already subscribed to `{channel}`")).into());
         }
         if self.subscriptions.len() + self.logs.len() >= SUBSCRIPTIONS_MAX {
-            return Err(ApiError::conflict(format!("a stream can have at most {SUBSCRIPTIONS_MAX} subscriptions")).into());
+            return Err(ApiError::conflict(format!(
+                "a stream can have at most {SUBSCRIPTIONS_MAX} subscriptions"
+            ))
+            .into());
         }
         self.client.authorize(&channel)?;
         if let Channel::Logs(key) = &channel {
             if max_hz.is_some() {
-                return Err(ApiError::bad_request(format!("`max_hz` is not supported for `{channel}`: log lines are never skipped")).into());
+                return Err(ApiError::bad_request(format!(
+                    "`max_hz` is not supported for `{channel}`: log lines are never skipped"
+                ))
+                .into());
             }
             return self.follow_logs(&channel, key.clone(), tail).await;
         }
         if tail.is_some() {
-            return Err(ApiError::bad_request(format!("`tail` is only supported for log channels, not for `{channel}`")).into());
+            return Err(ApiError::bad_request(format!(
+                "`tail` is only supported for log channels, not for `{channel}`"
+            ))
+            .into());
         }
         let hub = self.client.shared.streams.hub.clone();
         let (since, is_new) = self.resolve(&channel, since)?;
         if let Since::After { epoch, seq } = since
             && epoch == epoch_of(hub.published_index())
-            && timeout(CATCH_UP_TIMEOUT, hub.wait_for_index(seq)).await.is_err()
+            && timeout(CATCH_UP_TIMEOUT, hub.wait_for_index(seq))
+                .await
+                .is_err()
         {
-            return Err(
-                ApiError::behind(format!("this server is at index {}, behind the requested index {seq}", hub.published_index())).into()
-            );
+            return Err(ApiError::behind(format!(
+                "this server is at index {}, behind the requested index {seq}",
+                hub.published_index()
+            ))
+            .into());
         }
         let start = hub.subscribe(&channel, since, self.id, &self.wake)?;
         let rate_limit = max_hz.map(|hz| (Instant::now(), Duration::from_secs_f64(1.0 / hz)));
-        self.subscriptions.push(Subscription { feed: start.feed, seq: start.seq, throttle: rate_limit });
+        self.subscriptions.push(Subscription {
+            feed: start.feed,
+            seq: start.seq,
+            throttle: rate_limit,
+        });
         if is_new {
             // Persist the start position, so that a new subscriber misses nothing even if it disconnects before its
             // first acknowledgement.
@@ -319,9 +418,20 @@ impl StreamSession {
             _ => start.seq,
         };
         let channel = channel.to_string();
-        self.send_json(&StreamServerMessage::<()>::Subscribed { channel: channel.clone(), seq, mode: start.mode }).await?;
+        self.send_json(&StreamServerMessage::<()>::Subscribed {
+            channel: channel.clone(),
+            seq,
+            mode: start.mode,
+        })
+        .await?;
         if let Some((from, to, reason)) = start.gap {
-            self.send_json(&StreamServerMessage::<()>::Gap { channel, from, to, reason }).await?;
+            self.send_json(&StreamServerMessage::<()>::Gap {
+                channel,
+                from,
+                to,
+                reason,
+            })
+            .await?;
         }
         for text in start.frames.iter() {
             self.send_text(text.clone()).await?;
@@ -334,24 +444,50 @@ impl StreamSession {
         if since != Since::Acked {
             return Ok((since, false));
         }
-        let Some(name) = self.subscriber.as_ref().filter(|_| *channel == Channel::Events) else {
-            return Err(ApiError::bad_request("`acked` requires the `events` channel and a `subscriber` in `hello`"));
+        let Some(name) = self
+            .subscriber
+            .as_ref()
+            .filter(|_| *channel == Channel::Events)
+        else {
+            return Err(ApiError::bad_request(
+                "`acked` requires the `events` channel and a `subscriber` in `hello`",
+            ));
         };
         match self.client.shared.deps.store.state().subscribers.get(name) {
-            Some(row) => Ok((Since::After { epoch: epoch_of(row.seq), seq: row.seq }, false)),
+            Some(row) => Ok((
+                Since::After {
+                    epoch: epoch_of(row.seq),
+                    seq: row.seq,
+                },
+                false,
+            )),
             None => Ok((Since::Now, true)),
         }
     }
 
-    async fn follow_logs(&mut self, channel: &Channel, key: WorkloadKey, tail: Option<u32>) -> Result<(), SubscribeError> {
+    async fn follow_logs(
+        &mut self,
+        channel: &Channel,
+        key: WorkloadKey,
+        tail: Option<u32>,
+    ) -> Result<(), SubscribeError> {
         let shared = self.client.shared.clone();
         let store = shared.deps.store.clone();
         crate::v1::workloads::find_workload(&store.state(), &key)?;
         if self.logs.len() >= LOGS_MAX {
-            return Err(ApiError::conflict(format!("a stream can follow at most {LOGS_MAX} log channels")).into());
+            return Err(ApiError::conflict(format!(
+                "a stream can follow at most {LOGS_MAX} log channels"
+            ))
+            .into());
         }
-        let permit = shared.waiters.try_acquire_for(self.client.principal.name())?;
-        let out = self.log_frames.get_or_insert_with(|| mpsc::channel(LOG_QUEUE)).0.clone();
+        let permit = shared
+            .waiters
+            .try_acquire_for(self.client.principal.name())?;
+        let out = self
+            .log_frames
+            .get_or_insert_with(|| mpsc::channel(LOG_QUEUE))
+            .0
+            .clone();
         let cancel = CancellationToken::new();
         let (chunk_tx, mut chunk_rx) = mpsc::channel(LOG_QUEUE);
         let lines = NdjsonWriter::new(chunk_tx, cancel.clone(), permit);
@@ -393,17 +529,31 @@ impl StreamSession {
                 self.due = Some(self.due.map_or(next, |due| due.min(next)));
                 continue;
             }
-            let Subscription { feed, seq, throttle: rate_limit } = &self.subscriptions[n];
+            let Subscription {
+                feed,
+                seq,
+                throttle: rate_limit,
+            } = &self.subscriptions[n];
             let (gap, steps, seq) = hub.next_frames(feed, *seq, rate_limit.is_some());
             if let Some((from, to, reason)) = gap {
                 let channel = feed.channel.to_string();
-                self.send_json(&StreamServerMessage::<()>::Gap { channel, from, to, reason }).await?;
+                self.send_json(&StreamServerMessage::<()>::Gap {
+                    channel,
+                    from,
+                    to,
+                    reason,
+                })
+                .await?;
             }
             for text in steps.iter().flat_map(|texts| texts.iter()) {
                 self.send_text(text.clone()).await?;
             }
             let subscription = &mut self.subscriptions[n];
-            if let Some((next, every)) = subscription.throttle.as_mut().filter(|_| subscription.seq != seq) {
+            if let Some((next, every)) = subscription
+                .throttle
+                .as_mut()
+                .filter(|_| subscription.seq != seq)
+            {
                 *next = Instant::now() + *every;
             }
             subscription.seq = seq;
@@ -419,12 +569,21 @@ impl StreamSession {
         }
         let store = &self.client.shared.deps.store;
         let auth = &self.client.shared.deps.auth;
-        let is_fresh = !matches!(self.client.principal.kind(), PrincipalKind::User(..)) || auth.freshness.check(store).await.is_ok();
+        let is_fresh = !matches!(self.client.principal.kind(), PrincipalKind::User(..))
+            || auth.freshness.check(store).await.is_ok();
         if !is_fresh || self.client.current_principal(&store.state()).is_err() {
             return Err(StreamEnd::Bye(ByeReason::Unauthenticated));
         }
-        let channels = self.subscriptions.iter().map(|existing| &existing.feed.channel).chain(self.logs.iter().map(|(channel, _)| channel));
-        let revoked: Vec<_> = channels.filter_map(|channel| Some((channel.to_string(), self.client.authorize(channel).err()?))).collect();
+        let channels = self
+            .subscriptions
+            .iter()
+            .map(|existing| &existing.feed.channel)
+            .chain(self.logs.iter().map(|(channel, _)| channel));
+        let revoked: Vec<_> = channels
+            .filter_map(|channel| {
+                Some((channel.to_string(), self.client.authorize(channel).err()?))
+            })
+            .collect();
         for (channel, error) in revoked {
             self.unsubscribe(&channel);
             self.send_error(Some(channel), error).await?;
@@ -434,11 +593,17 @@ impl StreamSession {
             let seq = self.client.shared.streams.hub.published_index();
             self.deliver(true).await?;
             // The fleet summary is published on its own timer, so it may still have updates up to this index.
-            let follows_log = |channel: &Channel| !channel.is_metrics() && *channel != Channel::Fleet;
-            for subscription in self.subscriptions.iter_mut().filter(|existing| follows_log(&existing.feed.channel)) {
+            let follows_log =
+                |channel: &Channel| !channel.is_metrics() && *channel != Channel::Fleet;
+            for subscription in self
+                .subscriptions
+                .iter_mut()
+                .filter(|existing| follows_log(&existing.feed.channel))
+            {
                 subscription.seq = subscription.seq.max(seq);
             }
-            self.send_json(&StreamServerMessage::<()>::Bookmark { seq }).await?;
+            self.send_json(&StreamServerMessage::<()>::Bookmark { seq })
+                .await?;
             // Browsers reply to pings automatically, without any script.
             self.send_frame(Message::Ping(Default::default())).await?;
         }
@@ -461,8 +626,13 @@ impl StreamSession {
     /// Persists the acknowledged position. If the acknowledgement is lost, events are delivered again, which clients
     /// must expect.
     async fn persist_ack(&mut self) {
-        let (Some(subscriber), Some(seq)) = (&self.subscriber, self.acked.take()) else { return };
-        let command = Command::AckEvents { subscriber: subscriber.clone(), seq };
+        let (Some(subscriber), Some(seq)) = (&self.subscriber, self.acked.take()) else {
+            return;
+        };
+        let command = Command::AckEvents {
+            subscriber: subscriber.clone(),
+            seq,
+        };
         match self.client.shared.deps.store.propose(command).await {
             Ok(optimus_core::state::ApplyResult::Refused(refusal)) => {
                 let _ = self.send_error(None, refusal.into()).await;
@@ -475,9 +645,14 @@ impl StreamSession {
         }
     }
 
-    async fn send_error(&mut self, channel: Option<String>, error: ApiError) -> Result<(), StreamEnd> {
+    async fn send_error(
+        &mut self,
+        channel: Option<String>,
+        error: ApiError,
+    ) -> Result<(), StreamEnd> {
         let problem = Box::new(error.problem(&self.client.request_id));
-        self.send_json(&StreamServerMessage::<()>::Err { channel, problem }).await
+        self.send_json(&StreamServerMessage::<()>::Err { channel, problem })
+            .await
     }
 
     async fn send_json(&mut self, message: &StreamServerMessage<()>) -> Result<(), StreamEnd> {
@@ -503,14 +678,22 @@ impl StreamSession {
         let mut random = [0u8; 2];
         self.client.shared.deps.store.env.entropy.fill(&mut random);
         let retry_ms = 500 + u64::from(u16::from_le_bytes(random)) % 2500;
-        if self.send_json(&StreamServerMessage::<()>::Bye { reason, retry_ms }).await.is_ok() {
+        if self
+            .send_json(&StreamServerMessage::<()>::Bye { reason, retry_ms })
+            .await
+            .is_ok()
+        {
             let _ = self.socket.send(Message::Close(None)).await;
         }
     }
 
     async fn end(mut self) {
         for subscription in &self.subscriptions {
-            self.client.shared.streams.hub.unsubscribe(&subscription.feed, self.id);
+            self.client
+                .shared
+                .streams
+                .hub
+                .unsubscribe(&subscription.feed, self.id);
         }
         self.persist_ack().await;
     }
@@ -543,7 +726,9 @@ async fn sleep_until_due(due: Option<Instant>) {
 }
 
 /// Receives the next log frame, or waits forever if there has been no log subscription.
-async fn next_log_frame(output: &mut Option<(mpsc::Sender<Utf8Bytes>, mpsc::Receiver<Utf8Bytes>)>) -> Option<Utf8Bytes> {
+async fn next_log_frame(
+    output: &mut Option<(mpsc::Sender<Utf8Bytes>, mpsc::Receiver<Utf8Bytes>)>,
+) -> Option<Utf8Bytes> {
     match output {
         Some((_, frames)) => frames.recv().await,
         None => std::future::pending().await,

@@ -36,13 +36,20 @@ impl GitHost {
         // Install the crypto provider, as `optimus` does at startup.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let host = GitHost { origin: format!("http://{}", listener.local_addr().unwrap()), state: Arc::default() };
+        let host = GitHost {
+            origin: format!("http://{}", listener.local_addr().unwrap()),
+            state: Arc::default(),
+        };
         let state = host.state.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = state.clone();
-                let service = hyper::service::service_fn(move |request| handle(state.clone(), request));
-                tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+                let service =
+                    hyper::service::service_fn(move |request| handle(state.clone(), request));
+                tokio::spawn(
+                    hyper::server::conn::http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service),
+                );
             }
         });
         host
@@ -57,7 +64,10 @@ impl GitHost {
     }
 }
 
-async fn handle(state: Arc<Mutex<HostState>>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, hyper::Error> {
+async fn handle(
+    state: Arc<Mutex<HostState>>,
+    request: Request<Incoming>,
+) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let is_git = parts.uri.path() == "/acme/shop.git/info/refs";
@@ -67,7 +77,13 @@ async fn handle(state: Arc<Mutex<HostState>>, request: Request<Incoming>) -> Res
     }
     let mut state = state.lock();
     state.saw_credentials |= parts.headers.contains_key("authorization");
-    let (status, text) = match (parts.method.as_str(), parts.uri.path().trim_start_matches("/api/v1/repos/acme/shop/")) {
+    let (status, text) = match (
+        parts.method.as_str(),
+        parts
+            .uri
+            .path()
+            .trim_start_matches("/api/v1/repos/acme/shop/"),
+    ) {
         _ if state.is_down => (503, String::new()),
         _ if is_git => (200, advertised_refs()),
         ("GET", "/api/v1/version") => (200, json!({"version": "1.24.0"}).to_string()),
@@ -84,8 +100,16 @@ async fn handle(state: Arc<Mutex<HostState>>, request: Request<Incoming>) -> Res
         }
         _ => (404, String::new()),
     };
-    let content_type = if is_git { "application/x-git-upload-pack-advertisement" } else { "application/json" };
-    Ok(Response::builder().status(status).header("content-type", content_type).body(Full::new(Bytes::from(text))).unwrap())
+    let content_type = if is_git {
+        "application/x-git-upload-pack-advertisement"
+    } else {
+        "application/json"
+    };
+    Ok(Response::builder()
+        .status(status)
+        .header("content-type", content_type)
+        .body(Full::new(Bytes::from(text)))
+        .unwrap())
 }
 
 /// Returns the list of refs in git's smart HTTP protocol.

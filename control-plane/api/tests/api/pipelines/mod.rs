@@ -32,15 +32,28 @@ impl Connected {
 
     async fn on(server: TestServer) -> Self {
         let host = GitHost::start().await;
-        let connected = server.post(REPOSITORY, &json!({"url": host.url(), "previews": {"enabled": true}})).await;
+        let connected = server
+            .post(
+                REPOSITORY,
+                &json!({"url": host.url(), "previews": {"enabled": true}}),
+            )
+            .await;
         assert_eq!(connected.status, 200, "{}", connected.json());
         host.state().stalls_git = true;
-        Connected { server, host, secret: connected.json()["webhook_secret"].as_str().unwrap().to_owned() }
+        Connected {
+            server,
+            host,
+            secret: connected.json()["webhook_secret"]
+                .as_str()
+                .unwrap()
+                .to_owned(),
+        }
     }
 
     /// Sends a correctly signed delivery that must be accepted, and returns the response.
     async fn deliver(&self, event: &str, payload: &Value) -> Value {
-        let response = send_delivery(&self.server, HOOK, &self.secret, event, payload.to_string()).await;
+        let response =
+            send_delivery(&self.server, HOOK, &self.secret, event, payload.to_string()).await;
         assert_eq!(response.status, 200, "{}", response.json());
         response.json()
     }
@@ -51,10 +64,26 @@ impl Connected {
 }
 
 /// Sends a delivery as Gitea does.
-async fn send_delivery(server: &TestServer, path: &str, secret: &str, event: &str, body: String) -> TestResponse {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), body.as_bytes());
-    let signature: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    let request = server.anonymous("POST", path).header("x-gitea-event", event).header("x-gitea-signature", signature);
+async fn send_delivery(
+    server: &TestServer,
+    path: &str,
+    secret: &str,
+    event: &str,
+    body: String,
+) -> TestResponse {
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+        body.as_bytes(),
+    );
+    let signature: String = tag
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let request = server
+        .anonymous("POST", path)
+        .header("x-gitea-event", event)
+        .header("x-gitea-signature", signature);
     TestResponse::read(request.body(body).send().await.unwrap()).await
 }
 
@@ -65,7 +94,16 @@ async fn add_member(server: &TestServer, name: &str, role: &str, project: &str) 
 }
 
 async fn post_as(server: &TestServer, key: &str, path: &str, body: &Value) -> TestResponse {
-    TestResponse::read(server.anonymous("POST", path).bearer_auth(key).json(body).send().await.unwrap()).await
+    TestResponse::read(
+        server
+            .anonymous("POST", path)
+            .bearer_auth(key)
+            .json(body)
+            .send()
+            .await
+            .unwrap(),
+    )
+    .await
 }
 
 /// Returns a commit hash that repeats one digit.

@@ -32,7 +32,12 @@ impl Applier<'_> {
     }
 
     fn user(&self, name: &UserName) -> Result<User, ApplyResult> {
-        let row = self.state.access.users.get(name).map(|row| User::clone(row));
+        let row = self
+            .state
+            .access
+            .users
+            .get(name)
+            .map(|row| User::clone(row));
         row.ok_or_else(|| refused(AccessChangeError::NoSuchUser(name.clone())))
     }
 
@@ -44,7 +49,12 @@ impl Applier<'_> {
         match change {
             AccessChange::AddUser { name, password } => self.add_user(name, password),
             AccessChange::RemoveUser { name } => self.remove_user(name),
-            AccessChange::SetUser { name, password, disabled, keep } => self.set_user(name, password, disabled, keep),
+            AccessChange::SetUser {
+                name,
+                password,
+                disabled,
+                keep,
+            } => self.set_user(name, password, disabled, keep),
             AccessChange::SetRole { name, permissions } => self.set_role(name, permissions),
             AccessChange::RemoveRole { name } => self.remove_role(name),
             AccessChange::Bind(binding) => self.bind(binding),
@@ -52,19 +62,40 @@ impl Applier<'_> {
             AccessChange::AddKey { id, key } => self.add_key(id, key),
             AccessChange::RemoveKey { id } => self.remove_key(id),
             AccessChange::OpenSession { id, session } => self.open_session(id, session),
-            AccessChange::Refresh { id, family, presented, next, expires_at } => {
-                Ok(self.refresh(id, &family, &presented, next, expires_at))
-            }
+            AccessChange::Refresh {
+                id,
+                family,
+                presented,
+                next,
+                expires_at,
+            } => Ok(self.refresh(id, &family, &presented, next, expires_at)),
             AccessChange::EndSession { id } => self.end_session(id),
             AccessChange::Used { keys, sessions } => self.record_use(keys, sessions),
-            AccessChange::AddSigningKey { key, after, for_workload_identity } => self.add_signing_key(key, after, for_workload_identity),
-            AccessChange::SetFederatedUser { name, issuer, subject, groups } => self.store_federated_user(name, issuer, subject, groups),
+            AccessChange::AddSigningKey {
+                key,
+                after,
+                for_workload_identity,
+            } => self.add_signing_key(key, after, for_workload_identity),
+            AccessChange::SetFederatedUser {
+                name,
+                issuer,
+                subject,
+                groups,
+            } => self.store_federated_user(name, issuer, subject, groups),
             AccessChange::SetIssuer { url } => self.set_issuer(url),
-            AccessChange::SetProvider { name, provider, data_key } => self.set_provider(name, provider, data_key),
+            AccessChange::SetProvider {
+                name,
+                provider,
+                data_key,
+            } => self.set_provider(name, provider, data_key),
             AccessChange::RemoveProvider { name } => self.remove_provider(name),
             AccessChange::ApproveLogin { hash, user } => self.approve_login(hash, user),
-            AccessChange::OpenApprovedSession { hash, id, session } => self.claim_approved_login(hash, id, session),
-            AccessChange::ReplaceSigningKeys { key, identity_key } => self.replace_signing_keys(key, identity_key),
+            AccessChange::OpenApprovedSession { hash, id, session } => {
+                self.claim_approved_login(hash, id, session)
+            }
+            AccessChange::ReplaceSigningKeys { key, identity_key } => {
+                self.replace_signing_keys(key, identity_key)
+            }
         }
     }
 }

@@ -13,8 +13,12 @@ impl Applier<'_> {
         if let Subject::User(name) = &binding.subject {
             self.user(name)?;
         }
-        if BuiltinRole::from_name(binding.role.as_str()).is_none() && !access.roles.contains_key(&binding.role) {
-            return Err(refused(AccessChangeError::NoSuchRole(Name::clone(&binding.role))));
+        if BuiltinRole::from_name(binding.role.as_str()).is_none()
+            && !access.roles.contains_key(&binding.role)
+        {
+            return Err(refused(AccessChangeError::NoSuchRole(Name::clone(
+                &binding.role,
+            ))));
         }
         if access.bindings.contains_key(&binding) {
             return Ok(self.unchanged());
@@ -46,9 +50,19 @@ impl Applier<'_> {
     pub(super) fn remove_role(&mut self, name: Name) -> ChangeResult {
         if !self.state.access.roles.contains_key(&name) {
             let builtin = BuiltinRole::from_name(name.as_str()).is_some();
-            return Err(refused(if builtin { AccessChangeError::BuiltIn(name) } else { AccessChangeError::NoSuchRole(name) }));
+            return Err(refused(if builtin {
+                AccessChangeError::BuiltIn(name)
+            } else {
+                AccessChangeError::NoSuchRole(name)
+            }));
         }
-        if let Some(binding) = self.state.access.bindings.keys().find(|binding| binding.role == name) {
+        if let Some(binding) = self
+            .state
+            .access
+            .bindings
+            .keys()
+            .find(|binding| binding.role == name)
+        {
             return Err(refused(AccessChangeError::RoleInUse(name, binding.clone())));
         }
         self.access().roles.remove(&name);

@@ -17,47 +17,90 @@ impl Applier<'_> {
         truncate_utf8(&mut session.address, TEXT_MAX);
         let access = self.access();
         retain(&mut access.sessions, |_, existing| existing.expires_at > at);
-        let mut user_sessions: Vec<_> = access.sessions_of(&session.user).map(|(id, existing)| (existing.used_at, *id)).collect();
+        let mut user_sessions: Vec<_> = access
+            .sessions_of(&session.user)
+            .map(|(id, existing)| (existing.used_at, *id))
+            .collect();
         user_sessions.sort_unstable();
-        for (_, oldest) in user_sessions.iter().take((user_sessions.len() + 1).saturating_sub(SESSIONS_PER_USER_MAX)) {
+        for (_, oldest) in user_sessions
+            .iter()
+            .take((user_sessions.len() + 1).saturating_sub(SESSIONS_PER_USER_MAX))
+        {
             access.sessions.remove(oldest);
         }
         if row.identity.is_some() {
             let ends = at + FEDERATED_SESSION_TTL;
-            session.max_expires_at = Some(session.max_expires_at.map_or(ends, |sooner| sooner.min(ends)));
+            session.max_expires_at = Some(
+                session
+                    .max_expires_at
+                    .map_or(ends, |sooner| sooner.min(ends)),
+            );
         }
-        session.expires_at = session.max_expires_at.map_or(session.expires_at, |ends| ends.min(session.expires_at));
-        access.sessions.insert(id, Arc::new(Session { created_at: at, used_at: at, previous_secret: None, ..session }));
+        session.expires_at = session
+            .max_expires_at
+            .map_or(session.expires_at, |ends| ends.min(session.expires_at));
+        access.sessions.insert(
+            id,
+            Arc::new(Session {
+                created_at: at,
+                used_at: at,
+                previous_secret: None,
+                ..session
+            }),
+        );
         Ok(self.done())
     }
 
     /// Rotates a refresh token. The result is always `Done`; the caller reads the session to see whether the token was
     /// accepted.
-    pub(super) fn refresh(&mut self, id: SessionId, family: &[u8], presented: &[u8], next: Vec<u8>, expires_at: Timestamp) -> ApplyResult {
+    pub(super) fn refresh(
+        &mut self,
+        id: SessionId,
+        family: &[u8],
+        presented: &[u8],
+        next: Vec<u8>,
+        expires_at: Timestamp,
+    ) -> ApplyResult {
         let at = self.at;
-        let is_refreshable = |session: &&mut Arc<Session>| !session.browser && session.expires_at > at && session.family_hash == family;
-        let Some(session) = self.access().sessions.get_mut(&id).filter(is_refreshable) else { return self.done() };
+        let is_refreshable = |session: &&mut Arc<Session>| {
+            !session.browser && session.expires_at > at && session.family_hash == family
+        };
+        let Some(session) = self.access().sessions.get_mut(&id).filter(is_refreshable) else {
+            return self.done();
+        };
         if session.secret_hash == presented {
             let session = Arc::make_mut(session);
             session.previous_secret = Some((std::mem::replace(&mut session.secret_hash, next), at));
             session.used_at = at;
-            session.expires_at = session.max_expires_at.map_or(expires_at, |ends| ends.min(expires_at));
+            session.expires_at = session
+                .max_expires_at
+                .map_or(expires_at, |ends| ends.min(expires_at));
             return self.done();
         }
         // The previous response was lost if the token it contained has not been used.
-        let is_retry =
-            |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_REUSE_WINDOW;
+        let is_retry = |(before, replaced_at): &(Vec<u8>, Timestamp)| {
+            *before == presented && at.since(*replaced_at) <= REFRESH_REUSE_WINDOW
+        };
         if session.secret_hash == next && session.previous_secret.as_ref().is_some_and(is_retry) {
             return self.done();
         }
         let user = session.user.clone();
         let address = session.address.clone();
         self.access().sessions.remove(&id);
-        self.event(EventKind::AccessChanged, &format!("user/{user}"), EventDetail::RefreshTokenReused { address }, None);
+        self.event(
+            EventKind::AccessChanged,
+            &format!("user/{user}"),
+            EventDetail::RefreshTokenReused { address },
+            None,
+        );
         self.done()
     }
 
-    pub(super) fn record_use(&mut self, keys: Vec<KeyId>, sessions: Vec<SessionId>) -> ChangeResult {
+    pub(super) fn record_use(
+        &mut self,
+        keys: Vec<KeyId>,
+        sessions: Vec<SessionId>,
+    ) -> ChangeResult {
         let at = self.at;
         let access = self.access();
         for id in keys {
@@ -77,25 +120,44 @@ impl Applier<'_> {
         let at = self.at;
         self.user(&user)?;
         let admissions = &mut self.access().approved_logins;
-        retain(admissions, |_, admission| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL);
-        let user_logins = admissions.iter().filter(|(_, admission)| admission.user == user);
-        let mut user_logins: Vec<_> = user_logins.map(|(hash, admission)| (admission.at, hash.clone())).collect();
+        retain(admissions, |_, admission| {
+            at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL
+        });
+        let user_logins = admissions
+            .iter()
+            .filter(|(_, admission)| admission.user == user);
+        let mut user_logins: Vec<_> = user_logins
+            .map(|(hash, admission)| (admission.at, hash.clone()))
+            .collect();
         user_logins.sort_unstable();
-        for (_, oldest) in user_logins.iter().take((user_logins.len() + 1).saturating_sub(PENDING_LOGINS_PER_USER_MAX)) {
+        for (_, oldest) in user_logins
+            .iter()
+            .take((user_logins.len() + 1).saturating_sub(PENDING_LOGINS_PER_USER_MAX))
+        {
             admissions.remove(oldest);
         }
         if admissions.len() >= PENDING_LOGINS_MAX {
-            return Err(too_many("programs that were let in and have not come", PENDING_LOGINS_MAX as u64));
+            return Err(too_many(
+                "programs that were let in and have not come",
+                PENDING_LOGINS_MAX as u64,
+            ));
         }
         admissions.insert(hash, ApprovedLogin { user, at });
         Ok(self.done())
     }
 
-    pub(super) fn claim_approved_login(&mut self, hash: Vec<u8>, id: SessionId, session: Session) -> ChangeResult {
+    pub(super) fn claim_approved_login(
+        &mut self,
+        hash: Vec<u8>,
+        id: SessionId,
+        session: Session,
+    ) -> ChangeResult {
         let at = self.at;
         let admission = self.access().approved_logins.remove(&hash);
-        let is_valid =
-            |admission: &ApprovedLogin| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL && admission.user == session.user;
+        let is_valid = |admission: &ApprovedLogin| {
+            at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL
+                && admission.user == session.user
+        };
         if !admission.as_ref().is_some_and(is_valid) {
             return Err(refused(AccessChangeError::LoginNotApproved));
         }

@@ -7,22 +7,39 @@ use optimus_common::SessionId;
 use super::*;
 
 impl Applier<'_> {
-    pub(super) fn add_user(&mut self, name: UserName, password: Option<PasswordHash>) -> ChangeResult {
+    pub(super) fn add_user(
+        &mut self,
+        name: UserName,
+        password: Option<PasswordHash>,
+    ) -> ChangeResult {
         let at = self.at;
         if self.state.access.users.contains_key(&name) {
             return Err(refused(AccessChangeError::UserExists(name)));
         }
-        self.store_user(name, User { password, disabled: false, groups: Default::default(), identity: None, created_at: at })
+        self.store_user(
+            name,
+            User {
+                password,
+                disabled: false,
+                groups: Default::default(),
+                identity: None,
+                created_at: at,
+            },
+        )
     }
 
     pub(super) fn remove_user(&mut self, name: UserName) -> ChangeResult {
         self.user(&name)?;
         let access = self.access();
         access.users.remove(&name);
-        retain(&mut access.bindings, |binding, _| binding.subject != Subject::User(name.clone()));
+        retain(&mut access.bindings, |binding, _| {
+            binding.subject != Subject::User(name.clone())
+        });
         retain(&mut access.keys, |_, key| key.user != name);
         retain(&mut access.sessions, |_, session| session.user != name);
-        retain(&mut access.approved_logins, |_, admission| admission.user != name);
+        retain(&mut access.approved_logins, |_, admission| {
+            admission.user != name
+        });
         Ok(self.permissions_changed(&format!("user/{name}"), EventDetail::UserRemoved))
     }
 
@@ -38,14 +55,21 @@ impl Applier<'_> {
         if password.is_none() && disabled.is_none() {
             return Ok(self.unchanged());
         }
-        let detail = EventDetail::UserSet { password: password.is_some(), disabled };
+        let detail = EventDetail::UserSet {
+            password: password.is_some(),
+            disabled,
+        };
         row.password = password.or(row.password);
         row.disabled = disabled.unwrap_or(row.disabled);
         let keep = keep.filter(|_| !row.disabled);
         let access = self.access();
         access.users.insert(name.clone(), Arc::new(row));
-        retain(&mut access.sessions, |id, session| session.user != name || keep == Some(*id));
-        retain(&mut access.approved_logins, |_, admission| admission.user != name);
+        retain(&mut access.sessions, |id, session| {
+            session.user != name || keep == Some(*id)
+        });
+        retain(&mut access.approved_logins, |_, admission| {
+            admission.user != name
+        });
         Ok(self.permissions_changed(&format!("user/{name}"), detail))
     }
 
@@ -59,12 +83,24 @@ impl Applier<'_> {
         let at = self.at;
         let identity = Some((issuer, subject));
         let mut row = match self.state.access.users.get(&name) {
-            Some(row) if row.identity != identity => return Err(refused(AccessChangeError::IdentityMismatch(name))),
+            Some(row) if row.identity != identity => {
+                return Err(refused(AccessChangeError::IdentityMismatch(name)));
+            }
             Some(row) if row.groups == groups => return Ok(self.unchanged()),
             Some(row) => User::clone(row),
-            None => User { password: None, disabled: false, groups: Default::default(), identity, created_at: at },
+            None => User {
+                password: None,
+                disabled: false,
+                groups: Default::default(),
+                identity,
+                created_at: at,
+            },
         };
-        row.groups = groups.into_iter().filter(|group| group.len() <= TEXT_MAX).take(GROUPS_MAX).collect();
+        row.groups = groups
+            .into_iter()
+            .filter(|group| group.len() <= TEXT_MAX)
+            .take(GROUPS_MAX)
+            .collect();
         self.store_user(name, row)
     }
 
@@ -74,6 +110,13 @@ impl Applier<'_> {
             return Err(too_many("users", USERS_MAX as u64));
         }
         self.access().users.insert(name.clone(), Arc::new(row));
-        Ok(self.permissions_changed(&format!("user/{name}"), if exists { EventDetail::UserGroupsChanged } else { EventDetail::UserAdded }))
+        Ok(self.permissions_changed(
+            &format!("user/{name}"),
+            if exists {
+                EventDetail::UserGroupsChanged
+            } else {
+                EventDetail::UserAdded
+            },
+        ))
     }
 }

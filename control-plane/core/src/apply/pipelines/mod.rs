@@ -13,7 +13,11 @@ use crate::state::audit::truncate_utf8;
 type ChangeResult = Result<ApplyResult, PipelineError>;
 
 impl Applier<'_> {
-    pub(super) fn change_pipeline(&mut self, project: &Name, change: PipelineChange) -> ApplyResult {
+    pub(super) fn change_pipeline(
+        &mut self,
+        project: &Name,
+        change: PipelineChange,
+    ) -> ApplyResult {
         let result = self.dispatch_pipeline(project, change);
         self.finish_disconnect(project);
         result.unwrap_or_else(|error| ApplyResult::Refused(CommandError::Pipeline(error)))
@@ -22,39 +26,78 @@ impl Applier<'_> {
     fn dispatch_pipeline(&mut self, project: &Name, change: PipelineChange) -> ChangeResult {
         let at = self.at;
         match change {
-            PipelineChange::Connect { settings, credentials, data_key, hook_id, by } => {
-                Ok(self.connect_repository(project, settings, credentials, data_key, hook_id, by))
-            }
+            PipelineChange::Connect {
+                settings,
+                credentials,
+                data_key,
+                hook_id,
+                by,
+            } => Ok(self.connect_repository(project, settings, credentials, data_key, hook_id, by)),
             PipelineChange::Disconnect => self.disconnect_repository(project),
-            PipelineChange::HookRegistered { hook_id } => Ok(self.update_repository(project, None, |row| row.hook_id = Some(hook_id))),
-            PipelineChange::PinHostKeys { revision, known_hosts } => Ok(self.update_repository(project, Some(revision), |row| {
+            PipelineChange::HookRegistered { hook_id } => {
+                Ok(self.update_repository(project, None, |row| row.hook_id = Some(hook_id)))
+            }
+            PipelineChange::PinHostKeys {
+                revision,
+                known_hosts,
+            } => Ok(self.update_repository(project, Some(revision), |row| {
                 row.credentials.known_hosts.get_or_insert(known_hosts);
             })),
-            PipelineChange::Polled { heads, .. } if heads.len() > POLLED_REFS_MAX => Ok(too_many("polled refs", POLLED_REFS_MAX as u64)),
-            PipelineChange::Polled { revision, heads } => Ok(self.update_repository(project, Some(revision), |row| {
-                row.heads = Some(Arc::new(heads));
-                row.poll_failure = None;
-            })),
+            PipelineChange::Polled { heads, .. } if heads.len() > POLLED_REFS_MAX => {
+                Ok(too_many("polled refs", POLLED_REFS_MAX as u64))
+            }
+            PipelineChange::Polled { revision, heads } => {
+                Ok(self.update_repository(project, Some(revision), |row| {
+                    row.heads = Some(Arc::new(heads));
+                    row.poll_failure = None;
+                }))
+            }
             PipelineChange::PollFailed { revision, error } => {
-                Ok(self.update_repository(project, Some(revision), |row| set_failure(&mut row.poll_failure, at, Some(error))))
+                Ok(self.update_repository(project, Some(revision), |row| {
+                    set_failure(&mut row.poll_failure, at, Some(error))
+                }))
             }
             PipelineChange::Start(request) => self.start_pipeline_run(project, request),
-            PipelineChange::Stage { run, attempt, stage, step } => {
+            PipelineChange::Stage {
+                run,
+                attempt,
+                stage,
+                step,
+            } => {
                 let run = self.pipeline_run_for_update(project, run)?;
-                if run.attempt == attempt { self.stage_step(run, stage, step) } else { Ok(self.unchanged()) }
+                if run.attempt == attempt {
+                    self.stage_step(run, stage, step)
+                } else {
+                    Ok(self.unchanged())
+                }
             }
-            PipelineChange::Cancel { run, by, reason } => self.cancel_pipeline_run(project, run, &by, reason),
-            PipelineChange::Retry { run, stage, by } => self.retry_pipeline_run(project, run, stage, &by),
-            PipelineChange::Approve { run, stage, by, reason } => self.approve_stage(project, run, stage, by, reason),
+            PipelineChange::Cancel { run, by, reason } => {
+                self.cancel_pipeline_run(project, run, &by, reason)
+            }
+            PipelineChange::Retry { run, stage, by } => {
+                self.retry_pipeline_run(project, run, stage, &by)
+            }
+            PipelineChange::Approve {
+                run,
+                stage,
+                by,
+                reason,
+            } => self.approve_stage(project, run, stage, by, reason),
             PipelineChange::JobsRemoved { run } => {
                 let mut run = self.pipeline_run_for_update(project, run)?;
                 run.has_jobs &= run.is_live();
                 Ok(self.put_pipeline_run(run))
             }
-            PipelineChange::Reported { run, version, error } => {
+            PipelineChange::Reported {
+                run,
+                version,
+                error,
+            } => {
                 let mut run = self.pipeline_run_for_update(project, run)?;
                 run.reported_version = run.reported_version.max(version.min(run.status_version));
-                self.update_repository(project, None, |row| set_failure(&mut row.report_failure, at, error));
+                self.update_repository(project, None, |row| {
+                    set_failure(&mut row.report_failure, at, error)
+                });
                 self.put_pipeline_run(run);
                 Ok(self.done())
             }
@@ -86,11 +129,15 @@ impl Applier<'_> {
         {
             return refused;
         }
-        let same_repository = previous.as_ref().filter(|row| row.settings.url == settings.url && !row.disconnecting);
+        let same_repository = previous
+            .as_ref()
+            .filter(|row| row.settings.url == settings.url && !row.disconnecting);
         if same_repository.is_none() {
             self.stop_pipeline_work(project, "another repository was connected", |_| true);
         } else if !settings.previews.enabled {
-            self.stop_pipeline_work(project, "previews were turned off", |pull_request| pull_request.is_some());
+            self.stop_pipeline_work(project, "previews were turned off", |pull_request| {
+                pull_request.is_some()
+            });
         }
         let row = Repository {
             project: project.clone(),
@@ -104,17 +151,33 @@ impl Applier<'_> {
             heads: same_repository.and_then(|row| row.heads.clone()),
             poll_failure: None,
             report_failure: None,
-            deployed: previous.as_ref().map(|row| row.deployed.clone()).unwrap_or_default(),
-            closed: same_repository.map(|row| row.closed.clone()).unwrap_or_default(),
+            deployed: previous
+                .as_ref()
+                .map(|row| row.deployed.clone())
+                .unwrap_or_default(),
+            closed: same_repository
+                .map(|row| row.closed.clone())
+                .unwrap_or_default(),
             disconnecting: false,
         };
-        self.pipeline_event(project, &format!("repository {} connected", row.settings.url));
-        self.state.pipelines.repositories.insert(project.clone(), Arc::new(row));
+        self.pipeline_event(
+            project,
+            &format!("repository {} connected", row.settings.url),
+        );
+        self.state
+            .pipelines
+            .repositories
+            .insert(project.clone(), Arc::new(row));
         self.done()
     }
 
     fn disconnect_repository(&mut self, project: &Name) -> ChangeResult {
-        let row = self.state.pipelines.repositories.get(project).ok_or_else(|| PipelineError::NoRepository(project.clone()))?;
+        let row = self
+            .state
+            .pipelines
+            .repositories
+            .get(project)
+            .ok_or_else(|| PipelineError::NoRepository(project.clone()))?;
         if row.disconnecting {
             self.delete_pipeline_rows(project);
         } else {
@@ -127,9 +190,17 @@ impl Applier<'_> {
 
     /// Deletes a disconnected repository once its pipeline has nothing left to clean up.
     fn finish_disconnect(&mut self, project: &Name) {
-        let is_finished = self.state.pipelines.repositories.get(project).is_some_and(|row| row.disconnecting)
+        let is_finished = self
+            .state
+            .pipelines
+            .repositories
+            .get(project)
+            .is_some_and(|row| row.disconnecting)
             && self.state.previews(project).next().is_none()
-            && self.state.pipeline_runs(project).all(|run| !run.is_live() && !run.has_jobs);
+            && self
+                .state
+                .pipeline_runs(project)
+                .all(|run| !run.is_live() && !run.has_jobs);
         if is_finished {
             self.delete_pipeline_rows(project);
         }
@@ -137,40 +208,74 @@ impl Applier<'_> {
 
     fn delete_pipeline_rows(&mut self, project: &Name) {
         self.state.pipelines.repositories.remove(project);
-        retain(&mut self.state.pipelines.runs, |(owner, _), _| owner != project);
-        retain(&mut self.state.pipelines.previews, |(owner, _), _| owner != project);
+        retain(&mut self.state.pipelines.runs, |(owner, _), _| {
+            owner != project
+        });
+        retain(&mut self.state.pipelines.previews, |(owner, _), _| {
+            owner != project
+        });
     }
 
     fn connected_repository(&self, project: &Name) -> Result<Arc<Repository>, PipelineError> {
-        self.state.repository(project).cloned().ok_or_else(|| PipelineError::NoRepository(project.clone()))
+        self.state
+            .repository(project)
+            .cloned()
+            .ok_or_else(|| PipelineError::NoRepository(project.clone()))
     }
 
     /// Changes the connection, unless it is gone or no longer has the given revision.
-    fn update_repository(&mut self, project: &Name, revision: Option<u64>, change: impl FnOnce(&mut Repository)) -> ApplyResult {
-        let current = self.state.pipelines.repositories.get(project).filter(|row| revision.is_none_or(|seen| seen == row.revision));
-        let Some(current) = current else { return self.unchanged() };
+    fn update_repository(
+        &mut self,
+        project: &Name,
+        revision: Option<u64>,
+        change: impl FnOnce(&mut Repository),
+    ) -> ApplyResult {
+        let current = self
+            .state
+            .pipelines
+            .repositories
+            .get(project)
+            .filter(|row| revision.is_none_or(|seen| seen == row.revision));
+        let Some(current) = current else {
+            return self.unchanged();
+        };
         let mut row = Repository::clone(current);
         change(&mut row);
         if row == **current {
             return self.unchanged();
         }
-        self.state.pipelines.repositories.insert(project.clone(), Arc::new(row));
+        self.state
+            .pipelines
+            .repositories
+            .insert(project.clone(), Arc::new(row));
         self.done()
     }
 
     fn pipeline_event(&mut self, project: &Name, message: &str) {
-        self.event(EventKind::Pipeline, project.as_str(), EventDetail::Text(one_line(message)), None);
+        self.event(
+            EventKind::Pipeline,
+            project.as_str(),
+            EventDetail::Text(one_line(message)),
+            None,
+        );
     }
 }
 
 fn set_failure(failure: &mut Option<RepositoryFailure>, at: Timestamp, error: Option<String>) {
     let since = failure.as_ref().map_or(at, |failure| failure.since);
-    *failure = error.map(|error| RepositoryFailure { since, error: bounded(&error) });
+    *failure = error.map(|error| RepositoryFailure {
+        since,
+        error: bounded(&error),
+    });
 }
 
 /// Truncates untrusted text, and replaces all control characters except line breaks.
 fn bounded(text: &str) -> String {
-    let mut text: String = text.chars().take(PIPELINE_TEXT_MAX).map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();
+    let mut text: String = text
+        .chars()
+        .take(PIPELINE_TEXT_MAX)
+        .map(|c| if c.is_control() && c != '\n' { ' ' } else { c })
+        .collect();
     truncate_utf8(&mut text, PIPELINE_TEXT_MAX);
     text
 }

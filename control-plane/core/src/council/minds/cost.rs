@@ -20,54 +20,107 @@ pub(super) fn propose(snapshot: &CouncilSnapshot) -> Vec<Proposal> {
 }
 
 fn lower_limits(snapshot: &CouncilSnapshot, facts: &WorkloadFacts) -> Option<Proposal> {
-    if !facts.findings.is_empty() || facts.raised_at.is_some_and(|at| is_recent(snapshot, at, QUIET_DAYS)) {
+    if !facts.findings.is_empty()
+        || facts
+            .raised_at
+            .is_some_and(|at| is_recent(snapshot, at, QUIET_DAYS))
+    {
         return None;
     }
     // A limit is oversized at twice the right size, and stays so down to one and a half times.
-    let halves = if snapshot.open.contains(&Topic::LowerLimits) { 3 } else { 4 };
+    let halves = if snapshot.open.contains(&Topic::LowerLimits) {
+        3
+    } else {
+        4
+    };
     let oversized = |sizing: Option<ResourceSizing>, saving_min: u64| {
-        let ResourceSizing { current, history, .. } = sizing?;
+        let ResourceSizing {
+            current, history, ..
+        } = sizing?;
         let size = sizing?.recommended?;
         let saving = current.saturating_sub(size.limit);
-        (current * 2 >= size.limit.saturating_mul(halves) && saving * 4 >= saving_min * halves).then_some((size, history))
+        (current * 2 >= size.limit.saturating_mul(halves) && saving * 4 >= saving_min * halves)
+            .then_some((size, history))
     };
     let mut to = facts.limits;
     let mut evidence = Vec::new();
     let mut checks = Vec::new();
-    let is_growing = snapshot.outlook.forecasts.iter().any(|forecast| forecast.kind == ForecastKind::Memory && forecast.full_at.is_some());
-    if let Some((size, history)) = oversized(snapshot.outlook.memory, MEMORY_SAVING_MIN).filter(|_| !is_growing) {
+    let is_growing = snapshot
+        .outlook
+        .forecasts
+        .iter()
+        .any(|forecast| forecast.kind == ForecastKind::Memory && forecast.full_at.is_some());
+    if let Some((size, history)) =
+        oversized(snapshot.outlook.memory, MEMORY_SAVING_MIN).filter(|_| !is_growing)
+    {
         to = to.with_memory(Bytes(size.limit));
-        evidence.extend(describe("Memory", Gauge::ReplicaMemory, facts.limits.memory_limit.0, size, history));
+        evidence.extend(describe(
+            "Memory",
+            Gauge::ReplicaMemory,
+            facts.limits.memory_limit.0,
+            size,
+            history,
+        ));
         checks.push(OutcomeCheck::NoOutOfMemory);
     }
     // The autoscaler, not the limit, matches an autoscaled service's CPU to its load.
-    if let Some((size, history)) = oversized(snapshot.outlook.cpu, CPU_SAVING_MIN).filter(|_| !facts.autoscaled) {
+    if let Some((size, history)) =
+        oversized(snapshot.outlook.cpu, CPU_SAVING_MIN).filter(|_| !facts.autoscaled)
+    {
         to.cpu = Millicores(size.limit as u32);
-        evidence.extend(describe("CPU", Gauge::ReplicaCpu, facts.limits.cpu.0.into(), size, history));
-        checks.push(OutcomeCheck::AtMost { metric: Gauge::ThrottledPercent, percent: THROTTLING_MAX });
+        evidence.extend(describe(
+            "CPU",
+            Gauge::ReplicaCpu,
+            facts.limits.cpu.0.into(),
+            size,
+            history,
+        ));
+        checks.push(OutcomeCheck::AtMost {
+            metric: Gauge::ThrottledPercent,
+            percent: THROTTLING_MAX,
+        });
     }
     let summary = "Lower the limits: replicas use a small part of them.";
-    let action = CouncilAction::Resize { from: facts.limits, to };
-    (to != facts.limits).then(|| Proposal::action(Topic::LowerLimits, summary, evidence, action, checks))
+    let action = CouncilAction::Resize {
+        from: facts.limits,
+        to,
+    };
+    (to != facts.limits)
+        .then(|| Proposal::action(Topic::LowerLimits, summary, evidence, action, checks))
 }
 
-fn describe(resource: &str, gauge: Gauge, current: u64, size: RecommendedSize, history: Span) -> [String; 2] {
-    let [peak, current, saving] = [size.peak as f64, current as f64, size.saving as f64].map(|value| gauge.format(value));
+fn describe(
+    resource: &str,
+    gauge: Gauge,
+    current: u64,
+    size: RecommendedSize,
+    history: Span,
+) -> [String; 2] {
+    let [peak, current, saving] =
+        [size.peak as f64, current as f64, size.saving as f64].map(|value| gauge.format(value));
     let risk = size.risk.get() * 100.0;
     [
         format!("{resource} usage peaked at {peak} of {current} in {history} of history."),
-        format!("The lower limit saves {saving} in total. Usage is expected to reach it in {risk:.1}% of hours."),
+        format!(
+            "The lower limit saves {saving} in total. Usage is expected to reach it in {risk:.1}% of hours."
+        ),
     ]
 }
 
 pub(super) fn vote(_: &CouncilSnapshot, facts: &WorkloadFacts, action: CouncilAction) -> Opinion {
-    let CouncilAction::Resize { from, to } = action else { return None };
+    let CouncilAction::Resize { from, to } = action else {
+        return None;
+    };
     let total = |growth: u64| growth.saturating_mul(facts.replicas.max(1).into());
-    match (total(to.cpu.0.saturating_sub(from.cpu.0).into()), total(to.memory_limit.0.saturating_sub(from.memory_limit.0))) {
+    match (
+        total(to.cpu.0.saturating_sub(from.cpu.0).into()),
+        total(to.memory_limit.0.saturating_sub(from.memory_limit.0)),
+    ) {
         (0, 0) => None,
-        (cpu, memory) if cpu > CPU_GROWTH_MAX || memory > MEMORY_GROWTH_MAX => {
-            Some((Stance::Against, "The increase is large for all replicas together."))
-        }
+        (cpu, memory) if cpu > CPU_GROWTH_MAX || memory > MEMORY_GROWTH_MAX => Some((
+            Stance::Against,
+            "The increase is large for all replicas together.",
+        )),
         _ => Some((Stance::Abstain, "The increase is small.")),
     }
 }

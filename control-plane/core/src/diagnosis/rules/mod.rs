@@ -42,16 +42,34 @@ const RULES: [Rule; 17] = [
 pub(super) fn apply(case: &Case<'_>) -> Vec<Proof> {
     let blocked = workload::blocked(case);
     // An ended replica says nothing about what keeps new ones from starting.
-    let replicas = case.replicas.iter().filter(|replica| replica.alloc.run || blocked.is_none());
-    let mut of_replicas: Vec<Proof> = replicas.flat_map(|replica| examine(case, replica)).collect();
-    if of_replicas.iter().any(|proof| proof.finding.cause != Cause::Unknown) && case.error_percent.is_some() {
+    let replicas = case
+        .replicas
+        .iter()
+        .filter(|replica| replica.alloc.run || blocked.is_none());
+    let mut of_replicas: Vec<Proof> = replicas
+        .flat_map(|replica| examine(case, replica))
+        .collect();
+    if of_replicas
+        .iter()
+        .any(|proof| proof.finding.cause != Cause::Unknown)
+        && case.error_percent.is_some()
+    {
         // The errors of the whole workload make its other replicas look failing too.
         of_replicas.retain(|proof| proof.finding.cause != Cause::Unknown);
     }
     let is_explained = blocked.is_some() || case.replicas.iter().any(|replica| !replica.alloc.run);
-    let unexplained = case.problem.as_ref().filter(|(reason, _)| !is_explained && !reason.is_benign());
-    let unexplained = unexplained.map(|(reason, _)| unknown(case).evidence(EvidenceSource::Status, describe(reason)));
-    blocked.into_iter().chain(unexplained).chain(of_replicas).chain(workload::late_start(case)).collect()
+    let unexplained = case
+        .problem
+        .as_ref()
+        .filter(|(reason, _)| !is_explained && !reason.is_benign());
+    let unexplained = unexplained
+        .map(|(reason, _)| unknown(case).evidence(EvidenceSource::Status, describe(reason)));
+    blocked
+        .into_iter()
+        .chain(unexplained)
+        .chain(of_replicas)
+        .chain(workload::late_start(case))
+        .collect()
 }
 
 fn examine(case: &Case<'_>, replica: &Replica<'_>) -> Vec<Proof> {
@@ -61,12 +79,16 @@ fn examine(case: &Case<'_>, replica: &Replica<'_>) -> Vec<Proof> {
         lines.reverse();
         case.is_failing(replica).then(|| unknown(case).quote(lines))
     };
-    let Some(proof) = matched.or_else(fallback) else { return vec![] };
+    let Some(proof) = matched.or_else(fallback) else {
+        return vec![];
+    };
     let mut proofs = release::attribute(case, replica, proof);
     for Proof { finding, .. } in &mut proofs {
         finding.evidence.splice(0..0, symptoms(case, replica));
         // New limits or a restart would apply to the target release, not to the one that has the problem.
-        if replica.alloc.release != case.workload.release && !matches!(finding.remedy, Some(Remedy::CordonNode { .. })) {
+        if replica.alloc.release != case.workload.release
+            && !matches!(finding.remedy, Some(Remedy::CordonNode { .. }))
+        {
             finding.remedy = None;
         }
     }
@@ -83,14 +105,33 @@ fn symptoms(case: &Case<'_>, replica: &Replica<'_>) -> Vec<Evidence> {
         let name = replica.alloc.name();
         let release = replica.alloc.release;
         let node = &replica.node.facts.name;
-        Evidence { source: EvidenceSource::Status, text: format!("{name} (release {release}, on {node}): {}{restarts}", describe(failure)) }
+        Evidence {
+            source: EvidenceSource::Status,
+            text: format!(
+                "{name} (release {release}, on {node}): {}{restarts}",
+                describe(failure)
+            ),
+        }
     });
-    let errors = case.error_percent.map(|percent| format!("{percent:.0}% of the requests get a 5xx response"));
-    status.into_iter().chain(errors.map(|text| Evidence { source: EvidenceSource::Metrics, text })).collect()
+    let errors = case
+        .error_percent
+        .map(|percent| format!("{percent:.0}% of the requests get a 5xx response"));
+    status
+        .into_iter()
+        .chain(errors.map(|text| Evidence {
+            source: EvidenceSource::Metrics,
+            text,
+        }))
+        .collect()
 }
 
 fn unknown(case: &Case<'_>) -> Proof {
     let key = &case.workload.key;
     let fix = format!("read `optimus logs {key}` and `optimus explain {key}`");
-    Proof::new(Cause::Unknown, Confidence::Low, "the workload is failing, and the evidence matches no known cause", fix)
+    Proof::new(
+        Cause::Unknown,
+        Confidence::Low,
+        "the workload is failing, and the evidence matches no known cause",
+        fix,
+    )
 }

@@ -16,7 +16,9 @@ const CHANGES_SHOWN: usize = 8;
 /// Combines a replica's proof with the finding that its release is to blame, if it is. A specific cause stays first.
 pub(super) fn attribute(case: &Case<'_>, replica: &Replica<'_>, proof: Proof) -> Vec<Proof> {
     let cause = proof.finding.cause;
-    let Some(mut blame) = bad_release(case, replica) else { return vec![proof] };
+    let Some(mut blame) = bad_release(case, replica) else {
+        return vec![proof];
+    };
     match cause {
         Cause::Unknown => {
             blame.log_lines = proof.log_lines;
@@ -28,10 +30,15 @@ pub(super) fn attribute(case: &Case<'_>, replica: &Replica<'_>, proof: Proof) ->
             vec![blame]
         }
         // A connection that fails right after only the configuration changed points to a wrong address.
-        Cause::DependencyDown if blame.finding.cause == Cause::BadConfiguration && case.down_dependency(replica.spec).is_none() => {
+        Cause::DependencyDown
+            if blame.finding.cause == Cause::BadConfiguration
+                && case.down_dependency(replica.spec).is_none() =>
+        {
             vec![blame, proof]
         }
-        Cause::DependencyDown | Cause::UnhealthyNode | Cause::NoisyNeighbor | Cause::DiskFull => vec![proof],
+        Cause::DependencyDown | Cause::UnhealthyNode | Cause::NoisyNeighbor | Cause::DiskFull => {
+            vec![proof]
+        }
         _ => vec![proof, blame],
     }
 }
@@ -40,10 +47,16 @@ fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let state = case.state;
     let key = &case.workload.key;
     let number = replica.alloc.release;
-    let deployment = recent_deployment(state, case.workload, case.now).filter(|d| d.release == number && d.trigger != "rollback")?;
+    let deployment = recent_deployment(state, case.workload, case.now)
+        .filter(|d| d.release == number && d.trigger != "rollback")?;
     let previous = deployment.from_release?;
-    let previous_worked = state.deployments_of(key).any(|d| d.release == previous && d.phase == DeploymentPhase::Succeeded)
-        && !case.replicas.iter().any(|other| other.alloc.release == previous && other.failure.is_some());
+    let previous_worked = state
+        .deployments_of(key)
+        .any(|d| d.release == previous && d.phase == DeploymentPhase::Succeeded)
+        && !case
+            .replicas
+            .iter()
+            .any(|other| other.alloc.release == previous && other.failure.is_some());
     if !previous_worked || !case.is_failing(replica) {
         return None;
     }
@@ -54,9 +67,17 @@ fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
     let (cause, what) = match program {
         Some(_) => (Cause::BadRelease, "fails"),
         None if configuration.is_empty() => return None, // A restart or a new limit changed nothing that can be rolled back.
-        None => (Cause::BadConfiguration, "changed only the configuration and fails"),
+        None => (
+            Cause::BadConfiguration,
+            "changed only the configuration and fails",
+        ),
     };
-    let changes: Vec<String> = program.map(str::to_owned).into_iter().chain(configuration).take(CHANGES_SHOWN).collect();
+    let changes: Vec<String> = program
+        .map(str::to_owned)
+        .into_iter()
+        .chain(configuration)
+        .take(CHANGES_SHOWN)
+        .collect();
     let is_current = case.workload.release == number;
     let fix = if is_current {
         format!("roll back: `optimus rollback {key} --to {previous}`")
@@ -69,22 +90,59 @@ fn bad_release(case: &Case<'_>, replica: &Replica<'_>) -> Option<Proof> {
         DeploymentPhase::Succeeded => Confidence::Medium,
         _ => Confidence::High,
     };
-    let proof = Proof::new(cause, confidence, format!("release {number} {what}, and release {previous} worked"), fix)
-        .evidence(EvidenceSource::Release, format!("release {number} changed {}", changes.join(", ")))
-        .evidence(EvidenceSource::Release, format!("its deployment began at {}: {}", deployment.created_at, deployment.phase.as_str()));
-    Some(proof.remedy((is_current && confidence > Confidence::Low).then_some(Remedy::RollBack { release: previous })))
+    let proof = Proof::new(
+        cause,
+        confidence,
+        format!("release {number} {what}, and release {previous} worked"),
+        fix,
+    )
+    .evidence(
+        EvidenceSource::Release,
+        format!("release {number} changed {}", changes.join(", ")),
+    )
+    .evidence(
+        EvidenceSource::Release,
+        format!(
+            "its deployment began at {}: {}",
+            deployment.created_at,
+            deployment.phase.as_str()
+        ),
+    );
+    Some(
+        proof.remedy(
+            (is_current && confidence > Confidence::Low)
+                .then_some(Remedy::RollBack { release: previous }),
+        ),
+    )
 }
 
-fn changed_names<V: PartialEq>(kind: &str, old: &BTreeMap<String, V>, new: &BTreeMap<String, V>) -> Vec<String> {
+fn changed_names<V: PartialEq>(
+    kind: &str,
+    old: &BTreeMap<String, V>,
+    new: &BTreeMap<String, V>,
+) -> Vec<String> {
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    names.into_iter().filter(|name| old.get(*name) != new.get(*name)).map(|name| format!("{kind} {name}")).collect()
+    names
+        .into_iter()
+        .filter(|name| old.get(*name) != new.get(*name))
+        .map(|name| format!("{kind} {name}"))
+        .collect()
 }
 
 /// Names the variables, secrets and config files that differ, without their values.
 fn configuration_changes(old: &Release, new: &Release) -> Vec<String> {
     let variables = changed_names("variable", &old.spec.env, &new.spec.env);
-    let files = changed_names("config file", &old.spec.runtime.files, &new.spec.runtime.files);
-    [variables, changed_names("secret", &old.secrets, &new.secrets), files].concat()
+    let files = changed_names(
+        "config file",
+        &old.spec.runtime.files,
+        &new.spec.runtime.files,
+    );
+    [
+        variables,
+        changed_names("secret", &old.secrets, &new.secrets),
+        files,
+    ]
+    .concat()
 }
 
 /// Names the main difference apart from the configuration and the settings that are applied in place.
@@ -97,10 +155,15 @@ fn program_change(old: &Release, new: &Release) -> Option<&'static str> {
     new.runtime.env_references = old.runtime.env_references.clone();
     let changes = [
         (old.driver != new.driver, "the image or container settings"),
-        (old.artifact != new.artifact || old.build != new.build, "the code"),
+        (
+            old.artifact != new.artifact || old.build != new.build,
+            "the code",
+        ),
         (old.run != new.run, "the command"),
         (old.health != new.health, "the health checks"),
         (old.must_restart_for(&new), "the runtime settings"),
     ];
-    changes.into_iter().find_map(|(changed, name)| changed.then_some(name))
+    changes
+        .into_iter()
+        .find_map(|(changed, name)| changed.then_some(name))
 }

@@ -18,22 +18,43 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
     let key = &case.workload.key;
     let spec = &case.state.release(key, *release)?.spec;
     let unschedulable = || {
-        let fix = format!("`optimus explain {key}` lists the failed checks; relax them, or add capacity");
-        Proof::new(Cause::Unschedulable, High, "a replica cannot be placed on any node", fix)
+        let fix =
+            format!("`optimus explain {key}` lists the failed checks; relax them, or add capacity");
+        Proof::new(
+            Cause::Unschedulable,
+            High,
+            "a replica cannot be placed on any node",
+            fix,
+        )
     };
     let proof = match reason {
         Reason::NoNodeFits { nodes, counts } => {
             // Nodes that the workload may never use say nothing about the others.
-            let refusals = nodes.iter().chain(counts.iter().map(|count| &count.nearest)).map(|node| &node.reason);
+            let refusals = nodes
+                .iter()
+                .chain(counts.iter().map(|count| &count.nearest))
+                .map(|node| &node.reason);
             let is_excluded = |refusal: &&InfeasibleReason| {
                 matches!(
                     refusal,
-                    InfeasibleReason::Constraint { .. } | InfeasibleReason::Pool { .. } | InfeasibleReason::VolumeElsewhere { .. }
+                    InfeasibleReason::Constraint { .. }
+                        | InfeasibleReason::Pool { .. }
+                        | InfeasibleReason::VolumeElsewhere { .. }
                 )
             };
-            let eligible: Vec<&InfeasibleReason> = refusals.filter(|refusal| !is_excluded(refusal)).collect();
-            if !eligible.is_empty() && eligible.iter().all(|refusal| **refusal == InfeasibleReason::DiskFull) {
-                Proof::new(Cause::DiskFull, High, "every suitable node has a full disk", "free disk space on the nodes")
+            let eligible: Vec<&InfeasibleReason> =
+                refusals.filter(|refusal| !is_excluded(refusal)).collect();
+            if !eligible.is_empty()
+                && eligible
+                    .iter()
+                    .all(|refusal| **refusal == InfeasibleReason::DiskFull)
+            {
+                Proof::new(
+                    Cause::DiskFull,
+                    High,
+                    "every suitable node has a full disk",
+                    "free disk space on the nodes",
+                )
             } else {
                 unschedulable()
             }
@@ -44,19 +65,39 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
             dependency_down(case, (name.clone(), case.outage(name)?), High)
         }
         Reason::Missing { what } if what.starts_with("volume ") => unschedulable(),
-        Reason::Missing { what } if what.starts_with("secret ") => {
-            Proof::new(Cause::BadConfiguration, High, "a secret of the workload does not exist", "create it with `optimus secret set`")
+        Reason::Missing { what } if what.starts_with("secret ") => Proof::new(
+            Cause::BadConfiguration,
+            High,
+            "a secret of the workload does not exist",
+            "create it with `optimus secret set`",
+        ),
+        Reason::Missing { what } if what.starts_with("job ") => {
+            return Some(dependency_down(case, case.down_dependency(spec)?, High));
         }
-        Reason::Missing { what } if what.starts_with("job ") => return Some(dependency_down(case, case.down_dependency(spec)?, High)),
         Reason::Missing { what } if what.contains("pull image") => {
             let fix = "check the image's name and tag, `container.auth_secret`, and that the nodes can reach the registry";
-            Proof::new(Cause::ImagePullFailed, High, format!("the nodes cannot pull the image of release {release}"), fix)
-                .quote([what.as_str()])
+            Proof::new(
+                Cause::ImagePullFailed,
+                High,
+                format!("the nodes cannot pull the image of release {release}"),
+                fix,
+            )
+            .quote([what.as_str()])
         }
         Reason::BuildFailed { why, last_lines } => {
-            let lines = last_lines[last_lines.len().saturating_sub(BUILD_LINES_SHOWN)..].iter().chain([why]).map(String::as_str);
-            let fix = "find the build with `optimus builds`, correct the failed step and deploy again";
-            Proof::new(Cause::BuildFailed, High, format!("the build of release {release} failed"), fix).quote(lines)
+            let lines = last_lines[last_lines.len().saturating_sub(BUILD_LINES_SHOWN)..]
+                .iter()
+                .chain([why])
+                .map(String::as_str);
+            let fix =
+                "find the build with `optimus builds`, correct the failed step and deploy again";
+            Proof::new(
+                Cause::BuildFailed,
+                High,
+                format!("the build of release {release} failed"),
+                fix,
+            )
+            .quote(lines)
         }
         _ => return None,
     };
@@ -66,6 +107,14 @@ pub(super) fn blocked(case: &Case<'_>) -> Option<Proof> {
 pub(super) fn late_start(case: &Case<'_>) -> Option<Proof> {
     let (took, deadline) = symptoms::late_start(case.state, case.workload, case.now)?;
     let summary = "the program became ready only after its deployment had failed";
-    let proof = Proof::new(Cause::SlowStart, High, summary, "raise `update.deadline` to more than the start takes");
-    Some(proof.evidence(EvidenceSource::Release, format!("a replica took {took} to become ready, and the deadline is {deadline}")))
+    let proof = Proof::new(
+        Cause::SlowStart,
+        High,
+        summary,
+        "raise `update.deadline` to more than the start takes",
+    );
+    Some(proof.evidence(
+        EvidenceSource::Release,
+        format!("a replica took {took} to become ready, and the deadline is {deadline}"),
+    ))
 }

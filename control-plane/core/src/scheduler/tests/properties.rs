@@ -33,8 +33,9 @@ fn placement() -> impl Strategy<Value = String> {
         1 => Just("disk = \"40G\""),
     ];
     let port = prop_oneof![2 => Just(""), 1 => Just("port = 8080"), 1 => Just("port = \"auto\"")];
-    (constraint, affinity, spread, more, port, 1u32..15)
-        .prop_map(|(a, b, c, d, e, cpu)| format!("{a}\n{b}\n{c}\n{d}\n{e}\ncpu = 0.{cpu:02}\nmemory = \"64M\""))
+    (constraint, affinity, spread, more, port, 1u32..15).prop_map(|(a, b, c, d, e, cpu)| {
+        format!("{a}\n{b}\n{c}\n{d}\n{e}\ncpu = 0.{cpu:02}\nmemory = \"64M\"")
+    })
 }
 
 #[derive(Debug, Clone)]
@@ -48,33 +49,57 @@ struct GeneratedCluster {
 }
 
 fn generated_cluster() -> impl Strategy<Value = GeneratedCluster> {
-    let node = (0u8..4, 0u8..10, any::<bool>(), 0u8..3, 1u8..5, prop_oneof![3 => Just(0u16), 1 => Just(500u16)]);
+    let node = (
+        0u8..4,
+        0u8..10,
+        any::<bool>(),
+        0u8..3,
+        1u8..5,
+        prop_oneof![3 => Just(0u16), 1 => Just(500u16)],
+    );
     (
         proptest::collection::vec(node, 1..12),
         proptest::collection::vec((any::<bool>(), 0u8..12, any::<bool>()), 0..10),
         any::<bool>(),
         proptest::option::weighted(0.3, 0u8..12),
     )
-        .prop_map(|(nodes, copies, pack, quota)| GeneratedCluster { nodes, allocs: copies, pack, quota })
+        .prop_map(|(nodes, copies, pack, quota)| GeneratedCluster {
+            nodes,
+            allocs: copies,
+            pack,
+            quota,
+        })
 }
 
 fn cluster(generated: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
     let mut cluster = Cluster::with(generated.nodes.len(), |n, facts| {
         let (zone, number, pooled, gpus, cores, load) = generated.nodes[n];
         if zone < 3 {
-            facts.labels.insert("zone".into(), ["a", "b", "c"][usize::from(zone)].into());
+            facts
+                .labels
+                .insert("zone".into(), ["a", "b", "c"][usize::from(zone)].into());
         }
         facts.labels.insert("n".into(), number.to_string());
         facts.pool = pooled.then(|| name("p")).filter(|_| n % 2 == 0);
         let ids = (0..gpus).map(|id| id.to_string()).collect();
-        facts.devices = vec![DeviceGroup { vendor: "v".into(), kind: "gpu".into(), name: "g".into(), ids, ..DeviceGroup::default() }];
+        facts.devices = vec![DeviceGroup {
+            vendor: "v".into(),
+            kind: "gpu".into(),
+            name: "g".into(),
+            ids,
+            ..DeviceGroup::default()
+        }];
         facts.cpu = Millicores(u32::from(cores) * 250);
         facts.load = load;
     });
     let other = super::spec("cpu = 0.05\nmemory = \"1M\"");
     for (own, at, ended) in &generated.allocs {
         let node = node_id(usize::from(*at) % generated.nodes.len());
-        let (workload, spec) = if *own { ("web", spec) } else { ("other", &other) };
+        let (workload, spec) = if *own {
+            ("web", spec)
+        } else {
+            ("other", &other)
+        };
         if *own && fits(&cluster.state, node, &key("web"), spec, None, NOW).is_err() {
             continue;
         }
@@ -84,11 +109,26 @@ fn cluster(generated: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
         }
     }
     if generated.pack {
-        cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), strategy: PlacementStrategy::BinPack }));
+        cluster.state.pools.insert(
+            name("default"),
+            Arc::new(Pool {
+                name: name("default"),
+                strategy: PlacementStrategy::BinPack,
+            }),
+        );
     }
     if let Some(copies) = generated.quota {
-        let quota = Quota { replicas: Some(u32::from(copies)), ..Quota::default() };
-        cluster.state.quotas.insert(QuotaKey { project: name("shop"), environment: None }, Arc::new(quota));
+        let quota = Quota {
+            replicas: Some(u32::from(copies)),
+            ..Quota::default()
+        };
+        cluster.state.quotas.insert(
+            QuotaKey {
+                project: name("shop"),
+                environment: None,
+            },
+            Arc::new(quota),
+        );
     }
     cluster
 }
@@ -189,7 +229,11 @@ fn best_node_uncached(state: &State, request: PlacementRequest<'_>) -> Option<No
     evaluations.sort_by_key(|j| j.node);
     for evaluation in evaluations {
         let fits = fits(state, evaluation.node, request.key, request.spec, None, NOW);
-        assert_eq!(evaluation.result.as_ref().err(), fits.as_ref().err(), "the explanation disagrees with `fits`");
+        assert_eq!(
+            evaluation.result.as_ref().err(),
+            fits.as_ref().err(),
+            "the explanation disagrees with `fits`"
+        );
         if let Ok(score) = evaluation.result
             && best.is_none_or(|(best_total, _)| score.total() > best_total)
         {

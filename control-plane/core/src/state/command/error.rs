@@ -8,7 +8,10 @@ use optimus_common::spec::job::{PARAM_MAX, PAYLOAD_MAX};
 use optimus_common::{Name, NodeId, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{AccessChangeError, EnvironmentKey, IngressError, ObjectRef, QuotaKey, SecretKey, SecretScope, VolumeKey};
+use crate::state::{
+    AccessChangeError, EnvironmentKey, IngressError, ObjectRef, QuotaKey, SecretKey, SecretScope,
+    VolumeKey,
+};
 
 /// The reason why a command was rejected. It is stored, so it holds values and is formatted only when read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -39,16 +42,25 @@ pub enum CommandError {
     NoSuchServer(u64),
     #[error("the join token is for {is}s, not for {wanted}s")]
     TokenRole { is: Role, wanted: Role },
-    #[error("the cluster is at version {cluster}, but this server supports only up to version {server}; upgrade it first")]
+    #[error(
+        "the cluster is at version {cluster}, but this server supports only up to version {server}; upgrade it first"
+    )]
     #[serde(rename = "TooOld")]
     ServerTooOld { cluster: u32, server: u32 },
     #[error("cannot remove server {0}: it is the last server")]
     LastServer(u64),
     #[error("cannot perform this action on workload {key}: {why}")]
     #[serde(rename = "CannotSteer")]
-    InvalidDeploymentAction { key: WorkloadKey, why: DeploymentActionError },
+    InvalidDeploymentAction {
+        key: WorkloadKey,
+        why: DeploymentActionError,
+    },
     #[error("workload {key} changed at revision {now}, after revision {expected}; plan again")]
-    ChangedSince { key: WorkloadKey, expected: u64, now: u64 },
+    ChangedSince {
+        key: WorkloadKey,
+        expected: u64,
+        now: u64,
+    },
     #[error("workload {key} has no release {release}; old releases are deleted automatically")]
     NoSuchRelease { key: WorkloadKey, release: u64 },
     #[error("there is no secret {0}")]
@@ -61,30 +73,46 @@ pub enum CommandError {
     #[error("there is no environment {0}")]
     NoSuchEnvironment(EnvironmentKey),
     #[error("environment {key} is in use: {by}")]
-    EnvironmentInUse { key: EnvironmentKey, by: Box<ObjectRef> },
+    EnvironmentInUse {
+        key: EnvironmentKey,
+        by: Box<ObjectRef>,
+    },
     #[error("environment {key} was last changed at revision {now}, not {expected}; read it again")]
-    EnvironmentChanged { key: EnvironmentKey, expected: u64, now: u64 },
+    EnvironmentChanged {
+        key: EnvironmentKey,
+        expected: u64,
+        now: u64,
+    },
     #[error("{key} exceeds its environment's maximum: {above}")]
-    AboveMaximum { key: WorkloadKey, above: MaximumExceeded },
+    AboveMaximum {
+        key: WorkloadKey,
+        above: MaximumExceeded,
+    },
     #[error("there is no quota for {0}")]
     NoSuchQuota(QuotaKey),
     #[error("there is no pool {0}")]
     NoSuchPool(optimus_common::Name),
     #[error("there is no volume {0}")]
     NoSuchVolume(VolumeKey),
-    #[error("the cluster is at version {cluster}, but this requires version {needed}; upgrade the remaining servers first")]
+    #[error(
+        "the cluster is at version {cluster}, but this requires version {needed}; upgrade the remaining servers first"
+    )]
     #[serde(rename = "NotYet")]
     ClusterVersionTooLow { cluster: u32, needed: u32 },
     #[error("the cluster has not been created yet")]
     NoCluster,
-    #[error("a CA rotation is already in progress, or the CA or root key was just rotated; check `optimus cluster status` and try again")]
+    #[error(
+        "a CA rotation is already in progress, or the CA or root key was just rotated; check `optimus cluster status` and try again"
+    )]
     #[serde(rename = "RotationUnderWay")]
     RotationInProgress,
     #[error("server {0} joined during the rotation and does not have the new root key; try again")]
     RootKeyNotHeld(u64),
     #[error("no CA rotation is in progress")]
     NoRotation,
-    #[error("the rotation cannot be aborted because the new CA is already signing; start another rotation after this one completes")]
+    #[error(
+        "the rotation cannot be aborted because the new CA is already signing; start another rotation after this one completes"
+    )]
     RotationPastAbort,
     #[error("{0} is not a job")]
     NotAJob(WorkloadKey),
@@ -95,7 +123,9 @@ pub enum CommandError {
     #[error("run {1} of {0} has already finished")]
     #[serde(rename = "RunOver")]
     RunFinished(WorkloadKey, u64),
-    #[error("the run queue of {key} is full ({waiting} waiting); try again after a run has started")]
+    #[error(
+        "the run queue of {key} is full ({waiting} waiting); try again after a run has started"
+    )]
     #[serde(rename = "RunsFull")]
     RunQueueFull { key: WorkloadKey, waiting: u32 },
     #[error("{0}")]
@@ -111,7 +141,11 @@ pub enum CommandError {
     #[error("artifact {0} is not stored on a majority of servers; upload it first")]
     ArtifactNotStored(optimus_common::artifact::Digest),
     #[error("volume {volume} is in use by {by}; {}", if *.moving { "it cannot be moved" } else { "it cannot be removed" })]
-    VolumeInUse { volume: VolumeKey, by: String, moving: bool },
+    VolumeInUse {
+        volume: VolumeKey,
+        by: String,
+        moving: bool,
+    },
     #[error("there are no backups of {0}")]
     NoBackups(WorkloadKey),
     #[error("backup run {run} of {key} is in progress")]
@@ -133,8 +167,14 @@ pub enum CommandError {
     Council(crate::state::CouncilError),
     #[error("there is no notification receiver {0}")]
     NoSuchReceiver(Name),
-    #[error("{key} is autoscaled between {min} and {max} replicas; change `replicas` in its project file and deploy it")]
-    Autoscaled { key: WorkloadKey, min: u32, max: u32 },
+    #[error(
+        "{key} is autoscaled between {min} and {max} replicas; change `replicas` in its project file and deploy it"
+    )]
+    Autoscaled {
+        key: WorkloadKey,
+        min: u32,
+        max: u32,
+    },
     #[error("{0}")]
     Pipeline(crate::state::PipelineError),
 }
@@ -187,7 +227,10 @@ pub enum RunInputError {
     Missing(String),
     #[error("the job has no parameter {0:?}")]
     Unknown(String),
-    #[error("parameter {name} is longer than {} bytes or contains a NUL byte", PARAM_MAX)]
+    #[error(
+        "parameter {name} is longer than {} bytes or contains a NUL byte",
+        PARAM_MAX
+    )]
     #[serde(rename = "Unfit")]
     InvalidValue { name: String },
     #[error("the job requires a payload")]
@@ -205,7 +248,9 @@ pub enum RunInputError {
 fn limit_name(stored: &str) -> &str {
     match stored {
         "copies" => "replicas",
-        "programs that were let in and have not come" => "approved logins that have not been completed",
+        "programs that were let in and have not come" => {
+            "approved logins that have not been completed"
+        }
         "builds that wait" => "queued builds",
         "runs that wait or are active" => "queued or active runs",
         other => other,

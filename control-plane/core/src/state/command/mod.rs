@@ -19,14 +19,16 @@ use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{AllocStatus, NodeFingerprint};
 use optimus_common::spec::Kind;
-use optimus_common::{AllocId, BuildId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
+use optimus_common::{
+    AllocId, BuildId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey,
+};
 use serde::{Deserialize, Serialize};
 
 use super::ca_rotation::{ClusterMember, RotationPhase};
 use super::{
-    AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey, Feature, IngressChange, ObjectRef, Pool, Quota,
-    QuotaKey, ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange,
-    WrappedDataKey,
+    AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey,
+    Feature, IngressChange, ObjectRef, Pool, Quota, QuotaKey, ReleaseOriginRecord, Rewrap, Sample,
+    SecretKey, SecretScope, Volume, VolumeKey, VolumeMoveStep, WebhookChange, WrappedDataKey,
 };
 
 /// A command with its timestamp and the data that makes a retry idempotent.
@@ -433,27 +435,46 @@ impl Command {
     /// earlier.
     pub fn level(&self) -> u32 {
         match self {
-            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.file.is_some()) => 6,
+            Command::Deploy { items } | Command::DeployIf { items, .. }
+                if items.iter().any(|item| item.file.is_some()) =>
+            {
+                6
+            }
             // An older server would drop these settings.
-            Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
+            Command::Deploy { items }
+            | Command::DeployIf { items, .. }
+            | Command::Promote { items, .. }
                 if items.iter().any(|DeployItem { spec, .. }| {
-                    spec.uses_container_extensions() || spec.autoscale.is_some() || !spec.monitoring.is_default()
+                    spec.uses_container_extensions()
+                        || spec.autoscale.is_some()
+                        || !spec.monitoring.is_default()
                 }) =>
             {
                 6
             }
-            Command::Backup { step: super::BackupStep::WalStatus { .. }, .. } => Feature::WalStatus.level(),
-            Command::MoveVolume { .. } | Command::ChangeNode { change: NodeChange::DrainWithVolumes { .. }, .. } => 6,
+            Command::Backup {
+                step: super::BackupStep::WalStatus { .. },
+                ..
+            } => Feature::WalStatus.level(),
+            Command::MoveVolume { .. }
+            | Command::ChangeNode {
+                change: NodeChange::DrainWithVolumes { .. },
+                ..
+            } => 6,
             Command::FlushEvents { .. } => Feature::EventRepeats.level(),
             Command::Alerts(_) => Feature::Alerts.level(),
             Command::Autoscale(_) => 6,
-            Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => Feature::Notifications.level(),
+            Command::Receiver(_) | Command::Webhook(WebhookChange::Dropped { .. }) => {
+                Feature::Notifications.level()
+            }
             Command::Otlp(_) => 6,
             Command::Pipeline { .. } => Feature::Pipelines.level(),
             Command::Council(_) => Feature::Council.level(),
             Command::Ingress(_) => 5,
             // An older server would drop the network settings.
-            Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. }
+            Command::Deploy { items }
+            | Command::DeployIf { items, .. }
+            | Command::Promote { items, .. }
                 if items.iter().any(|item| item.spec.uses_network_features()) =>
             {
                 5
@@ -461,22 +482,49 @@ impl Command {
             Command::AckEvents { .. } | Command::ResumeCluster => 4,
             Command::RecordAttach { .. } | Command::RecordDuplicateNode { .. } => 4,
             // An older server would drop the fields that it does not know.
-            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| !item.spec.runtime.is_default()) => 4,
+            Command::Deploy { items } | Command::DeployIf { items, .. }
+                if items.iter().any(|item| !item.spec.runtime.is_default()) =>
+            {
+                4
+            }
             // An older server would start a replacement while the replica is still running.
-            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.placement.exclusive) => 4,
-            Command::Artifact(_) | Command::ChangeNode { change: NodeChange::Set { .. }, .. } => 4,
+            Command::Deploy { items } | Command::DeployIf { items, .. }
+                if items.iter().any(|item| item.spec.placement.exclusive) =>
+            {
+                4
+            }
+            Command::Artifact(_)
+            | Command::ChangeNode {
+                change: NodeChange::Set { .. },
+                ..
+            } => 4,
             // An older agent would run the workload in a host directory.
             Command::Deploy { items } if items.iter().any(|item| item.spec.artifact.is_some()) => 4,
             Command::If { then, .. } => then.level().max(4),
             Command::Backup { .. } | Command::SetBackupKey { .. } => 4,
             // An older server would drop the backup policy.
-            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.backup.is_some()) => 4,
-            Command::SetEnvironment { .. } | Command::RemoveEnvironment { .. } | Command::Promote { .. } => 4,
-            Command::ControlDeployment { action: DeploymentAction::Approve { .. }, .. } => 4,
-            Command::Access(_) | Command::Audit(_) | Command::RefreshSecrets { .. } | Command::Build { .. } | Command::Webhook(_) => 4,
+            Command::Deploy { items } | Command::DeployIf { items, .. }
+                if items.iter().any(|item| item.spec.backup.is_some()) =>
+            {
+                4
+            }
+            Command::SetEnvironment { .. }
+            | Command::RemoveEnvironment { .. }
+            | Command::Promote { .. } => 4,
+            Command::ControlDeployment {
+                action: DeploymentAction::Approve { .. },
+                ..
+            } => 4,
+            Command::Access(_)
+            | Command::Audit(_)
+            | Command::RefreshSecrets { .. }
+            | Command::Build { .. }
+            | Command::Webhook(_) => 4,
             Command::Audited { command, .. } => command.level().max(Feature::Audit.level()),
             Command::Resize { .. } | Command::CountTraffic { .. } => 3,
-            Command::ControlDeployment { .. } | Command::AckEndpoints { .. } | Command::DeployIf { .. } => 3,
+            Command::ControlDeployment { .. }
+            | Command::AckEndpoints { .. }
+            | Command::DeployIf { .. } => 3,
             Command::Plan(plan) => plan.level(),
             Command::StartRun(_)
             | Command::CancelRun { .. }
@@ -487,10 +535,17 @@ impl Command {
             | Command::Rebalance { .. } => 3,
             // An older server can decode these specs, but would misinterpret them.
             Command::Deploy { items } if items.iter().any(|i| i.spec.kind != Kind::Service) => 3,
-            Command::RemoveServer { .. } | Command::ForgetServer { .. } | Command::RemoveNode { .. } => 2,
+            Command::RemoveServer { .. }
+            | Command::ForgetServer { .. }
+            | Command::RemoveNode { .. } => 2,
             Command::Rewrap(_) => 3,
-            Command::RotateCa { .. } | Command::AbortRotation { .. } | Command::ForceRotation | Command::StepRotation { .. } => 3,
-            Command::MemberCa { .. } | Command::MemberClock { .. } | Command::RotationWaited { .. } => 3,
+            Command::RotateCa { .. }
+            | Command::AbortRotation { .. }
+            | Command::ForceRotation
+            | Command::StepRotation { .. } => 3,
+            Command::MemberCa { .. }
+            | Command::MemberClock { .. }
+            | Command::RotationWaited { .. } => 3,
             Command::SetQuota { .. }
             | Command::RemoveQuota { .. }
             | Command::SetPool { .. }
@@ -500,9 +555,15 @@ impl Command {
             | Command::SetSecret { .. }
             | Command::RemoveSecret { .. } => 3,
             // An older server would not deliver the secrets.
-            Command::Deploy { items } if items.iter().any(|item| !item.spec.secrets.is_empty()) => 3,
+            Command::Deploy { items } if items.iter().any(|item| !item.spec.secrets.is_empty()) => {
+                3
+            }
             // An older server would ignore the placement rules.
-            Command::Deploy { items } if items.iter().any(|item| !item.spec.placement.is_default()) => 3,
+            Command::Deploy { items }
+                if items.iter().any(|item| !item.spec.placement.is_default()) =>
+            {
+                3
+            }
             _ => 1,
         }
     }

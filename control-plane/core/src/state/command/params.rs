@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_common::spec::{Resources, WorkloadSpec};
-use optimus_common::{AllocId, Bytes, DeploymentId, Millicores, Name, Reason, RunId, Timestamp, WorkloadKey};
+use optimus_common::{
+    AllocId, Bytes, DeploymentId, Millicores, Name, Reason, RunId, Timestamp, WorkloadKey,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{RunPhase, ScheduledTime, SkipReason};
@@ -50,9 +52,17 @@ impl NewLimits {
         let (memory_request, memory_limit) = match (self.memory_request, self.memory_limit) {
             (None, Some(limit)) => (current.memory_request.min(limit), limit),
             (Some(request), None) => (request, current.memory_limit.max(request)),
-            (request, limit) => (request.unwrap_or(current.memory_request), limit.unwrap_or(current.memory_limit)),
+            (request, limit) => (
+                request.unwrap_or(current.memory_request),
+                limit.unwrap_or(current.memory_limit),
+            ),
         };
-        Resources { cpu, memory_request, memory_limit, ..current }
+        Resources {
+            cpu,
+            memory_request,
+            memory_limit,
+            ..current
+        }
     }
 }
 
@@ -71,20 +81,48 @@ pub struct JobRunRequest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RunStep {
     /// Activates the schedule of `release`. Scheduled times up to `decided` are ignored.
-    Arm { key: WorkloadKey, release: u64, decided: Timestamp, next: Option<ScheduledTime> },
+    Arm {
+        key: WorkloadKey,
+        release: u64,
+        decided: Timestamp,
+        next: Option<ScheduledTime>,
+    },
     /// The scheduled time `due` has come.
-    Due { key: WorkloadKey, due: ScheduledTime, start: Result<RunId, SkipReason>, next: Option<ScheduledTime> },
+    Due {
+        key: WorkloadKey,
+        due: ScheduledTime,
+        start: Result<RunId, SkipReason>,
+        next: Option<ScheduledTime>,
+    },
     /// Creates the run that a new release triggers.
-    Deploy { key: WorkloadKey, release: u64, id: RunId },
+    Deploy {
+        key: WorkloadKey,
+        release: u64,
+        id: RunId,
+    },
     /// Starts a queued run.
     Begin { key: WorkloadKey, number: u64 },
     /// One of the run's allocations has succeeded.
-    Done { key: WorkloadKey, number: u64, alloc: AllocId },
+    Done {
+        key: WorkloadKey,
+        number: u64,
+        alloc: AllocId,
+    },
     /// An attempt has failed. The next one may be placed at `retry_at`; without that, the run has failed.
     #[serde(rename = "Tried")]
-    AttemptFailed { key: WorkloadKey, number: u64, alloc: AllocId, retry_at: Option<Timestamp> },
+    AttemptFailed {
+        key: WorkloadKey,
+        number: u64,
+        alloc: AllocId,
+        retry_at: Option<Timestamp>,
+    },
     /// Ends a run for a reason other than its allocations' results.
-    End { key: WorkloadKey, number: u64, phase: RunPhase, reason: Option<Reason> },
+    End {
+        key: WorkloadKey,
+        number: u64,
+        phase: RunPhase,
+        reason: Option<Reason>,
+    },
 }
 
 /// An operator's change to a node.

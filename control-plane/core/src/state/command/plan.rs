@@ -45,7 +45,12 @@ impl Plan {
     /// See [`Command::level`](super::Command::level). An older server would drop the fields that it does not know.
     pub fn level(&self) -> u32 {
         let new = !self.adopt.is_empty() || !self.drain.is_empty() || !self.migrate.is_empty();
-        self.deployments.iter().map(DeploymentStep::level).chain(new.then_some(3)).max().unwrap_or(1)
+        self.deployments
+            .iter()
+            .map(DeploymentStep::level)
+            .chain(new.then_some(3))
+            .max()
+            .unwrap_or(1)
     }
 
     /// Removes the steps that servers at `version` do not support. They are decided again after the upgrade.

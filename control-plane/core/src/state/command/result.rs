@@ -9,13 +9,9 @@ use super::CommandError;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApplyResult {
     /// The command took effect at `index`.
-    Done {
-        index: u64,
-    },
+    Done { index: u64 },
     /// The state was already as requested.
-    Unchanged {
-        index: u64,
-    },
+    Unchanged { index: u64 },
     Deployed {
         index: u64,
         deployments: Vec<DeploymentId>,

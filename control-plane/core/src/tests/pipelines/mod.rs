@@ -7,7 +7,8 @@ mod runs;
 use optimus_common::artifact::Digest;
 use optimus_common::commit::CommitInfo;
 use optimus_common::model::pipelines::{
-    GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, PullRequestInfo, RepositorySettings, StageStatus,
+    GitHostKind, GitRef, PipelineStatus, PipelineTrigger, PreviewSettings, PullRequestInfo,
+    RepositorySettings, StageStatus,
 };
 
 use super::*;
@@ -22,7 +23,11 @@ fn shop() -> Name {
 }
 
 fn commit(digit: char) -> CommitInfo {
-    CommitInfo { sha: digit.to_string().repeat(40), author: "Ana".into(), message: format!("change {digit}") }
+    CommitInfo {
+        sha: digit.to_string().repeat(40),
+        author: "Ana".into(),
+        message: format!("change {digit}"),
+    }
 }
 
 fn settings() -> RepositorySettings {
@@ -36,13 +41,19 @@ fn settings() -> RepositorySettings {
         poll_interval: None,
         role: Name::new("developer").unwrap(),
         environments: vec![],
-        previews: PreviewSettings { enabled: true, max: 2, ..PreviewSettings::default() },
+        previews: PreviewSettings {
+            enabled: true,
+            max: 2,
+            ..PreviewSettings::default()
+        },
         cluster_url: None,
     }
 }
 
 fn push(branch: &str, digit: char) -> NewPipelineRun {
-    let git_ref = GitRef::Branch { name: branch.into() };
+    let git_ref = GitRef::Branch {
+        name: branch.into(),
+    };
     NewPipelineRun {
         git_ref,
         sha: Some(commit(digit).sha),
@@ -54,8 +65,18 @@ fn push(branch: &str, digit: char) -> NewPipelineRun {
 }
 
 fn pull(number: u64, digit: char, fork: bool) -> NewPipelineRun {
-    let request = PullRequestInfo { number, title: "Add search".into(), author: "bo".into(), branch: "search".into(), fork };
-    NewPipelineRun { git_ref: GitRef::PullRequest { number }, pull_request: Some(request), ..push("search", digit) }
+    let request = PullRequestInfo {
+        number,
+        title: "Add search".into(),
+        author: "bo".into(),
+        branch: "search".into(),
+        fork,
+    };
+    NewPipelineRun {
+        git_ref: GitRef::PullRequest { number },
+        pull_request: Some(request),
+        ..push("search", digit)
+    }
 }
 
 fn rejected(error: PipelineError) -> ApplyResult {
@@ -66,12 +87,21 @@ impl World {
     fn with_repository() -> World {
         let mut world = World::new(1);
         let credentials = RepositoryCredentials::default();
-        world.pipeline(PipelineChange::Connect { settings: settings(), credentials, data_key: None, hook_id: None, by: "user ana".into() });
+        world.pipeline(PipelineChange::Connect {
+            settings: settings(),
+            credentials,
+            data_key: None,
+            hook_id: None,
+            by: "user ana".into(),
+        });
         world
     }
 
     fn pipeline(&mut self, change: PipelineChange) -> ApplyResult {
-        self.apply(Command::Pipeline { project: shop(), change })
+        self.apply(Command::Pipeline {
+            project: shop(),
+            change,
+        })
     }
 
     fn pipeline_row(&self, run: u64) -> PipelineRun {
@@ -86,7 +116,12 @@ impl World {
     fn request_run(&mut self, request: NewPipelineRun) -> Option<u64> {
         let git_ref = request.git_ref.clone();
         match self.pipeline(PipelineChange::Start(request)) {
-            ApplyResult::Done { index } => Some(self.state.started_run(&shop(), &git_ref, index).unwrap().number),
+            ApplyResult::Done { index } => Some(
+                self.state
+                    .started_run(&shop(), &git_ref, index)
+                    .unwrap()
+                    .number,
+            ),
             ApplyResult::Unchanged { .. } => None,
             other => panic!("{other:?}"),
         }
@@ -95,15 +130,36 @@ impl World {
     /// Applies a step to the stage that is current or being aborted.
     fn stage_step(&mut self, run: u64, step: StageStep) -> ApplyResult {
         let row = self.pipeline_row(run);
-        let stage = row.current_stage().map(|(position, _)| position).or(row.aborting).unwrap();
-        self.pipeline(PipelineChange::Stage { run, attempt: row.attempt, stage, step })
+        let stage = row
+            .current_stage()
+            .map(|(position, _)| position)
+            .or(row.aborting)
+            .unwrap();
+        self.pipeline(PipelineChange::Stage {
+            run,
+            attempt: row.attempt,
+            stage,
+            step,
+        })
     }
 
     /// Runs the `source` stage, which finds the commit `digit` with the project file `file`.
     fn fetch_source(&mut self, run: u64, digit: char, file: &str) {
-        let stages = plan_stages(&settings(), &self.pipeline_row(run), &read_pipeline(file).unwrap()).unwrap();
+        let stages = plan_stages(
+            &settings(),
+            &self.pipeline_row(run),
+            &read_pipeline(file).unwrap(),
+        )
+        .unwrap();
         self.stage_step(run, StageStep::Begin);
-        self.stage_step(run, StageStep::Fetched { commit: commit(digit), source: Digest([7; 32]), stages });
+        self.stage_step(
+            run,
+            StageStep::Fetched {
+                commit: commit(digit),
+                source: Digest([7; 32]),
+                stages,
+            },
+        );
     }
 
     /// Starts a run, and completes its `source` stage and `passed` more.
@@ -122,10 +178,19 @@ impl World {
     }
 
     fn approve_pipeline(&mut self, run: u64) -> ApplyResult {
-        self.pipeline(PipelineChange::Approve { run, stage: None, by: "user ana".into(), reason: None })
+        self.pipeline(PipelineChange::Approve {
+            run,
+            stage: None,
+            by: "user ana".into(),
+            reason: None,
+        })
     }
 
     fn retry_pipeline(&mut self, run: u64, stage: Option<&str>) -> ApplyResult {
-        self.pipeline(PipelineChange::Retry { run, stage: stage.map(str::to_owned), by: "user ana".into() })
+        self.pipeline(PipelineChange::Retry {
+            run,
+            stage: stage.map(str::to_owned),
+            by: "user ana".into(),
+        })
     }
 }

@@ -9,7 +9,10 @@ fn duplicate_and_late_deliveries_do_not_disturb_a_waiting_run() {
     assert_eq!(world.request_run(push("main", 'b')), None);
     let late = world.request_run(push("main", 'a')).unwrap();
     world.fetch_source(late, 'b', APPROVED);
-    assert_eq!([waiting, late].map(|run| world.pipeline_status(run)), [PipelineStatus::Waiting, PipelineStatus::Skipped]);
+    assert_eq!(
+        [waiting, late].map(|run| world.pipeline_status(run)),
+        [PipelineStatus::Waiting, PipelineStatus::Skipped]
+    );
 }
 
 #[test]
@@ -25,7 +28,12 @@ fn force_push_to_an_earlier_commit_runs_again() {
 fn delivery_is_accepted_again_after_a_failed_fetch() {
     let mut world = World::with_repository();
     let run = world.request_run(push("main", 'a')).unwrap();
-    world.stage_step(run, StageStep::Fail { reason: "connection refused".into() });
+    world.stage_step(
+        run,
+        StageStep::Fail {
+            reason: "connection refused".into(),
+        },
+    );
     assert_eq!(world.request_run(push("main", 'a')), Some(run + 1));
 }
 
@@ -35,7 +43,10 @@ fn newer_run_supersedes_those_that_are_queued_or_wait() {
     let waiting = world.run_pipeline(push("main", 'a'), APPROVED, 3);
     let queued = world.request_run(push("main", 'b')).unwrap();
     let testing = world.run_pipeline(push("main", 'c'), APPROVED, 1);
-    assert_eq!([waiting, queued].map(|run| world.pipeline_status(run)), [PipelineStatus::Superseded; 2]);
+    assert_eq!(
+        [waiting, queued].map(|run| world.pipeline_status(run)),
+        [PipelineStatus::Superseded; 2]
+    );
     // A running run continues, but does not ask for approval once it has a successor.
     world.run_pipeline(push("main", 'd'), APPROVED, 0);
     assert_eq!(world.pipeline_status(testing), PipelineStatus::Running);
@@ -47,12 +58,23 @@ fn newer_run_supersedes_those_that_are_queued_or_wait() {
 fn older_run_never_deploys_after_a_newer_one() {
     let mut world = World::with_repository();
     let failed = world.run_pipeline(push("main", 'a'), DEPLOY, 1);
-    world.stage_step(failed, StageStep::Fail { reason: "no capacity".into() });
+    world.stage_step(
+        failed,
+        StageStep::Fail {
+            reason: "no capacity".into(),
+        },
+    );
     let slow = world.run_pipeline(push("main", 'b'), DEPLOY, 1);
     let fast = world.run_pipeline(push("main", 'c'), DEPLOY, 2);
     world.stage_step(slow, StageStep::Begin);
     assert_eq!(world.pipeline_status(slow), PipelineStatus::Superseded);
-    assert_eq!(world.retry_pipeline(failed, None), rejected(PipelineError::Superseded { run: failed, by: fast }));
+    assert_eq!(
+        world.retry_pipeline(failed, None),
+        rejected(PipelineError::Superseded {
+            run: failed,
+            by: fast
+        })
+    );
 }
 
 #[test]
@@ -66,7 +88,11 @@ fn environment_is_exclusive_until_its_check_has_ended_and_been_aborted() {
     };
     assert_eq!(begin_deploy(&mut world), StageStatus::Pending);
     world.stage_step(first, StageStep::Begin);
-    world.pipeline(PipelineChange::Cancel { run: first, by: "user ana".into(), reason: None });
+    world.pipeline(PipelineChange::Cancel {
+        run: first,
+        by: "user ana".into(),
+        reason: None,
+    });
     assert_eq!(begin_deploy(&mut world), StageStatus::Pending);
     world.stage_step(first, StageStep::Aborted);
     assert_eq!(begin_deploy(&mut world), StageStatus::Running);
@@ -78,6 +104,9 @@ fn pull_requests_cannot_use_up_the_allowance_of_pushes() {
     for number in 1..=PIPELINE_RUNS_LIVE_MAX as u64 {
         world.request_run(pull(number, 'a', true)).unwrap();
     }
-    assert!(matches!(world.pipeline(PipelineChange::Start(pull(999, 'a', true))), ApplyResult::Refused(CommandError::TooMany { .. })));
+    assert!(matches!(
+        world.pipeline(PipelineChange::Start(pull(999, 'a', true))),
+        ApplyResult::Refused(CommandError::TooMany { .. })
+    ));
     assert!(world.request_run(push("main", 'a')).is_some());
 }

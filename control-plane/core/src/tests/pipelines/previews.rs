@@ -5,17 +5,47 @@ use super::*;
 /// Runs the pipeline of a pull request to its end.
 fn deploy_preview(world: &mut World, request: NewPipelineRun) {
     let run = world.run_pipeline(request, APPROVED, 0);
-    assert!(matches!(world.pipeline(PipelineChange::OpenPreview { run }), ApplyResult::Done { .. }));
+    assert!(matches!(
+        world.pipeline(PipelineChange::OpenPreview { run }),
+        ApplyResult::Done { .. }
+    ));
     world.pass_stages(run, 3);
     let row = world.pipeline_row(run);
-    let names: Vec<_> = row.stages.iter().map(|stage| stage.spec.name.as_str()).collect();
-    assert_eq!((row.status, names), (PipelineStatus::Succeeded, vec!["source", "build", "test", "preview"]));
+    let names: Vec<_> = row
+        .stages
+        .iter()
+        .map(|stage| stage.spec.name.as_str())
+        .collect();
+    assert_eq!(
+        (row.status, names),
+        (
+            PipelineStatus::Succeeded,
+            vec!["source", "build", "test", "preview"]
+        )
+    );
 }
 
 fn set_preview_secret(world: &mut World, number: u64) {
-    let key = SecretKey { scope: SecretScope { project: shop(), environment: preview_environment(number) }, name: "TOKEN".into() };
-    let data_key = WrappedDataKey { id: vec![1; 16], key_sealed: vec![1; 80], root_key: vec![] };
-    assert!(matches!(world.apply(Command::SetSecret { key, sealed: vec![2; 100], data_key }), ApplyResult::Done { .. }));
+    let key = SecretKey {
+        scope: SecretScope {
+            project: shop(),
+            environment: preview_environment(number),
+        },
+        name: "TOKEN".into(),
+    };
+    let data_key = WrappedDataKey {
+        id: vec![1; 16],
+        key_sealed: vec![1; 80],
+        root_key: vec![],
+    };
+    assert!(matches!(
+        world.apply(Command::SetSecret {
+            key,
+            sealed: vec![2; 100],
+            data_key
+        }),
+        ApplyResult::Done { .. }
+    ));
 }
 
 #[test]
@@ -23,7 +53,14 @@ fn closing_removes_everything_and_only_reopening_restores_it() {
     let mut world = World::with_repository();
     deploy_preview(&mut world, pull(5, 'a', false));
     set_preview_secret(&mut world, 5);
-    let rows = |state: &State| [state.environments.len(), state.quotas.len(), state.secrets.len(), state.pipelines.previews.len()];
+    let rows = |state: &State| {
+        [
+            state.environments.len(),
+            state.quotas.len(),
+            state.secrets.len(),
+            state.pipelines.previews.len(),
+        ]
+    };
     world.pipeline(PipelineChange::ForgetPreview { number: 5 });
     assert_eq!(rows(&world.state), [1; 4]);
     world.pipeline(PipelineChange::ClosePullRequest { number: 5 });
@@ -31,7 +68,13 @@ fn closing_removes_everything_and_only_reopening_restores_it() {
     assert_eq!(rows(&world.state), [0; 4]);
 
     assert_eq!(world.request_run(pull(5, 'b', false)), None);
-    deploy_preview(&mut world, NewPipelineRun { reopened: true, ..pull(5, 'a', false) });
+    deploy_preview(
+        &mut world,
+        NewPipelineRun {
+            reopened: true,
+            ..pull(5, 'a', false)
+        },
+    );
 }
 
 #[test]
@@ -40,7 +83,10 @@ fn preview_expires_only_after_its_time() {
     deploy_preview(&mut world, pull(5, 'a', false));
     for is_removed in [false, true] {
         world.pipeline(PipelineChange::ExpirePreview { number: 5 });
-        assert_eq!(world.state.preview(&shop(), 5).unwrap().removing.is_some(), is_removed);
+        assert_eq!(
+            world.state.preview(&shop(), 5).unwrap().removing.is_some(),
+            is_removed
+        );
         world.now = world.now + settings().previews.expiry;
     }
 }
@@ -51,9 +97,15 @@ fn previews_are_limited_and_never_adopt_an_environment() {
     set_preview_secret(&mut world, 1);
     deploy_preview(&mut world, pull(2, 'a', false));
     deploy_preview(&mut world, pull(3, 'a', false));
-    for (number, error) in [(1, PipelineError::EnvironmentTaken(preview_environment(1))), (4, PipelineError::TooManyPreviews(2))] {
+    for (number, error) in [
+        (1, PipelineError::EnvironmentTaken(preview_environment(1))),
+        (4, PipelineError::TooManyPreviews(2)),
+    ] {
         let run = world.request_run(pull(number, 'a', false)).unwrap();
-        assert_eq!(world.pipeline(PipelineChange::OpenPreview { run }), rejected(error));
+        assert_eq!(
+            world.pipeline(PipelineChange::OpenPreview { run }),
+            rejected(error)
+        );
     }
 }
 
@@ -62,12 +114,24 @@ fn each_commit_of_a_fork_needs_approval() {
     let mut world = World::with_repository();
     let first = world.request_run(pull(5, 'a', true)).unwrap();
     world.pipeline(PipelineChange::OpenPreview { run: first });
-    assert_eq!((world.pipeline_status(first), world.state.pipelines.previews.len()), (PipelineStatus::Waiting, 0));
+    assert_eq!(
+        (
+            world.pipeline_status(first),
+            world.state.pipelines.previews.len()
+        ),
+        (PipelineStatus::Waiting, 0)
+    );
     // The author pushes again between the approval and the fetch.
     world.approve_pipeline(first);
     world.fetch_source(first, 'b', DEPLOY);
     let second = world.pipeline_row(first + 1);
-    assert_eq!((world.pipeline_status(first), second.status), (PipelineStatus::Superseded, PipelineStatus::Waiting));
+    assert_eq!(
+        (world.pipeline_status(first), second.status),
+        (PipelineStatus::Superseded, PipelineStatus::Waiting)
+    );
     assert_eq!(second.announced, Some(commit('b').sha));
-    assert_eq!(['a', 'b'].map(|digit| world.request_run(pull(5, digit, true))), [None, None]);
+    assert_eq!(
+        ['a', 'b'].map(|digit| world.request_run(pull(5, digit, true))),
+        [None, None]
+    );
 }

@@ -20,13 +20,19 @@ async fn purge_frees_disk_space_during_writes() {
     let disk: Arc<dyn Disk> = Arc::new(optimus_host::disk::HostDisk::open(dir.path()).unwrap());
     let mut o = open_on(disk.clone(), IoMode::Threads, None).await.unwrap();
     for first in (0..count).step_by(200) {
-        o.store.blocking_append((first..(first + 200).min(count)).map(|i| entry(1, i, length))).await.unwrap();
+        o.store
+            .blocking_append((first..(first + 200).min(count)).map(|i| entry(1, i, length)))
+            .await
+            .unwrap();
     }
     let mut times = Vec::new();
     let mut next = count;
     let mut write = async |o: &mut OpenStore| {
         let started = std::time::Instant::now();
-        o.store.blocking_append([entry(1, next, length)]).await.unwrap();
+        o.store
+            .blocking_append([entry(1, next, length)])
+            .await
+            .unwrap();
         next += 1;
         started.elapsed()
     };
@@ -43,7 +49,12 @@ async fn purge_frees_disk_space_during_writes() {
     times.clear();
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while size(&*disk) > before / 2 {
-        assert!(std::time::Instant::now() < deadline, "{} bytes of {before} after {} writes", size(&*disk), times.len());
+        assert!(
+            std::time::Instant::now() < deadline,
+            "{} bytes of {before} after {} writes",
+            size(&*disk),
+            times.len()
+        );
         times.push(write(&mut o).await);
     }
     times.sort();
@@ -62,7 +73,10 @@ async fn purge_frees_disk_space_during_writes() {
     drop(o.store);
     let mut o = open_on(disk, IoMode::Threads, None).await.unwrap();
     let reopened = all_entries(&mut o.store).await;
-    assert_eq!((reopened.len(), reopened.first().map(|e| e.log_id.index)), (expected.len(), Some(count - kept + 1)));
+    assert_eq!(
+        (reopened.len(), reopened.first().map(|e| e.log_id.index)),
+        (expected.len(), Some(count - kept + 1))
+    );
     assert_eq!(reopened, expected);
     o.handle.stop().await;
 }
@@ -70,8 +84,13 @@ async fn purge_frees_disk_space_during_writes() {
 #[tokio::test]
 async fn compaction_is_abandoned_on_a_full_disk_and_the_log_keeps_working() {
     let disk = MemDisk::new();
-    let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(50_000)).await.unwrap();
-    o.store.blocking_append((0..100).map(|i| entry(1, i, 20_000))).await.unwrap();
+    let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(50_000))
+        .await
+        .unwrap();
+    o.store
+        .blocking_append((0..100).map(|i| entry(1, i, 20_000)))
+        .await
+        .unwrap();
     o.gate.send_replace(Some(80));
     disk.set_capacity(Some(size(&disk) + 1_000_000));
     o.store.purge(id(1, 20)).await.unwrap();
@@ -82,7 +101,11 @@ async fn compaction_is_abandoned_on_a_full_disk_and_the_log_keeps_working() {
         tokio::task::yield_now().await;
     }
     assert_eq!(o.fatal.get(), None);
-    assert_eq!(disk.list().unwrap(), [journal::JOURNAL, tables::FILE, "raft.witness"], "the partial compaction file must be removed");
+    assert_eq!(
+        disk.list().unwrap(),
+        [journal::JOURNAL, tables::FILE, "raft.witness"],
+        "the partial compaction file must be removed"
+    );
     disk.set_capacity(None);
     o.store.purge(id(1, 80)).await.unwrap();
     let before = size(&disk);
@@ -110,8 +133,16 @@ async fn full_disk_error_gives_advice_and_loses_no_acknowledged_write() {
             Err(e) => break e.to_string(),
         }
     };
-    for part in ["no space left on the disk", tables::FILE, "free at least 256 MiB", "restart this server"] {
-        assert!(refused.contains(part) && o.fatal.get().unwrap().contains(part), "{part:?} is not in {refused:?}");
+    for part in [
+        "no space left on the disk",
+        tables::FILE,
+        "free at least 256 MiB",
+        "restart this server",
+    ] {
+        assert!(
+            refused.contains(part) && o.fatal.get().unwrap().contains(part),
+            "{part:?} is not in {refused:?}"
+        );
     }
     // The process exits and is restarted, both before and after space is freed.
     drop(o);
@@ -120,7 +151,10 @@ async fn full_disk_error_gives_advice_and_loses_no_acknowledged_write() {
         restarted.crash(how);
         let mut o = open(&restarted).await;
         assert_eq!(all_entries(&mut o.store).await.len() as u64, written);
-        o.store.blocking_append([entry(1, written, 200_000)]).await.unwrap();
+        o.store
+            .blocking_append([entry(1, written, 200_000)])
+            .await
+            .unwrap();
     }
 }
 
@@ -130,19 +164,29 @@ async fn truncated_file_is_not_mistaken_for_a_new_one() {
     let length = size(&disk);
     for truncated_len in [0, 100, 4096, length / 2, length - 4096] {
         let copy = disk.fork();
-        copy.open(tables::FILE).unwrap().set_len(truncated_len).unwrap();
-        let Err(e) = open_with(&copy, IoMode::Inline).await else { panic!("{truncated_len} bytes were accepted") };
+        copy.open(tables::FILE)
+            .unwrap()
+            .set_len(truncated_len)
+            .unwrap();
+        let Err(e) = open_with(&copy, IoMode::Inline).await else {
+            panic!("{truncated_len} bytes were accepted")
+        };
         assert!(e.to_string().contains("raft.redb"), "{e}");
     }
     // A valid database without the log's tables.
     let empty = MemDisk::new();
     redb::Builder::new()
-        .create_with_backend(optimus_host::disk::RedbFile::new(empty.open(tables::FILE).unwrap()))
+        .create_with_backend(optimus_host::disk::RedbFile::new(
+            empty.open(tables::FILE).unwrap(),
+        ))
         .unwrap()
         .close()
         .unwrap();
     let e = open_with(&empty, IoMode::Inline).await.err().unwrap();
-    assert!(e.to_string().contains("raft.redb") && e.to_string().contains("replace this server"), "{e}");
+    assert!(
+        e.to_string().contains("raft.redb") && e.to_string().contains("replace this server"),
+        "{e}"
+    );
 }
 
 /// Whatever changes during the copy, and whenever it does, the new file ends up with the same contents as the old one
@@ -153,10 +197,15 @@ async fn log_changes_during_compaction_are_preserved() {
     for turns in 0..60 {
         for change in 0..4 {
             let disk = MemDisk::new();
-            let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(3000)).await.unwrap();
+            let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(3000))
+                .await
+                .unwrap();
             o.gate.send_replace(Some(u64::MAX));
             o.store.save_vote(&Vote::new(1, NODE)).await.unwrap();
-            o.store.blocking_append((0..100).map(|i| entry(1, i, 1000))).await.unwrap();
+            o.store
+                .blocking_append((0..100).map(|i| entry(1, i, 1000)))
+                .await
+                .unwrap();
             o.store.purge(id(1, 5)).await.unwrap();
             for _ in 0..turns {
                 tokio::task::yield_now().await;
@@ -165,7 +214,10 @@ async fn log_changes_during_compaction_are_preserved() {
             match change {
                 0 => {
                     o.store.truncate(id(1, 20)).await.unwrap();
-                    o.store.blocking_append((20..40).map(|i| entry(2, i, 100))).await.unwrap();
+                    o.store
+                        .blocking_append((20..40).map(|i| entry(2, i, 100)))
+                        .await
+                        .unwrap();
                 }
                 1 => o.store.purge(id(1, 60)).await.unwrap(),
                 // Queue both in one group, so that the log extends past the copied range when the copy resumes.
@@ -173,7 +225,14 @@ async fn log_changes_during_compaction_are_preserved() {
                     let (cut, cut_done) = oneshot::channel();
                     let (append, append_done) = oneshot::channel();
                     o.store.queue.send(Op::Truncate(20, cut)).await.unwrap();
-                    o.store.queue.send(Op::Append((20..120).map(|i| entry(2, i, 100)).collect(), append)).await.unwrap();
+                    o.store
+                        .queue
+                        .send(Op::Append(
+                            (20..120).map(|i| entry(2, i, 100)).collect(),
+                            append,
+                        ))
+                        .await
+                        .unwrap();
                     cut_done.await.unwrap().unwrap();
                     append_done.await.unwrap().unwrap();
                 }
@@ -190,18 +249,38 @@ async fn log_changes_during_compaction_are_preserved() {
                 tokio::task::yield_now().await;
             }
             let expected: Vec<Entry> = match change {
-                0 => (6..20).map(|i| entry(1, i, 1000)).chain((20..40).map(|i| entry(2, i, 100))).collect(),
+                0 => (6..20)
+                    .map(|i| entry(1, i, 1000))
+                    .chain((20..40).map(|i| entry(2, i, 100)))
+                    .collect(),
                 1 => (61..100).map(|i| entry(1, i, 1000)).collect(),
-                3 => (6..20).map(|i| entry(1, i, 1000)).chain((20..120).map(|i| entry(2, i, 100))).collect(),
+                3 => (6..20)
+                    .map(|i| entry(1, i, 1000))
+                    .chain((20..120).map(|i| entry(2, i, 100)))
+                    .collect(),
                 _ => vec![entry(3, 151, 10)],
             };
             let bounds = o.store.bounds();
-            assert_eq!(all_entries(&mut o.store).await, expected, "{turns} turns, change {change}, running");
+            assert_eq!(
+                all_entries(&mut o.store).await,
+                expected,
+                "{turns} turns, change {change}, running"
+            );
             disk.crash(Crash::LoseAll);
             let mut o = open(&disk).await;
-            assert_eq!(all_entries(&mut o.store).await, expected, "{turns} turns, change {change}, reopened");
-            assert_eq!((o.store.bounds(), o.store.read_vote().await.unwrap()), (bounds, Some(Vote::new(5, NODE))));
+            assert_eq!(
+                all_entries(&mut o.store).await,
+                expected,
+                "{turns} turns, change {change}, reopened"
+            );
+            assert_eq!(
+                (o.store.bounds(), o.store.read_vote().await.unwrap()),
+                (bounds, Some(Vote::new(5, NODE)))
+            );
         }
     }
-    assert!(underway > 30, "only {underway} changes happened during a compaction");
+    assert!(
+        underway > 30,
+        "only {underway} changes happened during a compaction"
+    );
 }

@@ -10,7 +10,10 @@ async fn killed_store(count: u64) -> (MemDisk, Vec<u64>) {
     let mut o = open(&disk).await;
     o.store.save_vote(&Vote::new(1, NODE)).await.unwrap();
     for index in 0..count {
-        o.store.blocking_append([entry(1, index, 100)]).await.unwrap();
+        o.store
+            .blocking_append([entry(1, index, 100)])
+            .await
+            .unwrap();
     }
     let changes = disk.journal();
     let file = changes.iter().find_map(|c| match c {
@@ -18,18 +21,29 @@ async fn killed_store(count: u64) -> (MemDisk, Vec<u64>) {
         _ => None,
     });
     let ends = changes.iter().filter_map(|c| match c {
-        Change::Write { file: f, offset, data } if Some(*f) == file && data.len() < 1000 => Some(offset + data.len() as u64),
+        Change::Write {
+            file: f,
+            offset,
+            data,
+        } if Some(*f) == file && data.len() < 1000 => Some(offset + data.len() as u64),
         _ => None,
     });
     let ends: Vec<u64> = ends.collect();
-    assert_eq!(ends.len() as u64, count + 1, "each record must take one write");
+    assert_eq!(
+        ends.len() as u64,
+        count + 1,
+        "each record must take one write"
+    );
     (disk.fork(), ends)
 }
 
 async fn open_error(disk: &MemDisk) -> String {
     match open_with(disk, IoMode::Inline).await {
         Err(e) => e.to_string(),
-        Ok(mut o) => panic!("accepted with {} entries", all_entries(&mut o.store).await.len()),
+        Ok(mut o) => panic!(
+            "accepted with {} entries",
+            all_entries(&mut o.store).await.len()
+        ),
     }
 }
 
@@ -41,7 +55,17 @@ async fn an_append_costs_one_write_and_one_flush_besides_the_witness() {
     let before = disk.journal().len();
     o.store.blocking_append([entry(1, 1, 300)]).await.unwrap();
     let changes = disk.journal().split_off(before);
-    assert!(matches!(changes[..], [Change::Write { .. }, Change::SyncData { .. }, Change::Write { .. }]), "{changes:?}");
+    assert!(
+        matches!(
+            changes[..],
+            [
+                Change::Write { .. },
+                Change::SyncData { .. },
+                Change::Write { .. }
+            ]
+        ),
+        "{changes:?}"
+    );
 }
 
 #[tokio::test]
@@ -53,7 +77,12 @@ async fn damage_in_the_middle_is_refused_by_file_and_record() {
             let copy = disk.fork();
             copy.corrupt(JOURNAL, at, 0x40).unwrap();
             let error = open_error(&copy).await;
-            for part in [JOURNAL, "table records", "the record after", "replace this server"] {
+            for part in [
+                JOURNAL,
+                "table records",
+                "the record after",
+                "replace this server",
+            ] {
                 assert!(error.contains(part), "{part:?} is not in {error:?}");
             }
         }
@@ -67,22 +96,34 @@ async fn corrupt_last_record_is_refused_but_a_torn_one_is_not() {
     let copy = disk.fork();
     copy.corrupt(JOURNAL, ends[5] - 1, 1).unwrap();
     let said = open_error(&copy).await;
-    assert!(said.contains("was flushed: the last vote or entries are lost"), "{said}");
+    assert!(
+        said.contains("was flushed: the last vote or entries are lost"),
+        "{said}"
+    );
 
     // A torn write was never acknowledged, so the witness has no record of it.
     let disk = MemDisk::new();
     let mut o = open(&disk).await;
     for index in 0..5 {
-        o.store.blocking_append([entry(1, index, 100)]).await.unwrap();
+        o.store
+            .blocking_append([entry(1, index, 100)])
+            .await
+            .unwrap();
     }
     disk.power_off_after(1);
     assert!(o.store.blocking_append([entry(1, 5, 3000)]).await.is_err());
-    disk.crash(Crash::Prefix { keep: disk.pending() - 1, tear: true });
+    disk.crash(Crash::Prefix {
+        keep: disk.pending() - 1,
+        tear: true,
+    });
     let mut o = open(&disk).await;
     assert_eq!(all_entries(&mut o.store).await.len(), 5);
     o.store.blocking_append([entry(2, 5, 10)]).await.unwrap();
     disk.crash(Crash::LoseAll);
-    assert_eq!(all_entries(&mut open(&disk).await.store).await.last(), Some(&entry(2, 5, 10)));
+    assert_eq!(
+        all_entries(&mut open(&disk).await.store).await.last(),
+        Some(&entry(2, 5, 10))
+    );
 }
 
 #[tokio::test]
@@ -90,7 +131,11 @@ async fn missing_truncated_or_foreign_journal_is_refused() {
     let (disk, _) = killed_store(5).await;
     let copy = disk.fork();
     copy.remove(JOURNAL).unwrap();
-    assert!(open_error(&copy).await.contains("the last vote or entries are lost"));
+    assert!(
+        open_error(&copy)
+            .await
+            .contains("the last vote or entries are lost")
+    );
     // Recovery may have nothing better, so it opens the store and reports how many commits are lost.
     let lost = |disk: &MemDisk| tables::OfflineLog::open(disk).unwrap().lost;
     assert_eq!((lost(&disk.fork()), lost(&copy)), (0, 6));
@@ -119,19 +164,32 @@ async fn stale_records_are_never_replayed() {
         let disk = MemDisk::new();
         let mut o = open(&disk).await;
         for index in 0..30 {
-            o.store.blocking_append([entry(1, index, 200)]).await.unwrap();
+            o.store
+                .blocking_append([entry(1, index, 200)])
+                .await
+                .unwrap();
         }
         o.store.truncate(id(1, 10)).await.unwrap();
         let copy = disk.fork();
         copy.crash(how);
-        assert_eq!(all_entries(&mut open(&copy).await.store).await.len(), 10, "nothing was written since");
+        assert_eq!(
+            all_entries(&mut open(&copy).await.store).await.len(),
+            10,
+            "nothing was written since"
+        );
         for index in 10..13 {
-            o.store.blocking_append([entry(2, index, 190)]).await.unwrap();
+            o.store
+                .blocking_append([entry(2, index, 190)])
+                .await
+                .unwrap();
         }
         disk.crash(how);
         let mut o = open(&disk).await;
         let entries = all_entries(&mut o.store).await;
-        assert_eq!((entries.len(), &entries[9], &entries[12]), (13, &entry(1, 9, 200), &entry(2, 12, 190)));
+        assert_eq!(
+            (entries.len(), &entries[9], &entries[12]),
+            (13, &entry(1, 9, 200), &entry(2, 12, 190))
+        );
     }
 }
 
@@ -150,8 +208,17 @@ async fn journal_restarts_lose_nothing() {
             written.push(new);
             if index % 50 == 0 {
                 assert_eq!(all_entries(&mut o.store).await, written);
-                assert_eq!(o.store.try_get_log_entries(index / 2..).await.unwrap(), written[index as usize / 2..]);
-                assert!(!o.store.limited_get_log_entries(0, index + 1).await.unwrap().is_empty());
+                assert_eq!(
+                    o.store.try_get_log_entries(index / 2..).await.unwrap(),
+                    written[index as usize / 2..]
+                );
+                assert!(
+                    !o.store
+                        .limited_get_log_entries(0, index + 1)
+                        .await
+                        .unwrap()
+                        .is_empty()
+                );
             }
         }
         disk.crash(Crash::LoseAll);
@@ -169,9 +236,16 @@ async fn entries_purged_from_the_journal_never_reach_the_database() {
     o.gate.send_replace(Some(u64::MAX));
     let size = || disk.open(tables::FILE).unwrap().len().unwrap();
     let before = size();
-    o.store.blocking_append((0..1000).map(|i| entry(1, i, 5000))).await.unwrap();
+    o.store
+        .blocking_append((0..1000).map(|i| entry(1, i, 5000)))
+        .await
+        .unwrap();
     o.store.purge(id(1, 989)).await.unwrap();
-    assert!(size() < before + (4 << 20), "{before} bytes were {} after 5 MB that are purged", size());
+    assert!(
+        size() < before + (4 << 20),
+        "{before} bytes were {} after 5 MB that are purged",
+        size()
+    );
     let entries = all_entries(&mut o.store).await;
     assert_eq!((entries.len(), entries[0].log_id), (10, id(1, 990)));
     let killed = disk.fork();
@@ -201,11 +275,21 @@ async fn after_a_clean_stop_the_database_has_everything() {
 async fn forged_record_inside_an_entry_is_ignored() {
     let (other, ends) = killed_store(3).await;
     let mut forged = vec![0; (ends[3] - 4096) as usize];
-    other.open(JOURNAL).unwrap().read_at(4096, &mut forged).unwrap();
+    other
+        .open(JOURNAL)
+        .unwrap()
+        .read_at(4096, &mut forged)
+        .unwrap();
     let disk = MemDisk::new();
     let mut o = open(&disk).await;
     let content = EntryPayload::Normal(Batch(Arc::new(vec![Blob(Bytes::from(forged))])));
-    o.store.blocking_append([Entry { log_id: id(1, 0), payload: content }]).await.unwrap();
+    o.store
+        .blocking_append([Entry {
+            log_id: id(1, 0),
+            payload: content,
+        }])
+        .await
+        .unwrap();
     o.store.truncate(id(1, 0)).await.unwrap();
     disk.crash(Crash::LoseAll);
     assert!(all_entries(&mut open(&disk).await.store).await.is_empty());
@@ -215,16 +299,26 @@ async fn forged_record_inside_an_entry_is_ignored() {
 async fn a_changed_byte_anywhere_in_the_journal_is_refused_or_harmless() {
     let (disk, ends) = killed_store(12).await;
     let mut refused = 0;
-    for at in (0..*ends.last().unwrap()).step_by(3).chain((4096..JOURNAL_SIZE_INLINE).step_by(509)) {
+    for at in (0..*ends.last().unwrap())
+        .step_by(3)
+        .chain((4096..JOURNAL_SIZE_INLINE).step_by(509))
+    {
         let copy = disk.fork();
         copy.corrupt(JOURNAL, at, 0x55).unwrap();
         match open_with(&copy, IoMode::Inline).await {
             Err(_) => refused += 1,
             Ok(mut o) => {
                 assert_eq!(all_entries(&mut o.store).await.len(), 12, "byte {at}");
-                assert_eq!(o.store.read_vote().await.unwrap(), Some(Vote::new(1, NODE)), "byte {at}");
+                assert_eq!(
+                    o.store.read_vote().await.unwrap(),
+                    Some(Vote::new(1, NODE)),
+                    "byte {at}"
+                );
             }
         }
     }
-    assert!(refused as u64 > (ends.last().unwrap() - 4096) / 3 - 10, "only {refused} refused");
+    assert!(
+        refused as u64 > (ends.last().unwrap() - 4096) / 3 - 10,
+        "only {refused} refused"
+    );
 }

@@ -45,10 +45,19 @@ impl Machine for KvMachine {
 struct LateHandler(OnceLock<RaftNode<KvMachine>>);
 
 impl PeerHandler for LateHandler {
-    fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn handle(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         match self.0.get() {
             Some(node) => node.handle(from, kind, body),
-            None => Box::pin(async { Err(PeerError::Refused("this server is still starting".to_owned())) }),
+            None => Box::pin(async {
+                Err(PeerError::Refused(
+                    "this server is still starting".to_owned(),
+                ))
+            }),
         }
     }
 }
@@ -62,7 +71,12 @@ pub(super) struct Member {
 }
 
 impl Member {
-    async fn start(settings: PeerSettings, at: Option<SocketAddr>, disk: MemDisk, tuning: Tuning) -> Self {
+    async fn start(
+        settings: PeerSettings,
+        at: Option<SocketAddr>,
+        disk: MemDisk,
+        tuning: Tuning,
+    ) -> Self {
         let peers = QuicPeers::new(settings.clone()).unwrap();
         let late = Arc::new(LateHandler::default());
         let server = PeerServer::new(&settings, late.clone(), Some(peers.clone()));
@@ -70,15 +84,33 @@ impl Member {
         let listening = TestServer::serve(settings, server, at);
         let machine = KvMachine::default();
         let seen = machine.published.clone();
-        let config = RaftConfig { node_id, disk: Arc::new(disk.clone()), machine, tuning, network: peers.clone() };
+        let config = RaftConfig {
+            node_id,
+            disk: Arc::new(disk.clone()),
+            machine,
+            tuning,
+            network: peers.clone(),
+        };
         let node = RaftNode::start(config).await.unwrap();
         assert!(late.0.set(node.clone()).is_ok());
-        Member { node, peers, published: seen, listening, disk }
+        Member {
+            node,
+            peers,
+            published: seen,
+            listening,
+            disk,
+        }
     }
 
     /// Stops the network first, as when a process dies.
     async fn kill(self) -> (PeerSettings, SocketAddr, MemDisk) {
-        let Member { node, peers, published: _, listening, disk } = self;
+        let Member {
+            node,
+            peers,
+            published: _,
+            listening,
+            disk,
+        } = self;
         let (settings, addr) = listening.kill();
         node.shutdown().await;
         peers.close_endpoint().await;
@@ -97,9 +129,15 @@ impl ThreeServers {
         let mut members = BTreeMap::new();
         for number in 1..=3 {
             let settings = fixture.settings(number, fixture.server(number));
-            members.insert(number, Member::start(settings, None, MemDisk::new(), tuning.clone()).await);
+            members.insert(
+                number,
+                Member::start(settings, None, MemDisk::new(), tuning.clone()).await,
+            );
         }
-        let addresses = members.iter().map(|(n, m)| (*n, m.listening.addr.to_string())).collect();
+        let addresses = members
+            .iter()
+            .map(|(n, m)| (*n, m.listening.addr.to_string()))
+            .collect();
         members[&1].node.initialize(addresses).await.unwrap();
         ThreeServers { members, tuning }
     }
@@ -107,8 +145,18 @@ impl ThreeServers {
     pub async fn leader(&self) -> u64 {
         let mut found = None;
         eventually("a leader", || {
-            found = self.members.iter().find(|(_, m)| m.node.status().role == Role::Leader).map(|(n, _)| *n);
-            found.is_some_and(|leader| self.members.values().filter(|m| m.node.status().leader == Some(leader)).count() >= 2)
+            found = self
+                .members
+                .iter()
+                .find(|(_, m)| m.node.status().role == Role::Leader)
+                .map(|(n, _)| *n);
+            found.is_some_and(|leader| {
+                self.members
+                    .values()
+                    .filter(|m| m.node.status().leader == Some(leader))
+                    .count()
+                    >= 2
+            })
         })
         .await;
         found.unwrap()
@@ -120,11 +168,18 @@ impl ThreeServers {
             for member in self.members.values() {
                 match member.node.propose(Set(name.to_owned(), value)).await {
                     Ok(_) => return,
-                    Err(ProposeError::NoLeader { .. } | ProposeError::Timeout | ProposeError::Unknown) => {}
+                    Err(
+                        ProposeError::NoLeader { .. }
+                        | ProposeError::Timeout
+                        | ProposeError::Unknown,
+                    ) => {}
                     Err(e) => panic!("{e}"),
                 }
             }
-            assert!(Instant::now() < deadline, "{name}: no server accepted the write within 20 s");
+            assert!(
+                Instant::now() < deadline,
+                "{name}: no server accepted the write within 20 s"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -136,7 +191,12 @@ impl ThreeServers {
     }
 
     async fn wait_for_keys(&self, count: usize) {
-        eventually("all servers have every key", || self.members.values().all(|m| m.published.lock().len() == count)).await;
+        eventually("all servers have every key", || {
+            self.members
+                .values()
+                .all(|m| m.published.lock().len() == count)
+        })
+        .await;
     }
 
     pub async fn stop(self) {

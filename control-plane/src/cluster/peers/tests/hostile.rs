@@ -9,10 +9,23 @@ use crate::cluster::peers::BODY_MAX;
 /// Opens a raw connection with the credentials of server `number`.
 async fn connect_raw(fixture: &Fixture, number: u64, to: &TestServer) -> (Endpoint, Connection) {
     let settings = fixture.settings(number, fixture.server(number));
-    let expected = ExpectedServer { cluster: fixture.cluster, server: to.settings.server };
-    let tls = peer_client(&fixture.roots, expected, settings.certificate, settings.pins, ALPN_RAFT, &fixture.env.clock).unwrap();
+    let expected = ExpectedServer {
+        cluster: fixture.cluster,
+        server: to.settings.server,
+    };
+    let tls = peer_client(
+        &fixture.roots,
+        expected,
+        settings.certificate,
+        settings.pins,
+        ALPN_RAFT,
+        &fixture.env.clock,
+    )
+    .unwrap();
     let endpoint = Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-    let connecting = endpoint.connect_with(transport::peer_config(tls).unwrap(), to.addr, SERVER_NAME).unwrap();
+    let connecting = endpoint
+        .connect_with(transport::peer_config(tls).unwrap(), to.addr, SERVER_NAME)
+        .unwrap();
     let connection = connecting.await.unwrap();
     (endpoint, connection)
 }
@@ -23,7 +36,10 @@ fn head(kind: u8, length: u32) -> Vec<u8> {
 
 /// Waits for the other side to close the connection, and returns its close code.
 async fn close_code(connection: &Connection) -> u64 {
-    match tokio::time::timeout(TTL, connection.closed()).await.expect("the connection must be closed within 10 s") {
+    match tokio::time::timeout(TTL, connection.closed())
+        .await
+        .expect("the connection must be closed within 10 s")
+    {
         ConnectionError::ApplicationClosed(frame) => frame.error_code.into_inner(),
         other => panic!("{other:?}"),
     }
@@ -54,11 +70,19 @@ async fn garbage_closes_only_its_own_connection() {
         let (mut send, _receive) = connection.open_bi().await.unwrap();
         send.write_all(bytes).await.unwrap();
         let _ = send.finish();
-        assert_eq!(close_code(&connection).await, u64::from(transport::close::PROTOCOL), "{:?}", &bytes[..bytes.len().min(20)]);
+        assert_eq!(
+            close_code(&connection).await,
+            u64::from(transport::close::PROTOCOL),
+            "{:?}",
+            &bytes[..bytes.len().min(20)]
+        );
     }
     append(&one, &two.peer(), "after").await.unwrap();
     assert_eq!(echo.calls(), 2, "garbage must not reach the handler");
-    eventually("each garbage request used its own connection", || two.used() == garbage.len() + 1).await;
+    eventually("each garbage request used its own connection", || {
+        two.used() == garbage.len() + 1
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,12 +90,20 @@ async fn unknown_request_kind_gets_an_error_response() {
     let fixture = Fixture::new();
     let two = fixture.start(2, Arc::new(Echo::default()));
     let (_endpoint, connection) = connect_raw(&fixture, 3, &two).await;
-    for (bytes, status) in [([head(99, 3), b"new".to_vec()].concat(), 1), ([head(1, 3), b"old".to_vec()].concat(), 0)] {
+    for (bytes, status) in [
+        ([head(99, 3), b"new".to_vec()].concat(), 1),
+        ([head(1, 3), b"old".to_vec()].concat(), 0),
+    ] {
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();
         send.finish().unwrap();
         let response = receive.read_to_end(4096).await.unwrap();
-        assert_eq!(response[0], status, "{}", String::from_utf8_lossy(&response));
+        assert_eq!(
+            response[0],
+            status,
+            "{}",
+            String::from_utf8_lossy(&response)
+        );
     }
 }
 
@@ -85,7 +117,10 @@ async fn a_peer_holds_a_bounded_number_of_connections() {
         eventually("served", || two.accepted() == connections.len()).await;
     }
     for (_, connection) in &connections[..2] {
-        assert_eq!(close_code(connection).await, u64::from(transport::close::REPLACED));
+        assert_eq!(
+            close_code(connection).await,
+            u64::from(transport::close::REPLACED)
+        );
     }
     for (_, connection) in &connections[2..] {
         assert!(connection.close_reason().is_none());

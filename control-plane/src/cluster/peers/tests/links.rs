@@ -13,13 +13,28 @@ async fn bodies_of_any_size_round_trip_over_one_connection() {
     let two = fixture.start(2, echo.clone());
     let one = fixture.caller(1);
     for length in [0, 1, 4, 5, 1200, 70_000, (256 << 10) + 1, 5 << 20] {
-        let body: Bytes = (0..length).map(|i| (i * 7 % 251) as u8).collect::<Vec<_>>().into();
-        let response = one.call(two.peer(), PeerRpc::Append, body.clone(), TTL).await.unwrap();
-        assert!(response == body, "{length} bytes came back as {}", response.len());
+        let body: Bytes = (0..length)
+            .map(|i| (i * 7 % 251) as u8)
+            .collect::<Vec<_>>()
+            .into();
+        let response = one
+            .call(two.peer(), PeerRpc::Append, body.clone(), TTL)
+            .await
+            .unwrap();
+        assert!(
+            response == body,
+            "{length} bytes came back as {}",
+            response.len()
+        );
     }
-    let refused = one.call(two.peer(), PeerRpc::Transfer, Bytes::new(), TTL).await;
+    let refused = one
+        .call(two.peer(), PeerRpc::Transfer, Bytes::new(), TTL)
+        .await;
     assert_eq!(refused, Err(PeerError::Refused("not today".to_owned())));
-    assert!(echo.calls.lock().iter().all(|(from, _)| *from == 1), "the caller must be identified by its certificate");
+    assert!(
+        echo.calls.lock().iter().all(|(from, _)| *from == 1),
+        "the caller must be identified by its certificate"
+    );
     eventually("all calls used one connection", || two.used() == 1).await;
     one.close_endpoint().await;
 }
@@ -30,11 +45,23 @@ async fn a_body_that_is_too_long_is_refused_before_it_is_sent() {
     let echo = Arc::new(Echo::default());
     let two = fixture.start(2, echo.clone());
     let one = fixture.caller(1);
-    for (kind, length) in [(PeerRpc::Append, BODY_MAX + 1), (PeerRpc::Snapshot, SNAPSHOT_CHUNK_MAX + 1)] {
-        let refused = one.call(two.peer(), kind, vec![0; length].into(), TTL).await;
+    for (kind, length) in [
+        (PeerRpc::Append, BODY_MAX + 1),
+        (PeerRpc::Snapshot, SNAPSHOT_CHUNK_MAX + 1),
+    ] {
+        let refused = one
+            .call(two.peer(), kind, vec![0; length].into(), TTL)
+            .await;
         assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
     }
-    one.call(two.peer(), PeerRpc::Snapshot, vec![0; SNAPSHOT_CHUNK_MAX].into(), TTL).await.unwrap();
+    one.call(
+        two.peer(),
+        PeerRpc::Snapshot,
+        vec![0; SNAPSHOT_CHUNK_MAX].into(),
+        TTL,
+    )
+    .await
+    .unwrap();
     assert_eq!(echo.calls(), 1);
 }
 
@@ -69,12 +96,23 @@ async fn read_request(receive: &mut quinn::RecvStream) -> String {
 async fn appends_reuse_a_stream_and_late_responses_are_discarded() {
     let fixture = Fixture::new();
     let (runtime, endpoint) = listen(&fixture.settings(2, fixture.server(2)), None, &[2; 32]);
-    let peer = Peer { id: 2, addr: endpoint.local_addr().unwrap().to_string() };
+    let peer = Peer {
+        id: 2,
+        addr: endpoint.local_addr().unwrap().to_string(),
+    };
     let one = fixture.caller(1);
     let call = |body: &'static str, ttl: Duration| {
         let one = one.clone();
         let peer = peer.clone();
-        tokio::spawn(async move { one.call(peer, PeerRpc::Append, Bytes::from_static(body.as_bytes()), ttl).await })
+        tokio::spawn(async move {
+            one.call(
+                peer,
+                PeerRpc::Append,
+                Bytes::from_static(body.as_bytes()),
+                ttl,
+            )
+            .await
+        })
     };
     let first = call("first", TTL);
     let connection = endpoint.accept().await.unwrap().await.unwrap();
@@ -103,11 +141,25 @@ async fn slow_responses_do_not_trigger_a_redial() {
     let one = fixture.caller(1);
     append(&one, &two.peer(), "first").await.unwrap();
     for _ in 0..6 {
-        let late = one.call(two.peer(), PeerRpc::Propose, Bytes::from_static(b"never answered"), Duration::from_millis(100)).await;
+        let late = one
+            .call(
+                two.peer(),
+                PeerRpc::Propose,
+                Bytes::from_static(b"never answered"),
+                Duration::from_millis(100),
+            )
+            .await;
         assert_eq!(late, Err(PeerError::Timeout));
     }
-    assert_eq!(append(&one, &two.peer(), "still there").await.unwrap(), "still there");
-    eventually("one connection is used, because the peer acknowledged every packet", || two.used() == 1).await;
+    assert_eq!(
+        append(&one, &two.peer(), "still there").await.unwrap(),
+        "still there"
+    );
+    eventually(
+        "one connection is used, because the peer acknowledged every packet",
+        || two.used() == 1,
+    )
+    .await;
 }
 
 /// Creates a caller whose connections to `peer` have no idle timeout. If it reaches a restarted server, then its link
@@ -118,7 +170,13 @@ fn caller_without_idle_timeout(fixture: &Fixture, peer: &Peer) -> Arc<QuicPeers>
     transport.max_idle_timeout(None);
     let mut config = caller.client_config(peer.id).unwrap();
     config.transport_config(Arc::new(transport));
-    let link = Link::new(peer, caller.endpoint.clone(), config, Arc::default(), caller.settings.env.clone());
+    let link = Link::new(
+        peer,
+        caller.endpoint.clone(),
+        config,
+        Arc::default(),
+        caller.settings.env.clone(),
+    );
     let stop = caller.stop.child_token();
     caller.tasks.spawn(link.clone().run(stop.clone()));
     caller.links().insert(peer.id, (link, stop));
@@ -128,7 +186,16 @@ fn caller_without_idle_timeout(fixture: &Fixture, peer: &Peer) -> Arc<QuicPeers>
 /// Repeats short calls, as a leader does, until one succeeds.
 async fn until_answered(from: &Arc<QuicPeers>, to: &Peer) {
     let deadline = Instant::now() + Duration::from_secs(20);
-    while from.call(to.clone(), PeerRpc::Append, Bytes::from_static(b"beat"), Duration::from_millis(100)).await.is_err() {
+    while from
+        .call(
+            to.clone(),
+            PeerRpc::Append,
+            Bytes::from_static(b"beat"),
+            Duration::from_millis(100),
+        )
+        .await
+        .is_err()
+    {
         assert!(Instant::now() < deadline, "not reached within 20 s");
     }
 }
@@ -145,11 +212,21 @@ async fn killed_server_is_reconnected_soon_after_restart() {
         // The caller keeps calling while the server is down.
         let back = Instant::now() + Duration::from_millis(downtime_ms);
         while Instant::now() < back {
-            let _ = one.call(peer.clone(), PeerRpc::Append, Bytes::new(), Duration::from_millis(100).min(back - Instant::now())).await;
+            let _ = one
+                .call(
+                    peer.clone(),
+                    PeerRpc::Append,
+                    Bytes::new(),
+                    Duration::from_millis(100).min(back - Instant::now()),
+                )
+                .await;
         }
         two = TestServer::start(settings, Arc::new(Echo::default()), Some(addr));
         until_answered(&one, &peer).await;
-        assert!(two.accepted() > 0, "the restarted server answered, after {downtime_ms} ms away");
+        assert!(
+            two.accepted() > 0,
+            "the restarted server answered, after {downtime_ms} ms away"
+        );
     }
 }
 
@@ -172,8 +249,18 @@ async fn a_call_waits_for_a_server_that_is_about_to_start() {
     let fixture = Fixture::new();
     let (settings, addr) = fixture.start(2, Arc::new(Echo::default())).kill();
     let one = fixture.caller(1);
-    let peer = Peer { id: 2, addr: addr.to_string() };
-    let early = one.call(peer.clone(), PeerRpc::Vote, Bytes::from_static(b"early"), Duration::from_millis(50)).await;
+    let peer = Peer {
+        id: 2,
+        addr: addr.to_string(),
+    };
+    let early = one
+        .call(
+            peer.clone(),
+            PeerRpc::Vote,
+            Bytes::from_static(b"early"),
+            Duration::from_millis(50),
+        )
+        .await;
     assert_eq!(early, Err(PeerError::Timeout));
     let caller = one.clone();
     let to = peer.clone();
@@ -212,9 +299,20 @@ async fn servers_that_swapped_addresses_are_found_by_their_certificates() {
     let two = fixture.start(2, echoes[0].clone());
     let three = fixture.start(3, echoes[1].clone());
     let one = fixture.caller(1);
-    one.hints().set_configured([three.peer().addr, two.peer().addr].into_iter());
-    until_answered(&one, &Peer { id: 2, addr: three.peer().addr }).await;
-    assert!(echoes[0].calls() > 0 && echoes[1].calls() == 0, "only server 2 may receive its calls");
+    one.hints()
+        .set_configured([three.peer().addr, two.peer().addr].into_iter());
+    until_answered(
+        &one,
+        &Peer {
+            id: 2,
+            addr: three.peer().addr,
+        },
+    )
+    .await;
+    assert!(
+        echoes[0].calls() > 0 && echoes[1].calls() == 0,
+        "only server 2 may receive its calls"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,7 +322,10 @@ async fn server_is_found_at_the_address_that_it_announced() {
     let two = fixture.start(2, Arc::new(Echo::default()));
     let one = fixture.caller(1);
     one.hints().set_announced(2, two.peer().addr);
-    let registered = Peer { id: 2, addr: silent.local_addr().unwrap().to_string() };
+    let registered = Peer {
+        id: 2,
+        addr: silent.local_addr().unwrap().to_string(),
+    };
     assert_eq!(append(&one, &registered, "moved").await.unwrap(), "moved");
 }
 
@@ -255,7 +356,14 @@ async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) 
             let chunk = chunk.clone();
             tokio::spawn(async move {
                 for _ in 0..8 / at_once {
-                    let response = one.call(peer.clone(), PeerRpc::Snapshot, chunk.clone(), Duration::from_secs(60)).await;
+                    let response = one
+                        .call(
+                            peer.clone(),
+                            PeerRpc::Snapshot,
+                            chunk.clone(),
+                            Duration::from_secs(60),
+                        )
+                        .await;
                     assert_eq!(response.unwrap().len(), 4 << 20);
                 }
             })
@@ -276,7 +384,9 @@ async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) 
     let count = waits.len();
     let median = waits[waits.len() / 2];
     let worst = waits[waits.len() - 1];
-    println!("32 MiB there and back, {at_once} parts at once, in {all:?}; {count} appends beside it: median {median:?}, worst {worst:?}");
+    println!(
+        "32 MiB there and back, {at_once} parts at once, in {all:?}; {count} appends beside it: median {median:?}, worst {worst:?}"
+    );
     (all, waits)
 }
 
@@ -284,7 +394,13 @@ async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) 
 async fn snapshot_chunks_do_not_delay_appends() {
     for at_once in [1, 8] {
         let (all, waits) = appends_beside_a_snapshot(at_once).await;
-        assert!(waits.len() > 3, "no append was answered while the snapshot was under way ({all:?})");
-        assert!(waits[waits.len() / 2] < all / 4, "appends wait for the snapshot: {waits:?} of {all:?}");
+        assert!(
+            waits.len() > 3,
+            "no append was answered while the snapshot was under way ({all:?})"
+        );
+        assert!(
+            waits[waits.len() / 2] < all / 4,
+            "appends wait for the snapshot: {waits:?} of {all:?}"
+        );
     }
 }

@@ -68,7 +68,14 @@ impl ResolvesClientCert for FixedCertificate {
 }
 
 fn fixed_certificate(certificate: Vec<u8>, key: &Key) -> Arc<FixedCertificate> {
-    Arc::new(FixedCertificate(Arc::new(CertifiedKey::from_der(vec![certificate.into()], key.private_der(), &tls::provider()).unwrap())))
+    Arc::new(FixedCertificate(Arc::new(
+        CertifiedKey::from_der(
+            vec![certificate.into()],
+            key.private_der(),
+            &tls::provider(),
+        )
+        .unwrap(),
+    )))
 }
 
 /// A test cluster's CA and clock.
@@ -85,31 +92,60 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let clock = Arc::new(ShiftedClock::default());
-        let env = Env { clock: clock.clone(), ..HostEnv::new() };
+        let env = Env {
+            clock: clock.clone(),
+            ..HostEnv::new()
+        };
         let cluster = ClusterId(env.new_id());
         let (ca, _) = Ca::create(cluster, &env).unwrap();
         let roots = TrustRoots::new(&[ca.certificate()]).unwrap();
-        Fixture { env, clock, cluster, ca, roots, pins: PinTable::new([]) }
+        Fixture {
+            env,
+            clock,
+            cluster,
+            ca,
+            roots,
+            pins: PinTable::new([]),
+        }
     }
 
     /// Issues a certificate for server `number` and pins its key.
     fn server(&self, number: u64) -> Arc<FixedCertificate> {
         let key = Key::generate().unwrap();
         self.pins.set(number, key.fingerprint());
-        fixed_certificate(self.ca.issue_server(&key, number, &[], &self.env).unwrap().certificate, &key)
+        fixed_certificate(
+            self.ca
+                .issue_server(&key, number, &[], &self.env)
+                .unwrap()
+                .certificate,
+            &key,
+        )
     }
 
     fn agent(&self) -> Arc<FixedCertificate> {
         let key = Key::generate().unwrap();
         let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
-        fixed_certificate(self.ca.issue_agent(&request, NodeId(self.env.new_id()), &self.env).unwrap().certificate, &key)
+        fixed_certificate(
+            self.ca
+                .issue_agent(&request, NodeId(self.env.new_id()), &self.env)
+                .unwrap()
+                .certificate,
+            &key,
+        )
     }
 
     fn settings(&self, number: u64, certificate: Arc<FixedCertificate>) -> PeerSettings {
         let roots = self.roots.clone();
         let pins = self.pins.clone();
         let env = self.env.clone();
-        PeerSettings { cluster: self.cluster, server: number, roots, certificate, pins, env }
+        PeerSettings {
+            cluster: self.cluster,
+            server: number,
+            roots,
+            certificate,
+            pins,
+            env,
+        }
     }
 
     /// Starts server `number` with `handler`.
@@ -123,20 +159,39 @@ impl Fixture {
     }
 
     fn advance_days(&self, days: u64) {
-        self.clock.0.fetch_add(days * 24 * 3_600_000, Ordering::Relaxed);
+        self.clock
+            .0
+            .fetch_add(days * 24 * 3_600_000, Ordering::Relaxed);
     }
 }
 
 /// Creates an endpoint with the certificate in `settings`, on its own runtime.
-fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) -> (Runtime, Endpoint) {
+fn listen(
+    settings: &PeerSettings,
+    at: Option<SocketAddr>,
+    secret: &[u8; 32],
+) -> (Runtime, Endpoint) {
     // The same certificate serves both ends, but is accessible only through the client trait.
     let certificate = FixedCertificate(settings.certificate.resolve(&[], &[]).unwrap());
     let alpn = [ALPN_AGENT, ALPN_RAFT];
-    let tls = tls::machine_server(&settings.roots, Arc::new(certificate), settings.pins.clone(), &alpn, &settings.env.clock).unwrap();
+    let tls = tls::machine_server(
+        &settings.roots,
+        Arc::new(certificate),
+        settings.pins.clone(),
+        &alpn,
+        &settings.env.clock,
+    )
+    .unwrap();
     let mut config = transport::server_config(tls).unwrap();
     // QUIC uses the shorter idle timeout of the two ends. Leave the choice to the caller, so that a test can have none.
-    Arc::get_mut(&mut config.transport).unwrap().max_idle_timeout(None);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    Arc::get_mut(&mut config.transport)
+        .unwrap()
+        .max_idle_timeout(None);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let at = at.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
     let deadline = Instant::now() + Duration::from_secs(10);
     let endpoint = loop {
@@ -162,7 +217,11 @@ struct TestServer {
 }
 
 impl TestServer {
-    fn start(settings: PeerSettings, handler: Arc<dyn PeerHandler>, at: Option<SocketAddr>) -> Self {
+    fn start(
+        settings: PeerSettings,
+        handler: Arc<dyn PeerHandler>,
+        at: Option<SocketAddr>,
+    ) -> Self {
         let server = PeerServer::new(&settings, handler, None);
         Self::serve(settings, server, at)
     }
@@ -173,7 +232,12 @@ impl TestServer {
     }
 
     /// With a different reset `secret` than before, previously connected peers get no valid stateless reset.
-    fn serve_with(settings: PeerSettings, server: PeerServer, at: Option<SocketAddr>, secret: &[u8; 32]) -> Self {
+    fn serve_with(
+        settings: PeerSettings,
+        server: PeerServer,
+        at: Option<SocketAddr>,
+        secret: &[u8; 32],
+    ) -> Self {
         let (runtime, endpoint) = listen(&settings, at, secret);
         let addr = endpoint.local_addr().unwrap();
         let accepted = Arc::new(AtomicUsize::new(0));
@@ -197,11 +261,21 @@ impl TestServer {
                 });
             }
         });
-        TestServer { settings, addr, accepted, unused: overtaken, server, runtime: Some(runtime) }
+        TestServer {
+            settings,
+            addr,
+            accepted,
+            unused: overtaken,
+            server,
+            runtime: Some(runtime),
+        }
     }
 
     fn peer(&self) -> Peer {
-        Peer { id: self.settings.server, addr: self.addr.to_string() }
+        Peer {
+            id: self.settings.server,
+            addr: self.addr.to_string(),
+        }
     }
 
     fn accepted(&self) -> usize {
@@ -243,7 +317,12 @@ impl Echo {
 }
 
 impl PeerHandler for Echo {
-    fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+    fn handle(
+        &self,
+        from: u64,
+        kind: PeerRpc,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         self.calls.lock().push((from, kind));
         Box::pin(async move {
             match kind {
@@ -258,7 +337,13 @@ impl PeerHandler for Echo {
 const TTL: Duration = Duration::from_secs(10);
 
 async fn append(from: &Arc<QuicPeers>, to: &Peer, body: &'static str) -> Result<Bytes, PeerError> {
-    from.call(to.clone(), PeerRpc::Append, Bytes::from_static(body.as_bytes()), TTL).await
+    from.call(
+        to.clone(),
+        PeerRpc::Append,
+        Bytes::from_static(body.as_bytes()),
+        TTL,
+    )
+    .await
 }
 
 /// Makes a call that must fail, and returns the reason.
