@@ -29,6 +29,8 @@ const FAULT_DURATION: Duration = Duration::from_secs(25);
 const WRITABLE_WITHIN: Duration = Duration::from_secs(20);
 /// Time within which the cluster must converge. A disrupted rollout first has to fail at its deadline.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
+/// Maximum length of a log once the cluster has converged.
+const LOG_ENTRIES_MAX: u64 = 200;
 const CLIENTS: u64 = 4;
 const READERS: u64 = 2;
 
@@ -285,10 +287,16 @@ async fn settle(world: &Arc<World>) -> FinalState {
     end.writable = written.await.is_some();
     let mut comparers = BTreeMap::new();
     let mut why = None;
+    let log_entries = |server: u64| world.checks(|c| c.model.server(server).log.len() as u64);
     let settled = poll_until(SETTLED_WITHIN, async || {
         sync_servers(world);
         why = unsettled(world, &mut comparers);
-        why.is_none().then_some(())
+        // A server whose disk was full retries its snapshot only every few seconds.
+        let is_compacted = world
+            .servers()
+            .iter()
+            .all(|server| log_entries(server.id) <= LOG_ENTRIES_MAX);
+        (why.is_none() && is_compacted).then_some(())
     });
     settled.await;
     end.unsettled = why.map(|why| why());
@@ -305,12 +313,11 @@ async fn settle(world: &Arc<World>) -> FinalState {
             size: files,
             bound: 6,
         });
-        let log_entries = world.checks(|c| c.model.server(server.id).log.len() as u64);
         world.observe(&Event::Size {
             what: "log entries",
             server: server.id,
-            size: log_entries,
-            bound: 200,
+            size: log_entries(server.id),
+            bound: LOG_ENTRIES_MAX,
         });
     }
     end.processes = world
