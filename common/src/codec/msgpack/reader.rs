@@ -86,10 +86,10 @@ impl<'de> Reader<'de> {
             Marker::I64 => Token::Signed(i64::from_be_bytes(self.fixed()?)),
             Marker::F32 => Token::Float(f32::from_be_bytes(self.fixed()?).into()),
             Marker::F64 => Token::Float(f64::from_be_bytes(self.fixed()?)),
-            Marker::FixStr(length) => text(self.take(length.into())?),
-            Marker::Str8 => text(self.prefixed(1)?),
-            Marker::Str16 => text(self.prefixed(2)?),
-            Marker::Str32 => text(self.prefixed(4)?),
+            Marker::FixStr(length) => text(self.take(length.into())?)?,
+            Marker::Str8 => text(self.prefixed(1)?)?,
+            Marker::Str16 => text(self.prefixed(2)?)?,
+            Marker::Str32 => text(self.prefixed(4)?)?,
             Marker::Bin8 => Token::Bytes(self.prefixed(1)?),
             Marker::Bin16 => Token::Bytes(self.prefixed(2)?),
             Marker::Bin32 => Token::Bytes(self.prefixed(4)?),
@@ -180,8 +180,10 @@ impl<'de> Reader<'de> {
     }
 }
 
-fn text(bytes: &[u8]) -> Token<'_> {
-    str::from_utf8(bytes).map_or(Token::Bytes(bytes), Token::Text)
+fn text(bytes: &[u8]) -> Result<Token<'_>> {
+    str::from_utf8(bytes)
+        .map(Token::Text)
+        .map_err(MsgpackReadError::custom)
 }
 
 fn truncated() -> MsgpackReadError {

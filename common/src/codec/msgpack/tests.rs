@@ -166,3 +166,11 @@ fn compatible_changes_of_a_stored_type_decode() {
     assert_eq!(convert::<ByteBuf>([1, 200]).into_vec(), [1, 200]);
     assert_eq!(convert::<Option<u128>>(3), Some(3));
 }
+
+#[test]
+fn string_with_invalid_utf8_is_not_read_as_bytes() {
+    let mut bytes = encode(&u128::MAX);
+    bytes[0] = rmp::Marker::Str8.to_u8();
+    assert_eq!(ours::<u128>(&bytes), None);
+    assert_eq!(ours::<Vec<u8>>(&bytes), None);
+}
