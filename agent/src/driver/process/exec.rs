@@ -229,8 +229,11 @@ async fn relay_io(
             () = &mut read, if !all_read => all_read = true,
         }
     };
-    if !all_read {
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, read).await; // a background child may hold the pipes open
+    // A background child may hold the pipes open, so stop reading after a timeout. Output that only waits for a slow
+    // client must not be lost.
+    while !all_read {
+        all_read =
+            tokio::time::timeout(DRAIN_TIMEOUT, &mut read).await.is_ok() || output.capacity() > 0;
     }
     Ok(exit)
 }
