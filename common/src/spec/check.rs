@@ -231,6 +231,7 @@ const PLACEMENT_KEYS: [&str; 12] = [
 pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = super::env_references::warnings(name, spec);
     notes.extend(super::monitoring::warnings(name, spec));
+    notes.extend(super::backup::warnings::archiving_off(name, spec));
     let may_have_several = spec
         .autoscale
         .as_ref()

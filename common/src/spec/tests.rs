@@ -347,6 +347,29 @@ fn backup_schedule_and_limits_are_parsed_and_validated() {
     }
 }
 
+#[test]
+fn continuous_backup_of_postgres_without_archiving_gets_a_warning() {
+    for (start, is_warned) in [
+        ("image = 'postgres:17'", true),
+        ("run = 'postgres -c archive_mode=on'", true),
+        (
+            "image = 'postgres:17'\nrun = 'postgres --archive-mode=on --archive-command=x'",
+            false,
+        ),
+        ("image = 'acme/own-postgres:17'", false),
+        ("run = 'sh start'", false),
+    ] {
+        let parsed = parse_ok(&format!(
+            "name = 'db'\n{start}\nvolumes = ['data']\nbackup = {{ continuous = 'postgres' }}\n"
+        ));
+        let found = parsed
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("archive its WAL"));
+        assert_eq!(found, is_warned, "{start}");
+    }
+}
+
 mod properties {
     use super::*;
     use proptest::prelude::*;

@@ -2,6 +2,7 @@
 
 pub mod destination;
 pub mod directory;
+pub(super) mod warnings;
 
 use std::path::Path;
 

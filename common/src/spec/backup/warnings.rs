@@ -1,0 +1,60 @@
+//! Warnings about backup policies that are valid, but will not protect the data as intended.
+
+use super::ContinuousDatabase;
+use crate::Name;
+use crate::spec::WorkloadSpec;
+
+/// Images whose stock configuration does not archive the WAL.
+const POSTGRES_IMAGES: [&str; 5] = [
+    "postgres",
+    "postgresql",
+    "postgis",
+    "pgvector",
+    "timescaledb",
+];
+
+/// Warns if the workload starts PostgreSQL without the settings that `continuous` needs. A script or a custom image may
+/// set them where the project file does not show it; the agent then checks the running server.
+pub(in crate::spec) fn archiving_off(name: &Name, spec: &WorkloadSpec) -> Option<String> {
+    let policy = spec.backup.as_ref()?;
+    if policy.continuous != Some(ContinuousDatabase::Postgres) {
+        return None;
+    }
+    let container = spec.container();
+    let argv = spec.run.argv();
+    let is_postgres = match container {
+        Some(container) => POSTGRES_IMAGES.contains(&base_name(&container.image)),
+        None => argv
+            .first()
+            .is_some_and(|program| base_name(program) == "postgres"),
+    };
+    let entrypoint = container.and_then(|container| container.entrypoint.as_ref());
+    let has_files = !spec.runtime.files.is_empty()
+        || container.is_some_and(|container| container.uploads().next().is_some());
+    let settings = argv
+        .iter()
+        .chain(spec.env.values())
+        .map(|text| text.to_ascii_lowercase().replace('-', "_"))
+        .collect::<Vec<_>>()
+        .join(" ");
+    if !is_postgres || entrypoint.is_some() || has_files || settings.contains("config_file") {
+        return None;
+    }
+    let missing = if !settings.contains("archive_mode") || settings.contains("archive_mode=off") {
+        "turn `archive_mode` on"
+    } else if !settings.contains("archive_command") && !settings.contains("archive_library") {
+        "set `archive_command`"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{name}: `backup.continuous` needs PostgreSQL to archive its WAL, but `run` does not {missing}. Unless postgresql.conf \
+         does, a point-in-time restore will lose changes; see the point-in-time recovery guide, or use [database.{name}]"
+    ))
+}
+
+/// Returns the name of an image or a program, without its path, tag and digest.
+fn base_name(path: &str) -> &str {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    name.split([':', '@']).next().unwrap_or(name)
+}
