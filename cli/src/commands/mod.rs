@@ -64,6 +64,7 @@ pub mod scale;
 mod scope_flags;
 pub mod secret;
 mod secret_import;
+mod secret_warning;
 pub mod serve;
 pub mod signal;
 pub mod status;

@@ -11,7 +11,7 @@ use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
 use crate::client::Session;
-use crate::commands::secret_import;
+use crate::commands::{secret_import, secret_warning};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
@@ -68,6 +68,9 @@ enum SecretCommand {
         /// deployment
         #[arg(long)]
         restart: bool,
+        /// Do not prompt for confirmation if a database will keep the old value as its password
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
@@ -84,7 +87,7 @@ enum SecretCommand {
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Set a new value and roll it out without downtime: replicas are signalled if their config file specifies it, and
+    /// Set a new value and roll it out: replicas are signalled if their config file specifies it, and
     /// otherwise get a rolling restart
     #[command(
         after_help = "Examples:\n  optimus secret rotate TLS_KEY --file key.pem\n  optimus secret rotate SESSION_KEY --env prod --random"
@@ -151,9 +154,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             secret,
             file,
             restart,
+            yes,
             ..
         }) => {
             let (name, path) = resolve_secret(&session, secret)?;
+            if warn_of_stale_password(&session, &path).await {
+                confirm_if_interactive(
+                    &terminal,
+                    *yes,
+                    &format!("This will replace the value of secret {name}."),
+                )?;
+            }
             let value = read_value(&name, file.as_ref(), &terminal)?;
             set(&session, &name, &path, value, *restart).await
         }
@@ -168,6 +179,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             ..
         }) => {
             let (name, path) = resolve_secret(&session, secret)?;
+            warn_of_stale_password(&session, &path).await;
             let warning = format!(
                 "This will replace the value of secret {name} and restart or signal the workloads that use it."
             );
@@ -214,6 +226,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             Ok(())
         }
     }
+}
+
+/// Prints a warning if a database will keep the secret's old value as its password. Returns whether it did.
+async fn warn_of_stale_password(session: &Session, path: &str) -> bool {
+    let warning = secret_warning::stale_password(session, path).await;
+    warning
+        .inspect(|warning| session.terminal.note(&format!("warning: {warning}")))
+        .is_some()
 }
 
 async fn set(

@@ -57,11 +57,11 @@ fn a_declined_command_sends_nothing() {
             out.contains("This will ") && out.contains(object) && out.contains("[y/N]"),
             "{command}: {out}"
         );
-        assert!(
-            fake.requests().is_empty(),
-            "{command}: {:?}",
-            fake.requests()
-        );
+        // A rotation first reads who uses the secret, to warn about databases before it prompts.
+        let mut requests = fake.requests();
+        requests
+            .retain(|request| request.method != "GET" || !request.target.ends_with("/secrets/KEY"));
+        assert!(requests.is_empty(), "{command}: {requests:?}");
     }
     assert!(cli.run(&["context"]).expect(0).out.contains("fake"));
 }

@@ -319,3 +319,49 @@ fn workload_identity_token_verifies_against_the_published_keys() {
         "a token must be valid for only one audience"
     );
 }
+
+#[test]
+fn database_images_get_warnings_about_memory_and_initial_passwords() {
+    let mut sandbox = Sandbox::new();
+    // No replica has to run, so the cluster needs no node.
+    sandbox.server();
+    wait_for("the new cluster to accept secrets", || {
+        (sandbox
+            .run(&["secret", "rotate", "shop/prod/OTHER", "--random"])
+            .code
+            == 0)
+            .then_some(())
+    });
+    let file = "[service.db]\nimage = \"postgres:17\"\nmemory = \"128M\"\nvolumes = [\"data at /var/lib/postgresql/data\"]\n\
+        env.POSTGRES_PASSWORD = \"{{ secret.DB_PASSWORD }}\"\n\
+        [service.app]\nimage = \"shop:1\"\nvolumes = [\"uploads at /uploads\"]\nsecrets = [\"MYSQL_PASSWORD\"]\n";
+    let dir = sandbox.project("shop", &[("optimus.toml", file)]);
+    for name in ["shop/prod/DB_PASSWORD", "shop/prod/MYSQL_PASSWORD"] {
+        assert!(!set(&sandbox, name, "value-1", &[]).contains("warning"));
+    }
+    let deployed = sandbox
+        .run(&[
+            "deploy",
+            dir.to_str().unwrap(),
+            "--env",
+            "prod",
+            "--no-wait",
+        ])
+        .expect(0)
+        .all();
+    assert!(
+        deployed.contains("db: postgres will run out of memory")
+            && deployed.contains("[database.NAME]"),
+        "{deployed}"
+    );
+
+    let warning = "warning: db will keep its old password, because its image reads POSTGRES_PASSWORD only at the first start";
+    let rotated = sandbox
+        .run(&["secret", "rotate", "shop/prod/DB_PASSWORD", "--random"])
+        .expect(0)
+        .all();
+    assert!(rotated.starts_with(warning), "{rotated}");
+    assert!(set(&sandbox, "shop/prod/DB_PASSWORD", "value-2", &[]).starts_with(warning));
+    // A client with the same kind of variable is not a database.
+    assert!(!set(&sandbox, "shop/prod/MYSQL_PASSWORD", "value-2", &[]).contains("warning"));
+}
