@@ -26,6 +26,10 @@ pub mod channel {
     pub const RESIZE: u8 = 4;
     /// To the replica: the name of a signal to send to the command.
     pub const SIGNAL: u8 = 5;
+    /// To the client: a line of text for the user, which is not part of the command's output.
+    pub const NOTICE: u8 = 6;
+    /// To the client: a one-off replica is running. Input that was sent earlier is discarded.
+    pub const STARTED: u8 = 7;
 }
 
 /// Maximum size of a chunk in bytes. Longer input is split.
@@ -56,6 +60,13 @@ pub enum AttachRequest {
     Signal { signal: Signal },
     /// Returns recent health check results as JSON. This does not enter the replica.
     Checks,
+    /// Runs the only command of a one-off replica, which ends with the session.
+    OneOff {
+        argv: Vec<String>,
+        terminal: Option<Terminal>,
+        /// The replica's limit, for the message about an OOM kill.
+        memory_limit: crate::units::Bytes,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

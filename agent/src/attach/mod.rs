@@ -5,15 +5,18 @@
 
 mod command;
 mod files;
+mod memory;
 mod namespaces;
+pub mod one_off;
 mod port;
 
 use std::sync::Arc;
 
-use optimus_common::attach::{AttachExit, AttachRequest, channel};
+use optimus_common::attach::{AttachExit, AttachRequest, Terminal, channel};
 use optimus_common::protocol::StreamChunk;
 use tokio::sync::mpsc;
 
+use self::memory::{OomKill, OomWatch};
 use crate::driver::Run;
 
 /// Maximum number of concurrent attach sessions per node. Further ones are rejected.
@@ -36,7 +39,25 @@ pub async fn serve(
 ) -> AttachExit {
     let done = match request {
         AttachRequest::Exec { argv, terminal } => {
-            return command::serve(&*run, argv, terminal, channels).await;
+            return run_command(&*run, argv, terminal, channels, |kill| {
+                let what = match kill {
+                    OomKill::Replica { limit } => format!("the replica was killed because it and the command together exceeded its memory limit of {limit}"),
+                    OomKill::Command => "a process was killed because the replica and the command together exceeded the replica's memory limit".to_owned(),
+                };
+                format!("{what}; use `optimus run WORKLOAD -- COMMAND` to give the command a replica of its own")
+            }).await;
+        }
+        AttachRequest::OneOff {
+            argv,
+            terminal,
+            memory_limit,
+        } => {
+            let explain = |_| {
+                format!(
+                    "out of memory: the command exceeded its limit of {memory_limit} and a process was killed; raise the limit with --memory"
+                )
+            };
+            return run_command(&*run, argv, terminal, channels, explain).await;
         }
         AttachRequest::Signal { signal } => run
             .signal(signal.number())
@@ -53,6 +74,32 @@ pub async fn serve(
         Ok(()) => AttachExit::Code(0),
         Err(why) => AttachExit::Error(why),
     }
+}
+
+/// Runs a command. If the kernel kills a process for lack of memory meanwhile, `explain` gives the user's message.
+async fn run_command(
+    run: &dyn Run,
+    argv: Vec<String>,
+    terminal: Option<Terminal>,
+    channels: AttachChannels,
+    explain: impl FnOnce(OomKill) -> String,
+) -> AttachExit {
+    let to_client = channels.to_client.clone();
+    let watch = OomWatch::start(run);
+    let exit = command::serve(run, argv, terminal, channels).await;
+    let Some(watch) = watch else { return exit };
+    let Some(message) = watch.finish(run, &exit).await.map(explain) else {
+        return exit;
+    };
+    if matches!(exit, AttachExit::Error(_)) {
+        return AttachExit::Error(message);
+    }
+    let notice = StreamChunk {
+        channel: channel::NOTICE,
+        bytes: message.into_bytes(),
+    };
+    let _ = to_client.send(notice).await; // the client may be gone
+    exit
 }
 
 fn output_chunk(bytes: Vec<u8>) -> StreamChunk {

@@ -505,7 +505,7 @@ impl Backups {
             tracing::warn!(workload = %order.workload, %error, "failed to record the start of the WAL archive; an unmounted archive disk will not be detected");
         }
         // Look up the runs again, because the earlier ones may have ended.
-        if let Err(why) = run_hook(&ctx.run_registry.for_workload(&order.workload), post).await {
+        if let Err(why) = run_hook(&ctx.run_registry.replicas_of(&order.workload), post).await {
             tracing::warn!(workload = %order.workload, why, "the `backup.post` command failed");
             if let BackupEvent::Done(BackupTaskOutput::Backup(snapshot)) = &mut outcome {
                 snapshot.note += &format!("; but the `backup.post` command {why}");

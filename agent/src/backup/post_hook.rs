@@ -112,7 +112,7 @@ impl Backups {
                 if argv.is_empty() {
                     return;
                 }
-                let runs = run_registry.for_workload(key);
+                let runs = run_registry.replicas_of(key);
                 if !runs.is_empty() || clock.monotonic() >= deadline {
                     if let Err(why) = run_hook(&runs, &argv).await {
                         tracing::warn!(workload = %key, why, "the `backup.post` command of a backup interrupted by an agent crash failed");

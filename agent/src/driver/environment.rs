@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use optimus_common::commit::COMMIT_LABEL;
-use optimus_common::protocol::{DesiredAlloc, RELEASE_SLOT};
+use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Bytes, Reason};
 
@@ -112,7 +112,7 @@ pub fn build(
         set(key, value.clone());
     }
     set("OPTIMUS_ALLOC", alloc.id.to_string());
-    if alloc.index != RELEASE_SLOT {
+    if !matches!(alloc.index, RELEASE_SLOT | ONE_OFF_SLOT) {
         set("OPTIMUS_INDEX", alloc.index.to_string());
     }
     set("OPTIMUS_PROJECT", alloc.key.project.to_string());

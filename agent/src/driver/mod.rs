@@ -9,6 +9,7 @@ pub mod dynamic_user;
 pub mod environment;
 pub mod mock;
 mod non_root;
+mod pause;
 pub mod process;
 pub mod registry;
 pub mod script;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
-use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
+use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, Signal, channel};
 use optimus_common::model::checks::CheckResults;
 use optimus_common::protocol::StreamChunk;
 use tokio::sync::Semaphore;
@@ -57,7 +57,23 @@ impl AttachHandler for AttachRequests {
                     "this node has reached its limit of {ATTACHED_MAX} attached sessions; try again when one has ended"
                 ));
             };
+            let is_one_off = matches!(request, AttachRequest::OneOff { .. });
+            let session = is_one_off.then(|| self.ctx.run_registry.claim_one_off(alloc));
+            let is_term = request
+                == AttachRequest::Signal {
+                    signal: Signal::Term,
+                };
             match self.ctx.run_registry.get(alloc) {
+                Some(_) if matches!(session, Some(None)) => {
+                    AttachExit::Error("the replica has already run its command".to_owned())
+                }
+                // The main process of a container would ignore the signal, because it is PID 1 and has no handler.
+                Some(run) if is_term && self.ctx.run_registry.is_one_off(alloc) => {
+                    match run.kill().await {
+                        Ok(()) => AttachExit::Code(0),
+                        Err(error) => AttachExit::Error(crate::ledger::error_chain(&error)),
+                    }
+                }
                 Some(run) => attach::serve(run, request, channels).await,
                 None => AttachExit::Error("the replica is not running".to_owned()),
             }

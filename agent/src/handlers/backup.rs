@@ -52,7 +52,9 @@ impl BackupRequests {
                 .maintain_wal(&request, volumes, destinations, &self.ctx.runtime, out)
                 .await;
         }
-        let workload_allocs = self.manager.allocs_of(&request.workload);
+        let mut workload_allocs = self.manager.allocs_of(&request.workload);
+        // Hooks, dumps and restore tests need the workload's own program.
+        workload_allocs.retain(|alloc| alloc.index != optimus_common::protocol::ONE_OFF_SLOT);
         // An allocation that is still being recovered or started would not be frozen and would write during the backup.
         // The requester retries.
         let is_starting = |alloc: &Arc<DesiredAlloc>| {

@@ -1,6 +1,6 @@
 //! The identity of a replica in exported data.
 
-use optimus_common::protocol::{DesiredAlloc, RELEASE_SLOT};
+use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT, RELEASE_SLOT};
 use optimus_common::{AllocId, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,8 @@ impl Replica {
         } = self;
         let slot = if *index == RELEASE_SLOT {
             "release".to_owned()
+        } else if *index == ONE_OFF_SLOT {
+            "run".to_owned()
         } else {
             index.to_string()
         };

@@ -142,7 +142,7 @@ impl Session {
                     .min_by_key(|replica| (!replica.ready, replica.index));
                 let not_running = || {
                     Failure::new(Exit::Conflict, format!("no replica of {key} is running"))
-                        .hint(format!("optimus explain {key}"))
+                        .hint(format!("`optimus explain {key}` shows why; `optimus run {key} -- COMMAND` runs a command in a new replica"))
                 };
                 running.ok_or_else(not_running)?.name
             }

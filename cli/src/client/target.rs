@@ -64,11 +64,11 @@ impl TargetName {
         })
     }
 
-    /// Returns `web` if the name could be its replica `web-0` or its release command `web-release`.
+    /// Returns `web` if the name could be its replica `web-0`, or one of its commands, `web-release` and `web-run`.
     fn workload_of_replica(&self) -> Option<Name> {
         let (workload, index) = self.name.as_str().rsplit_once('-')?;
-        if index == "release" {
-            return Name::new(workload).ok(); // the workload's release command
+        if matches!(index, "release" | "run") {
+            return Name::new(workload).ok();
         }
         let canonical = index == "0" || !index.starts_with('0');
         index.parse::<u32>().ok().filter(|_| canonical)?;

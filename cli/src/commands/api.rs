@@ -118,6 +118,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
         ApiOnly("describes the metrics for the console"),
     ),
     ("exec", Command("exec")),
+    ("run_one_off", Command("run")),
     ("run_action", Command("action")),
     ("forward", Command("port-forward")),
     ("download", Command("cp")),

@@ -151,7 +151,7 @@ pub enum Command {
     /// Stop and remove a workload
     #[command(after_help = rm::EXAMPLES)]
     Rm(rm::Args),
-    /// Run a job and wait for it to finish
+    /// Run a job, or a one-off command in a new replica
     #[command(after_help = run::EXAMPLES)]
     Run(run::Args),
     /// List the runs of a job, or cancel one

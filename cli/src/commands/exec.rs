@@ -57,7 +57,7 @@ pub struct ActionArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct TerminalArgs {
+pub(super) struct TerminalArgs {
     /// Do not allocate a TTY [default: allocate one if stdin and stdout are terminals]
     #[arg(long, short = 'T')]
     no_tty: bool,
@@ -79,6 +79,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         &format!("{path}:exec"),
         vec![("command", command)],
         &args.with,
+        Start::AtOnce,
         &headline,
     )
     .await
@@ -97,6 +98,7 @@ pub async fn action(
         &format!("{path}:action"),
         vec![("name", args.name.to_string())],
         &args.with,
+        Start::AtOnce,
         &headline,
     )
     .await
@@ -129,11 +131,41 @@ fn terminal_size() -> Option<TerminalSize> {
     })
 }
 
-async fn attach(
+/// When the command of a session starts.
+#[derive(PartialEq, Eq)]
+pub(super) enum Start {
+    AtOnce,
+    /// After the server has sent [`channel::STARTED`].
+    WhenAnnounced,
+}
+
+/// Prints notices until the command starts. Returns the result if the session ends first.
+async fn wait_for_start(
+    from_replica: &mut ReplicaReceiver,
+) -> Option<Result<AttachExit, AttachError>> {
+    loop {
+        match from_replica.next().await {
+            Ok(ReplicaMessage::Data(channel::STARTED, _)) => return None,
+            Ok(ReplicaMessage::Data(channel::NOTICE, text)) => drop(print_notice(&text, false)), // stderr may be closed
+            Ok(ReplicaMessage::Data(..)) => {}
+            Ok(ReplicaMessage::End(end)) => return Some(Ok(end)),
+            Err(cause) => return Some(Err(AttachError::Broken(cause))),
+        }
+    }
+}
+
+fn print_notice(text: &[u8], is_raw: bool) -> io::Result<()> {
+    let text = String::from_utf8_lossy(text).replace(char::is_control, " ");
+    let newline = if is_raw { "\r\n" } else { "\n" };
+    write!(io::stderr(), "optimus: {text}{newline}")
+}
+
+pub(super) async fn attach(
     session: &Session,
     path: &str,
     mut query: Vec<(&'static str, String)>,
     terminal_args: &TerminalArgs,
+    start: Start,
     headline: &str,
 ) -> Result<(), Failure> {
     let size = terminal_size().filter(|_| {
@@ -151,10 +183,15 @@ async fn attach(
                 .map(|term| ("term", term)),
         );
     }
-    let (to_replica, from_replica) = session
+    let (to_replica, mut from_replica) = session
         .client
         .open_websocket(path, &query, headline)
         .await?;
+    if start == Start::WhenAnnounced
+        && let Some(result) = wait_for_start(&mut from_replica).await
+    {
+        return exit_status(result, headline);
+    }
     let raw = size
         .map(|_| RawModeGuard::enable())
         .transpose()
@@ -168,6 +205,10 @@ async fn attach(
     };
     let result = relay_io(to_replica, from_replica, input, raw.is_some()).await;
     drop(raw);
+    exit_status(result, headline)
+}
+
+fn exit_status(result: Result<AttachExit, AttachError>, headline: &str) -> Result<(), Failure> {
     match result {
         Ok(AttachExit::Code(0)) => Ok(()),
         Ok(AttachExit::Code(code)) => {
@@ -245,6 +286,7 @@ async fn relay_io(
                     .write_all(&bytes)
                     .and_then(|()| io::stdout().flush()),
                 channel::STDERR => io::stderr().write_all(&bytes),
+                channel::NOTICE => print_notice(&bytes, terminal),
                 _ => Ok(()),
             };
             if written.is_err() {

@@ -37,6 +37,7 @@ pub mod manpages;
 mod node_actions;
 pub mod nodes;
 pub mod notifications;
+mod one_off;
 pub mod otlp;
 pub mod overrides;
 mod overview;

@@ -1,4 +1,4 @@
-//! `optimus run`: starts a run of a job and waits for it.
+//! `optimus run`: starts a run of a job and waits for it. With a command, see [`super::one_off`].
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -11,6 +11,8 @@ use optimus_common::Name;
 use optimus_common::spec::job::PAYLOAD_MAX;
 
 use crate::client::{Session, target};
+use crate::commands::exec::TerminalArgs;
+use crate::commands::one_off;
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::ui::error::{Exit, Failure};
@@ -21,11 +23,13 @@ use crate::ui::remote_text::reason_text;
 pub const EXAMPLES: &str = "Examples:
   optimus run migrate   start a run and wait for it to finish
   optimus run encode --payload order.json -p CUSTOMER=7
-  optimus run prod/report --no-wait";
+  optimus run prod/report --no-wait
+  optimus run web -- python3 manage.py shell   run a command in a new replica
+  optimus run web --memory 2G -- ./reindex";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// `report`, `env/report` or `project/env/report`
+    /// The job, or any workload if a command follows: `report`, `env/report` or `project/env/report`
     job: String,
     /// Value of a job parameter (repeatable)
     #[arg(long = "param", short = 'p', value_name = "NAME=VALUE", value_parser = parse_param)]
@@ -41,6 +45,10 @@ pub struct Args {
     environment: Option<Name>,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    one_off: one_off::Args,
+    #[command(flatten)]
+    with: TerminalArgs,
 }
 
 fn parse_param(text: &str) -> Result<(String, String), String> {
@@ -56,6 +64,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let session = Session::open(global, &scope, terminal)?;
     let key = resolve_workload(&session, &args.job, "run").await?;
+    if !args.one_off.command.is_empty() {
+        return one_off::run(&session, &key, &args.one_off, &args.with).await;
+    }
     let params: BTreeMap<String, String> = args.params.iter().cloned().collect();
     let payload = args.payload.as_ref().map(read_payload).transpose()?;
     let path = target::path(&key);

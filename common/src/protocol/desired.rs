@@ -80,3 +80,7 @@ pub struct ServiceList {
 
 /// The slot of a release command. Its replica runs once, like a job's, and has a name such as `web-release`.
 pub const RELEASE_SLOT: u32 = u32::MAX;
+/// The slot of all one-off replicas. Each runs one command for a client, and has a name such as `web-run`.
+pub const ONE_OFF_SLOT: u32 = u32::MAX - 1;
+/// The main program in the spec of a one-off replica. The agent provides it, so an older agent does not find it.
+pub const ONE_OFF_PROGRAM: &str = "/run/optimus-pause";

@@ -478,7 +478,6 @@ impl From<CommandError> for ApiError {
             | CommandError::EnvironmentChanged { .. }
             | CommandError::AboveMaximum { .. }
             | CommandError::DataKeyChanged(_)
-            | CommandError::NotAJob(_)
             | CommandError::Stopped(_)
             | CommandError::RunFinished(..)
             | CommandError::NotScalable(_)
@@ -489,6 +488,9 @@ impl From<CommandError> for ApiError {
             | CommandError::VolumeMoving(_)
             | CommandError::Council(_)
             | CommandError::KindChanged { .. } => ApiError::conflict(detail),
+            CommandError::NotAJob(_) => ApiError::conflict(detail).hint(
+                "`optimus jobs` lists the jobs; `optimus run WORKLOAD -- COMMAND` runs a command in any workload",
+            ),
         }
     }
 }

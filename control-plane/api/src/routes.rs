@@ -145,6 +145,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::allocations => get_allocation, View, Normal),
             route!(v1::allocations => explain_allocation, View, Normal),
             route!(v1::attach => exec, Exec, Normal),
+            route!(v1::one_offs => run_one_off, Exec, Normal),
             route!(v1::attach => run_action, Actions, Normal),
             route!(v1::attach => forward, Forward, Normal),
             route!(v1::attach => download, Files, Normal),

@@ -48,7 +48,7 @@ pub(crate) fn usage_rows(
                 .allocs
                 .get(id)
                 .filter(|alloc| is_selected(&alloc.key))?;
-            let limits = state.release(&alloc.key, alloc.release)?.spec.resources;
+            let limits = state.spec_of(alloc)?.resources;
             let replica = UsageAllocation {
                 id: *id,
                 name: alloc.name(),

@@ -57,7 +57,7 @@ pub(crate) fn has_ports(state: &State, alloc: &Alloc) -> bool {
             .release(&alloc.key, alloc.release)
             .is_some_and(|release| !release.spec.network.expose.is_empty())
     };
-    !alloc.ports.is_empty() || (!alloc.is_release_step() && exposes())
+    !alloc.is_command() && (!alloc.ports.is_empty() || exposes())
 }
 
 fn weighted_replicas<'s>(

@@ -34,6 +34,7 @@ pub mod ingress;
 pub mod jobs;
 pub mod notifications;
 pub mod observation;
+pub mod one_offs;
 pub mod pipelines;
 pub mod previews;
 pub mod problems;

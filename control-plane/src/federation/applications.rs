@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use optimus_common::env::Clock;
-use optimus_common::protocol::{Phase, RELEASE_SLOT, SCRAPE_REQUEST_MAX, Scrape, ScrapeRequest};
+use optimus_common::protocol::{Phase, SCRAPE_REQUEST_MAX, Scrape, ScrapeRequest};
 use optimus_common::spec::{MetricsEndpoint, WorkloadSpec};
 use optimus_common::{AllocId, NodeId};
 use optimus_core::state::{Alloc, Node, State};
@@ -86,9 +86,10 @@ impl Target<'_> {
 
 /// Returns the targets, sorted by their labels. Of two with the same labels, only the newer is returned.
 pub(super) fn targets(state: &State) -> Vec<Target<'_>> {
-    let running = state.allocs.values().filter(|alloc| {
-        alloc.run && alloc.phase() == Phase::Running && alloc.index != RELEASE_SLOT
-    });
+    let running = state
+        .allocs
+        .values()
+        .filter(|alloc| alloc.run && alloc.phase() == Phase::Running && !alloc.is_command());
     let targets = running.filter_map(|alloc| {
         let key = &alloc.key;
         let spec = &*state.release(&alloc.key, alloc.release)?.spec;

@@ -142,6 +142,7 @@ mod tests {
                 migrate: false,
                 draining_since: None,
                 unrouted_at: None,
+                one_off: None,
             };
             state.allocs.insert(alloc.id, Arc::new(alloc));
         }

@@ -250,6 +250,7 @@ mod tests {
             migrate: false,
             draining_since: None,
             unrouted_at: None,
+            one_off: None,
         };
         let mut state = State::default();
         state.allocs.insert(alloc.id, Arc::new(alloc));

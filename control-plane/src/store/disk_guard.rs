@@ -134,6 +134,7 @@ fn is_needed_for_repair(command: &Command) -> bool {
         | RemoveVolume { .. }
         | CancelRun { .. }
         | RecordAttach { .. }
+        | StartOneOff { .. }
         | Artifact(_) => true,
         ChangeNode { .. } | RemoveServer { .. } | ForgetServer { .. } => true,
         other => keeps_members_connected(other),

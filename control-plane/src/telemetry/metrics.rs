@@ -464,7 +464,7 @@ impl Metrics {
         self.backups.update(&state);
         let mut counts = [0u64; Phase::ALL.len()];
         let mut ready = 0;
-        for alloc in state.allocs.values() {
+        for alloc in state.allocs.values().filter(|alloc| !alloc.is_one_off()) {
             counts[alloc.phase() as usize] += 1;
             ready += u64::from(alloc.status.as_ref().is_some_and(|status| status.ready));
         }

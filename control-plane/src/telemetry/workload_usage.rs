@@ -65,7 +65,8 @@ pub(crate) fn sum_replicas<'a>(
                     cpu: sample.cpu?.0.into(),
                     memory: sample.stats.memory_working().unwrap_or(0),
                 };
-                Some((state.allocs.get(id)?.key.clone(), total))
+                let alloc = state.allocs.get(id).filter(|alloc| !alloc.is_one_off())?;
+                Some((alloc.key.clone(), total))
             }),
     )
 }

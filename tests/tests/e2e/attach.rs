@@ -122,14 +122,14 @@ fn exec_runs_in_the_replicas_context_and_returns_the_exit_code() {
 }
 
 /// Runs `optimus ARGS` on a pseudo-terminal, to type input and read output.
-struct PtySession {
+pub(crate) struct PtySession {
     child: Child,
     terminal: File,
     output: String,
 }
 
 impl PtySession {
-    fn start(sandbox: &Sandbox, args: &[&str]) -> Self {
+    pub(crate) fn start(sandbox: &Sandbox, args: &[&str]) -> Self {
         let master =
             openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&master).unwrap();
@@ -166,7 +166,7 @@ impl PtySession {
         self.terminal.write_all(text.as_bytes()).unwrap();
     }
     /// Reads until `text` appears, and discards the output up to its end.
-    fn expect_output(&mut self, text: &str) {
+    pub(crate) fn expect_output(&mut self, text: &str) {
         let mut buffer = [0; 4096];
         let timeout = Timespec {
             tv_sec: 60,

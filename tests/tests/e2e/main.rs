@@ -19,6 +19,7 @@ mod import;
 mod ingress;
 mod logs;
 mod monitoring;
+mod one_off;
 mod overrides;
 mod pipelines;
 mod placement;

@@ -692,6 +692,25 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         (
+            "start_one_off",
+            Command::StartOneOff {
+                placement: Placement {
+                    alloc,
+                    key: key(),
+                    index: optimus_common::protocol::ONE_OFF_SLOT,
+                    release: 3,
+                    node,
+                    ports: vec![("http".into(), 20_001)],
+                },
+                one_off: optimus_core::state::OneOff {
+                    resources: full_spec().resources,
+                    volumes: optimus_core::state::OneOffVolumes::Shared,
+                },
+                by: "admin".into(),
+                action: "ran `sh` in a one-off replica".into(),
+            },
+        ),
+        (
             "enter_copy",
             Command::RecordAttach {
                 alloc,
@@ -1588,6 +1607,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::Alerts(optimus_core::state::AlertChange::SetRule { .. }) => "set_alert_rule",
         Command::Alerts(optimus_core::state::AlertChange::Silence(_)) => "silence_alerts",
         Command::Alerts(_) => "alerts_evaluated",
+        Command::StartOneOff { .. } => "start_one_off",
         Command::RecordAttach { .. } => "enter_copy",
         Command::Artifact(ArtifactChange::Stored { .. }) => "artifact_held",
         Command::Artifact(ArtifactChange::Lost { .. }) => "artifact_lost",

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use optimus_common::AllocId;
+use optimus_common::protocol::ONE_OFF_SLOT;
 use optimus_common::reason::Reason;
 use optimus_common::spec::Kind;
 use optimus_common::time::Span;
@@ -13,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{StartFuture, Worker, run_blocking};
 use crate::alloc::lease::{Leases, is_lease_failure};
 use crate::alloc::machine::{Action, Event, Goal, State};
+use crate::attach::one_off;
 use crate::driver::environment::missing_secret;
 use crate::driver::{ExecOutput, Run, RunEnd, StartError, StartRequest, exec_captured};
 use crate::logs;
@@ -257,9 +259,19 @@ impl Worker {
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, group_files) {
             metrics.watch(self.alloc.id, files);
         }
-        self.ctx
-            .run_registry
-            .insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
+        let registry = &self.ctx.run_registry;
+        let key = &self.alloc.key;
+        if self.alloc.index == ONE_OFF_SLOT {
+            one_off::register(
+                &self.ctx.runtime,
+                registry,
+                self.alloc.id,
+                key,
+                Arc::clone(&run),
+            );
+        } else {
+            registry.insert(self.alloc.id, key, Arc::clone(&run));
+        }
         self.follow_guard = self
             .ctx
             .backups

@@ -10,7 +10,7 @@ use bollard::models::{
     RestartPolicyNameEnum,
 };
 use optimus_common::preview::PREVIEW_LABEL;
-use optimus_common::protocol::DesiredAlloc;
+use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT};
 use optimus_common::spec::{
     CommandLine, Container, ContainerNetwork, Mount, MountSource, Resources, SandboxProfile,
     WorkloadSpec,
@@ -384,7 +384,7 @@ fn volume_mount(alloc_volume: &AllocVolume) -> Option<EngineMount> {
     })
 }
 
-fn read_only(source: &Path, target: String) -> EngineMount {
+pub(super) fn read_only(source: &Path, target: String) -> EngineMount {
     EngineMount {
         target: Some(target),
         source: Some(source.display().to_string()),
@@ -464,6 +464,9 @@ fn environment(alloc: &DesiredAlloc, spec: &WorkloadSpec, node: &str) -> BTreeMa
         ("OPTIMUS_NODE", node.to_owned()),
     ];
     env.extend(ours.map(|(k, v)| (k.to_owned(), v)));
+    if alloc.index == ONE_OFF_SLOT {
+        env.remove("OPTIMUS_INDEX");
+    }
     env
 }
 

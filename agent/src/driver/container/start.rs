@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bollard::query_parameters::CreateContainerOptionsBuilder;
 use optimus_common::artifact::Digest;
+use optimus_common::protocol::{ONE_OFF_PROGRAM, ONE_OFF_SLOT};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{
     Container, ContinuousDatabase, Driver as SpecDriver, MountSource, WorkloadSpec,
@@ -27,7 +28,7 @@ use super::{
 use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
 use crate::driver::process::limits::Enforcement;
-use crate::driver::{Run, StartError, StartRequest};
+use crate::driver::{Run, StartError, StartRequest, pause};
 use crate::isolation::weights;
 use crate::logs::retention;
 use crate::storage::artifacts::ArtifactTree;
@@ -272,6 +273,12 @@ impl Shared {
         body.user = user;
         if let Some(host) = &mut body.host_config {
             host.cpu_quota = Some(create::quota(&self.enforcer.capped(&spec.resources)));
+            if request.alloc.index == ONE_OFF_SLOT {
+                let program = pause::path(&self.run_dir(alloc, attempt));
+                host.mounts
+                    .get_or_insert_default()
+                    .push(create::read_only(&program, ONE_OFF_PROGRAM.to_owned()));
+            }
             if selinux::is_enforcing().is_some() {
                 selinux::label_mounts(host, spec);
             }
@@ -397,6 +404,10 @@ impl Shared {
             // Readable by any user the image runs as. No other user can reach the directory.
             let written = fs::write(run_dir.join(environment::PAYLOAD), payload);
             written.map_err(|e| StartError::step("write the run's payload", e))?;
+        }
+        if alloc.index == ONE_OFF_SLOT {
+            pause::write(&run_dir)
+                .map_err(|e| StartError::step("write the one-off replica's main program", e))?;
         }
         if lease.is_some() {
             lease::make_gate(&run_dir).map_err(|e| StartError::step(lease::STEP, e))?;

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
-use optimus_common::protocol::DesiredAlloc;
+use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{ContinuousDatabase, SandboxProfile, WorkloadSpec};
 use optimus_common::wal::SOCKET_VARIABLE;
@@ -20,6 +20,7 @@ use crate::data_dir::{WAL_SOCKET, alloc_dir, make_dir};
 use crate::driver::dynamic_user::{self, WorkloadUser};
 use crate::driver::environment;
 use crate::driver::non_root;
+use crate::driver::pause;
 use crate::driver::users::{self, User};
 use crate::driver::{StartError, StartRequest};
 use crate::isolation::DeviceNode;
@@ -115,7 +116,7 @@ pub fn prepare(
             return Err(StartError::retryable(Reason::DirMissing { dir }));
         }
     }
-    let argv = spec.run.argv();
+    let mut argv = spec.run.argv();
     // A built workload uses the same PATH as its build steps.
     let path = tools.path(
         spec.build.as_ref().map_or(&[][..], |plan| &plan.path),
@@ -123,8 +124,11 @@ pub fn prepare(
         environment::default_path(),
     );
     let path = spec.env.get("PATH").cloned().unwrap_or(path);
-    find_program(argv.first().map_or("", String::as_str), &dir, &path, &user)
-        .map_err(StartError::retryable)?;
+    let is_one_off = alloc.index == ONE_OFF_SLOT;
+    if !is_one_off {
+        find_program(argv.first().map_or("", String::as_str), &dir, &path, &user)
+            .map_err(StartError::retryable)?;
+    }
 
     let alloc_dir = alloc_dir(&config.allocs_dir, alloc.id);
     make_dir(&alloc_dir).map_err(|e| StartError::step("create the run directory", e))?;
@@ -133,6 +137,11 @@ pub fn prepare(
     }
     let run_dir = alloc_dir.join(attempt.to_string());
     make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
+    if is_one_off {
+        let program = pause::write(&run_dir)
+            .map_err(|e| StartError::step("write the one-off replica's main program", e))?;
+        argv = vec![program.display().to_string()];
+    }
     let tmp = make_tmp(&run_dir, &user, switches_user)?;
     if let Some(payload) = environment::payload(spec) {
         write_payload(

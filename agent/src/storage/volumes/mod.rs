@@ -124,7 +124,7 @@ pub fn erase(volumes_dir: &Path, volume: &VolumeDeleteRequest) -> io::Result<()>
 /// one is gone, whatever servers and agents believe. Volume names contain no dot, so these cannot collide with a
 /// volume.
 pub fn locks(volumes_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Vec<PathBuf> {
-    if spec.kind == Kind::Job {
+    if spec.kind == Kind::Job && alloc.index != optimus_common::protocol::ONE_OFF_SLOT {
         return vec![]; // jobs run beside the volume's holder
     }
     let is_exclusive = |alloc_volume: &AllocVolume| {

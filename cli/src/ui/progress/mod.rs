@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use optimus_api_types::v1::{Allocation, Deployment, DeploymentPhase};
-use optimus_common::protocol::{Phase, RELEASE_SLOT};
+use optimus_common::protocol::{ONE_OFF_SLOT, Phase, RELEASE_SLOT};
 use optimus_common::time::Timestamp;
 use optimus_common::{AllocId, DeploymentId};
 
@@ -85,7 +85,7 @@ pub fn stage(replica: &Allocation) -> &'static str {
         Phase::Pending if replica.node.is_none() => "pending",
         Phase::Pending => "placed",
         Phase::Starting => "starting",
-        Phase::Running if replica.index == RELEASE_SLOT => "running",
+        Phase::Running if matches!(replica.index, RELEASE_SLOT | ONE_OFF_SLOT) => "running",
         Phase::Running if replica.ready => "ready",
         Phase::Running => "checking",
         Phase::Backoff => "restarting",

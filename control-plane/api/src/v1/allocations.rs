@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_api_types::v1::{Allocation, Explanation, Page};
-use optimus_common::protocol::{Phase, RELEASE_SLOT};
+use optimus_common::protocol::{ONE_OFF_SLOT, Phase, RELEASE_SLOT};
 use optimus_common::{AllocId, Name, NodeId, WorkloadKey};
 use optimus_core::state::{Alloc, State};
 use optimus_core::view;
@@ -169,15 +169,13 @@ pub(crate) fn find(
     let index: Option<u32> = id_or_name
         .strip_prefix(key.workload.as_str())
         .and_then(|rest| rest.strip_prefix('-'))
-        .and_then(|n| {
-            if n == "release" {
-                Some(RELEASE_SLOT)
-            } else {
-                n.parse().ok()
-            }
+        .and_then(|n| match n {
+            "release" => Some(RELEASE_SLOT),
+            "run" => Some(ONE_OFF_SLOT),
+            _ => n.parse().ok(),
         });
     let in_slot = state
-        .allocs_of(key)
+        .all_allocs_of(key)
         .filter(|alloc| Some(alloc.index) == index);
     let best = in_slot.max_by_key(|alloc| (alloc.run, !alloc.has_ended(), alloc.release, alloc.id));
     best.cloned().ok_or_else(|| {

@@ -36,8 +36,8 @@ use crate::request::context::Ctx;
 use crate::request::idempotency::RequestFingerprint;
 
 /// Ping interval, and the silence after which a client is disconnected.
-const PING_INTERVAL: Duration = Duration::from_secs(15);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum size of a client message.
 const MESSAGE_MAX: usize = 1 << 20;
 /// Number of chunks buffered for a client before the agent is blocked.
@@ -92,7 +92,24 @@ pub(crate) struct FilesQuery {
     pub path: String,
 }
 
-fn terminal(
+/// Parses and validates the `command` parameter.
+pub(super) fn parse_command(command: &str) -> Result<Vec<String>, ApiError> {
+    let argv: Vec<String> = serde_json::from_str(command)
+        .map_err(|_| ApiError::bad_request("query: command must be a JSON list of strings"))?;
+    let length: usize = argv.iter().map(String::len).sum();
+    if argv.first().is_none_or(String::is_empty)
+        || argv.len() > ARGS_MAX
+        || length > COMMAND_MAX
+        || command.contains("\\u0000")
+    {
+        return Err(ApiError::bad_request(format!(
+            "query: command must have 1 to {ARGS_MAX} arguments, at most {COMMAND_MAX} bytes and no NUL characters"
+        )));
+    }
+    Ok(argv)
+}
+
+pub(super) fn terminal(
     columns: Option<u16>,
     rows: Option<u16>,
     name: Option<String>,
@@ -111,7 +128,7 @@ fn terminal(
 }
 
 /// Formats a command line as a user would type it, truncated for use in an event.
-fn format_command(argv: &[String]) -> String {
+pub(super) fn format_command(argv: &[String]) -> String {
     let words: Vec<String> = argv
         .iter()
         .map(|word| {
@@ -141,18 +158,7 @@ pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {
         rows,
         term,
     } = ctx.query()?;
-    let argv: Vec<String> = serde_json::from_str(&command)
-        .map_err(|_| ApiError::bad_request("query: command must be a JSON list of strings"))?;
-    let length: usize = argv.iter().map(String::len).sum();
-    if argv.first().is_none_or(String::is_empty)
-        || argv.len() > ARGS_MAX
-        || length > COMMAND_MAX
-        || command.contains("\\u0000")
-    {
-        return Err(ApiError::bad_request(format!(
-            "query: command must have 1 to {ARGS_MAX} arguments, at most {COMMAND_MAX} bytes and no NUL characters"
-        )));
-    }
+    let argv = parse_command(&command)?;
     let terminal = terminal(columns, rows, term)?;
     open_session(ctx, |_, _| {
         Ok((
@@ -414,13 +420,7 @@ async fn open_session(
     {
         return Err(refusal.into());
     }
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|_| {
-        ApiError::new(
-            StatusCode::UPGRADE_REQUIRED,
-            code::BAD_REQUEST,
-            "this endpoint requires a WebSocket; connect with HTTP/1.1 and `Upgrade: websocket`",
-        )
-    })?;
+    let upgrade = upgrade(&mut ctx).await?;
     let permit = ctx.begin_wait()?;
     let by = ctx.principal().name().to_string();
     let now = ctx.store().env.clock.now();
@@ -449,16 +449,26 @@ async fn open_session(
         .await?;
     let shutdown = ctx.shared.shutdown.clone();
     let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
+    Ok(upgrade.on_upgrade(move |socket| async move {
+        tokio::select! {
+            () = relay(socket, stream, shutdown, async {}) => {}
+            () = revoked => {}
+        }
+        drop(permit);
+    }))
+}
+
+pub(super) async fn upgrade(ctx: &mut Ctx) -> Result<WebSocketUpgrade, ApiError> {
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|_| {
+        ApiError::new(
+            StatusCode::UPGRADE_REQUIRED,
+            code::BAD_REQUEST,
+            "this endpoint requires a WebSocket; connect with HTTP/1.1 and `Upgrade: websocket`",
+        )
+    })?;
     Ok(upgrade
         .max_message_size(MESSAGE_MAX)
-        .max_frame_size(MESSAGE_MAX)
-        .on_upgrade(move |socket| async move {
-            tokio::select! {
-                () = relay(socket, stream, shutdown) => {}
-                () = revoked => {}
-            }
-            drop(permit);
-        }))
+        .max_frame_size(MESSAGE_MAX))
 }
 
 /// Returns whether an identical event was recorded recently. A browser opens many connections at once, and one event is
@@ -484,8 +494,15 @@ fn has_recent_event(
         .any(|event| event.subject == subject && event.render_message() == message)
 }
 
-/// Relays data in both directions until the agent reports the end or the client disconnects.
-async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationToken) {
+/// Relays data in both directions until the agent reports the end or the client disconnects. `before_end` runs
+/// before the client receives the result.
+pub(super) async fn relay(
+    socket: WebSocket,
+    stream: AttachStream,
+    shutdown: CancellationToken,
+    before_end: impl Future<Output = ()>,
+) {
+    let mut before_end = std::pin::pin!(before_end);
     let (mut to_client, mut from_client) = socket.split();
     let AttachStream {
         mut to_agent,
@@ -505,7 +522,8 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
             };
             let last = chunk.channel == channel::END;
             if chunk_tx.send(chunk).await.is_err() || last {
-                return;
+                // The session ends when `write` does.
+                return std::future::pending::<()>().await;
             }
         }
     };
@@ -527,6 +545,9 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
             let Some(StreamChunk { channel, bytes }) = chunk else {
                 return;
             };
+            if channel == channel::END {
+                before_end.as_mut().await;
+            }
             let mut message = Vec::with_capacity(1 + bytes.len());
             message.push(channel);
             message.extend(bytes);
@@ -579,7 +600,8 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
         }
     };
     tokio::select! {
-        ((), ()) = async { tokio::join!(read, write) } => {}
+        () = read => {}
+        () = write => {}
         () = forward_input => {}
     }
 }

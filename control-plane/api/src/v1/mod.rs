@@ -38,6 +38,7 @@ pub(crate) mod maintenance;
 pub(crate) mod node_maintenance;
 pub(crate) mod nodes;
 pub(crate) mod notifications;
+pub(crate) mod one_offs;
 pub(crate) mod operations;
 pub(crate) mod otlp;
 pub(crate) mod overrides;

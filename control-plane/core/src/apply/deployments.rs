@@ -226,7 +226,7 @@ impl Applier<'_> {
 
     /// Drops old releases and deployments, except those in use.
     pub(super) fn trim_history(&mut self, key: &WorkloadKey, current: u64, stable: Option<u64>) {
-        let mut used: Vec<u64> = self.state.allocs_of(key).map(|a| a.release).collect();
+        let mut used: Vec<u64> = self.state.all_allocs_of(key).map(|a| a.release).collect();
         let newest = self
             .state
             .workloads

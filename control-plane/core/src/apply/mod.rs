@@ -30,6 +30,7 @@ mod maintenance;
 mod node_maintenance;
 mod nodes;
 mod notifications;
+mod one_offs;
 mod otlp;
 mod overrides;
 mod pipelines;
@@ -307,6 +308,12 @@ impl Applier<'_> {
                 by,
                 action: what,
             } => self.record_attach(alloc, &by, &what),
+            Command::StartOneOff {
+                placement,
+                one_off,
+                by,
+                action,
+            } => self.start_one_off(placement, one_off, &by, &action),
             Command::Artifact(change) => self.change_artifact(change),
             Command::If {
                 object: row,

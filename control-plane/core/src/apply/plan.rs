@@ -165,6 +165,7 @@ impl Applier<'_> {
             migrate: false,
             draining_since: None,
             unrouted_at: None,
+            one_off: None,
         };
         let subject = row.subject();
         self.state.insert_alloc(row);
@@ -265,7 +266,7 @@ impl Applier<'_> {
                 let is_free = || {
                     !self
                         .state
-                        .allocs_on(node)
+                        .replicas_on(node)
                         .any(|a| a.key == *key && !a.has_ended())
                 };
                 (workload.release == release || is_previous_release()) && is_free()
@@ -380,7 +381,7 @@ impl Applier<'_> {
         if row.is_ready() && crate::endpoints::has_ports(self.state, &row) {
             self.bump_endpoints(&row.key);
         }
-        if (row.phase() == Phase::Failed || is_relocation) && !row.migrate {
+        if (row.phase() == Phase::Failed || is_relocation) && !row.migrate && !row.is_one_off() {
             self.record_slot_failure(&row);
         }
         true
@@ -430,12 +431,12 @@ impl Applier<'_> {
         let is_finished = self.state.workloads.get(key).is_some_and(|w| w.removing)
             && self
                 .state
-                .allocs_of(key)
+                .all_allocs_of(key)
                 .all(|a| a.has_ended() || !is_up(&a.node));
         if !is_finished {
             return false;
         }
-        let allocs: Vec<AllocId> = self.state.allocs_of(key).map(|a| a.id).collect();
+        let allocs: Vec<AllocId> = self.state.all_allocs_of(key).map(|a| a.id).collect();
         for id in allocs {
             self.state.remove_alloc(id);
         }

@@ -85,6 +85,7 @@ impl Applier<'_> {
         let slot = (alloc.key.clone(), alloc.index);
         let release = alloc.release;
         let was_ready = alloc.is_ready();
+        let is_one_off = alloc.is_one_off();
         let routable = alloc.run && crate::endpoints::has_ports(self.state, alloc);
         let new = Arc::new(new);
         self.state
@@ -108,8 +109,11 @@ impl Applier<'_> {
         if let (Phase::Failed, Some(Reason::PortTaken { port, .. })) = (new.phase, &new.reason) {
             self.block_port(node, *port);
         }
-        self.status_events(&subject, old.as_deref(), &new);
-        self.watch_release(old.as_deref(), &new);
+        // The client of a one-off command sees its result, which says nothing about the workload.
+        if !is_one_off {
+            self.status_events(&subject, old.as_deref(), &new);
+            self.watch_release(old.as_deref(), &new);
+        }
         true
     }
 

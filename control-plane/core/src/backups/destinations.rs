@@ -272,7 +272,7 @@ fn restore_node(
         }
         if let Some(other) = state
             .volume_holders(&volume)
-            .find(|alloc| alloc.key != *key)
+            .find(|alloc| alloc.key != *key || (alloc.is_one_off() && alloc.node == node))
         {
             return Err(format!(
                 "volume {volume} is also in use by {}; stop it first",

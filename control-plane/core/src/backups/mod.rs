@@ -477,6 +477,19 @@ fn advance_run(
     }
 }
 
+/// Returns whether a restore or a backup is under way that needs the workload's volumes to itself.
+pub fn needs_sole_access(state: &State, key: &WorkloadKey) -> bool {
+    let mut runs = state
+        .backups
+        .get(key)
+        .into_iter()
+        .flat_map(|row| row.live());
+    runs.any(|run| {
+        matches!(run.phase, BackupPhase::Stopping | BackupPhase::Working)
+            && requires_stop(state, key, &run.task)
+    })
+}
+
 /// Returns whether the workload must be stopped during the task.
 fn requires_stop(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
     match task {

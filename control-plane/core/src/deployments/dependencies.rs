@@ -201,7 +201,7 @@ fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
         // A node without capacity for the daemon does not block dependents.
         Kind::Daemon => daemon_nodes(state, workload, release).all(|node| {
             let mut on_node = state
-                .allocs_on(node.id)
+                .replicas_on(node.id)
                 .filter(|a| a.key == *key && !a.has_ended())
                 .peekable();
             match on_node.peek().is_some() {

@@ -130,8 +130,8 @@ fn node_wave(
 }
 
 fn kind_of(state: &State, alloc: &Alloc) -> Option<Kind> {
-    if alloc.is_release_step() {
-        return Some(Kind::Job); // A release command runs to completion, like a job.
+    if alloc.is_command() {
+        return Some(Kind::Job); // A command runs to completion, like a job.
     }
     state
         .release(&alloc.key, alloc.release)

@@ -50,7 +50,7 @@ pub(super) fn unplaced(
     let slots = NodeSlots::new(state, workload);
     let missing = daemon_nodes(state, workload, release).filter_map(|node| {
         let why = match state
-            .allocs_on(node.id)
+            .replicas_on(node.id)
             .find(|a| a.key == workload.key && !a.has_ended())
         {
             None => scheduler::fits(state, node.id, &workload.key, &release.spec, None, now).err(),

@@ -142,6 +142,7 @@ pub fn encode_desired<'s>(
         let spec = match a.is_release_step().then(|| spec.release_step()) {
             Some(Some(step)) => Blob::encode(&with_devices(a, &step)),
             Some(None) => continue,
+            None if a.is_one_off() => Blob::encode(&a.one_off.as_ref()?.spec(spec)),
             // Each run has its own input, and each allocation its own devices.
             None if has_devices(a, spec) => spec_for(state, a, &with_devices(a, spec)),
             None if spec.kind == Kind::Job => spec_for(state, a, spec),

@@ -355,6 +355,7 @@ impl<'a> ReconcilePass<'a> {
     }
 
     fn reconcile_workload(&mut self, workload: &'a Workload) {
+        self.reconcile_one_offs(workload);
         if let Some(held) = self.state.held_deployment(workload) {
             self.uncacheable = true; // The deployment depends on a build or on the environment's rules.
             let (step, recheck_at) = deployments::gates::evaluate(self.state, held, self.now);
@@ -641,6 +642,28 @@ impl<'a> ReconcilePass<'a> {
         }
     }
 
+    /// Cleans up the one-off replicas that have ended or lost their node, in case their session could not.
+    fn reconcile_one_offs(&mut self, workload: &Workload) {
+        for alloc in self.state.one_offs_of(&workload.key) {
+            let is_over = workload.removing
+                || alloc.phase().is_terminal()
+                || !is_node_reachable(self.state, alloc);
+            if alloc.run && is_over {
+                self.outcome
+                    .plan
+                    .stop
+                    .push((alloc.id, Reason::StopRequested));
+            }
+        }
+        let ended: Vec<AllocId> = self
+            .state
+            .one_offs_of(&workload.key)
+            .filter(|alloc| alloc.has_ended())
+            .map(|alloc| alloc.id)
+            .collect();
+        self.outcome.plan.forget.extend(ended);
+    }
+
     fn stop_all(&mut self, workload: &Workload) {
         let mut has_remaining = false;
         for alloc in self
@@ -654,6 +677,10 @@ impl<'a> ReconcilePass<'a> {
                 self.stop(alloc, Reason::StopRequested);
             }
         }
+        has_remaining |= self
+            .state
+            .one_offs_of(&workload.key)
+            .any(|alloc| !alloc.has_ended() && is_node_reachable(self.state, alloc));
         if workload.removing && !has_remaining {
             self.outcome.plan.remove.push(workload.key.clone());
         }

@@ -154,6 +154,7 @@ pub(super) fn is_steady(state: &State, workload: &Workload) -> bool {
     if workload.held.is_some()
         || workload.stopped
         || workload.removing
+        || state.one_offs_of(&workload.key).next().is_some()
         || newest.is_some_and(|d| !d.phase.is_final())
     {
         return false;

@@ -236,7 +236,7 @@ pub fn daemon_nodes<'a>(
     state.nodes.values().filter(move |node| {
         let holds = || {
             state
-                .allocs_on(node.id)
+                .replicas_on(node.id)
                 .any(|a| a.key == workload.key && a.run && !a.migrate)
         };
         node.up && check_constraints(node, &release.spec).is_ok() && (!node.cordoned || holds())

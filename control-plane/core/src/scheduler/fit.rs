@@ -10,7 +10,8 @@ use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, Worklo
 use super::report::Report;
 use super::{conditions, constraint, device, quota};
 use crate::state::{
-    Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey, VolumeLocation,
+    Alloc, AllocatedResources, Node, OneOffVolumes, QuotaKey, ReservedResources, State, VolumeKey,
+    VolumeLocation,
 };
 
 /// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
@@ -68,7 +69,7 @@ pub(super) fn report_node(
     report_volumes(state, node.id, key, spec, None, report)?;
     if spec.placement.distinct_hosts
         && state
-            .allocs_on(node.id)
+            .replicas_on(node.id)
             .any(|a| a.key == *key && a.holds_resources())
     {
         report(InfeasibleReason::DistinctHosts)?;
@@ -133,7 +134,13 @@ fn report_volumes(
                 let conflicts = |alloc: &&Arc<Alloc>| {
                     let release = state
                         .release(&alloc.key, alloc.release)
-                        .filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
+                        .filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step())
+                        .filter(|_| {
+                            alloc
+                                .one_off
+                                .as_ref()
+                                .is_none_or(|one_off| one_off.volumes == OneOffVolumes::Exclusive)
+                        });
                     let all_share = |holder_spec: &WorkloadSpec| {
                         [holder_spec, spec]
                             .iter()

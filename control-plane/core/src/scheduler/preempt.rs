@@ -210,7 +210,7 @@ fn cheapest_option(
     let is_other_replica =
         |a: &Alloc| a.id != request.alloc && a.run && a.holds_resources() && a.key == *request.key;
     if request.spec.placement.distinct_hosts
-        && state.allocs_on(node.id).any(|a| is_other_replica(a))
+        && state.replicas_on(node.id).any(|a| is_other_replica(a))
     {
         return None;
     }
@@ -228,14 +228,14 @@ fn cheapest_option(
             priority.saturating_add(PREEMPTION_DISTANCE) <= request.spec.placement.priority;
         if !alloc.run {
             if !has_reservation {
-                totals.remove_alloc(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
+                totals.remove_alloc(alloc, state.spec_of(alloc).as_deref()); // Already stopping. An existing reservation has accounted for that.
             }
         } else if is_lower
             && alloc.key != *request.key
-            && !alloc.is_release_step()
+            && !alloc.is_command()
             && may_preempt(state, request.key, &alloc.key)
         {
-            // A release command is never rerun, so it must not be interrupted.
+            // A command is never rerun, so it must not be interrupted.
             candidates.push(Candidate {
                 alloc,
                 priority,

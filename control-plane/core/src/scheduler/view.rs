@@ -344,7 +344,7 @@ impl<'a> SchedulerView<'a> {
             |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_resources();
         fit::check_volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
             && !(spec.placement.distinct_hosts
-                && self.state.allocs_on(row.id).any(|a| is_other_replica(&a)))
+                && self.state.replicas_on(row.id).any(|a| is_other_replica(&a)))
             && fit::check_schedulable(row.node).is_ok()
             && conditions::check_conditions(self.state, row.node, spec).is_ok()
             && constraint::check_constraints(row.node, spec).is_ok()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::protocol::{AllocStatus, Phase, RELEASE_SLOT};
+use optimus_common::protocol::{AllocStatus, ONE_OFF_SLOT, Phase, RELEASE_SLOT};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use super::tables::is_false;
 pub struct Alloc {
     pub id: AllocId,
     pub key: WorkloadKey,
-    /// The slot number, or [`RELEASE_SLOT`] for a release command.
+    /// The slot number, [`RELEASE_SLOT`] for a release command, or [`ONE_OFF_SLOT`].
     pub index: u32,
     pub release: u64,
     pub node: NodeId,
@@ -43,6 +43,9 @@ pub struct Alloc {
     /// The first endpoint generation without this allocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unrouted_at: Option<u64>,
+    /// The settings of a one-off replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<Box<super::OneOff>>,
 }
 
 /// Consecutive failures of a slot's allocations on their nodes. Determines the backoff before the next placement.
@@ -101,9 +104,16 @@ impl Alloc {
     pub fn is_release_step(&self) -> bool {
         self.index == RELEASE_SLOT
     }
-    /// Returns whether the allocation can receive traffic. A release command never can.
+    pub fn is_one_off(&self) -> bool {
+        self.index == ONE_OFF_SLOT
+    }
+    /// Returns whether the allocation runs a release command or a one-off command, which is never repeated.
+    pub fn is_command(&self) -> bool {
+        self.is_release_step() || self.is_one_off()
+    }
+    /// Returns whether the allocation can receive traffic. A command never can.
     pub fn is_ready(&self) -> bool {
-        !self.is_release_step()
+        !self.is_command()
             && self
                 .status
                 .as_ref()
@@ -138,6 +148,8 @@ impl Alloc {
     fn slot_name(&self) -> String {
         if self.is_release_step() {
             "release".to_owned()
+        } else if self.is_one_off() {
+            "run".to_owned()
         } else {
             self.index.to_string()
         }

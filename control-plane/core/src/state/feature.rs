@@ -45,6 +45,8 @@ pub enum Feature {
     NodeFaults,
     /// Receivers are stored, and dropped messages are counted.
     Notifications,
+    /// Commands can run in one-off replicas.
+    OneOffs,
     /// Releases record their overrides, and dropped settings are reported.
     Overrides,
     Pipelines,
@@ -87,6 +89,7 @@ impl Feature {
             CpuRanges => 7,
             Invitations => 7,
             PrivateSites => 7,
+            OneOffs => 7,
             Overrides => 7,
             SiteSettings => 7,
             Toolchains => toolchains::SINCE_VERSION,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use optimus_common::ids::RequestId;
+use optimus_common::protocol::ONE_OFF_SLOT;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, DeploymentId, Name, NodeId, WorkloadKey};
 use uuid::Uuid;
@@ -152,7 +153,7 @@ impl State {
             .map(|(_, release)| release)
     }
 
-    /// Returns all allocations of a workload, including ended ones, ordered by slot and age.
+    /// Returns a workload's allocations, including ended ones, ordered by slot and age. Omits one-off replicas.
     pub fn allocs_of<'a>(
         &'a self,
         key: &'a WorkloadKey,
@@ -162,6 +163,7 @@ impl State {
             .get(key)
             .into_iter()
             .flatten()
+            .filter(|(slot, _)| *slot != ONE_OFF_SLOT)
             .filter_map(|(_, id)| self.allocs.get(id))
     }
 
@@ -293,9 +295,7 @@ impl State {
 
     fn add_resources(&mut self, alloc: &Alloc) {
         if alloc.holds_resources() {
-            let spec = self
-                .release(&alloc.key, alloc.release)
-                .map(|r| r.spec.clone());
+            let spec = self.spec_of(alloc);
             self.indexes.add_resources(alloc, spec.as_deref());
             if self.is_node_up(alloc.node) {
                 self.indexes.update_usage(alloc, spec.as_deref(), true);
@@ -304,9 +304,7 @@ impl State {
     }
 
     fn release_resources(&mut self, alloc: &Alloc) {
-        let spec = self
-            .release(&alloc.key, alloc.release)
-            .map(|r| r.spec.clone());
+        let spec = self.spec_of(alloc);
         self.indexes.release_resources(alloc, spec.as_deref());
         if self.is_node_up(alloc.node) {
             self.indexes.update_usage(alloc, spec.as_deref(), false);
@@ -329,9 +327,7 @@ impl State {
             .cloned()
             .collect();
         for alloc in active_allocs {
-            let spec = self
-                .release(&alloc.key, alloc.release)
-                .map(|r| r.spec.clone());
+            let spec = self.spec_of(&alloc);
             self.indexes.update_usage(&alloc, spec.as_deref(), is_up);
         }
     }
@@ -448,7 +444,8 @@ impl State {
             );
             insert(&mut rebuilt.on_node, alloc.node, alloc.id);
             if alloc.holds_resources() {
-                let spec = self.release(&alloc.key, alloc.release).map(|r| &*r.spec);
+                let spec = self.spec_of(alloc);
+                let spec = spec.as_deref();
                 rebuilt.add_resources(alloc, spec);
                 if self.is_node_up(alloc.node) {
                     rebuilt.update_usage(alloc, spec, true);

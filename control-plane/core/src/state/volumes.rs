@@ -63,11 +63,11 @@ impl State {
         let uses = |alloc: &&Arc<Alloc>| {
             !alloc.has_ended()
                 && self
-                    .release(&alloc.key, alloc.release)
-                    .is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
+                    .spec_of(alloc)
+                    .is_some_and(|spec| spec.placement.volumes.contains(&key.name))
         };
         self.workloads_in_volume_environment(key)
-            .flat_map(|row| self.allocs_of(&row.key))
+            .flat_map(|row| self.all_allocs_of(&row.key))
             .filter(uses)
     }
 

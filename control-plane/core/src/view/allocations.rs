@@ -31,6 +31,7 @@ pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
         migrate: _,
         draining_since: _,
         unrouted_at: _,
+        one_off: _,
     } = row;
     let node_row = state.nodes.get(node);
     let status = status.as_ref();
@@ -60,8 +61,8 @@ pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
         devices: allocation_devices(row),
         run: state.run_of_slot(key, *index).map(|run| run.number),
         volumes: state
-            .release(key, *release)
-            .map(|r| r.spec.placement.volumes.clone())
+            .spec_of(row)
+            .map(|spec| spec.placement.volumes.clone())
             .unwrap_or_default(),
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn placement_failures(
     let candidates: Vec<&Node> = if is_daemon {
         let lacks_replica = |node: &&Node| {
             !state
-                .allocs_on(node.id)
+                .replicas_on(node.id)
                 .any(|alloc| alloc.key == row.key && !alloc.has_ended())
         };
         scheduler::daemon_nodes(state, row, release)

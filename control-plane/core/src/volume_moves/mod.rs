@@ -241,7 +241,7 @@ impl MoveContext<'_> {
 
     /// Returns whether the move lets an allocation run to completion.
     fn waits_for_job(self, alloc: &Alloc) -> bool {
-        let is_job = alloc.is_release_step()
+        let is_job = alloc.is_command()
             || self
                 .state
                 .release(&alloc.key, alloc.release)

@@ -214,6 +214,7 @@ impl TestStore {
                 migrate: false,
                 draining_since: None,
                 unrouted_at: None,
+                one_off: None,
             };
             state.allocs.insert(id, Arc::new(alloc));
         });

@@ -35,7 +35,7 @@ fn start_agent(sandbox: &mut Sandbox, engine: &Engine, ports: u16) {
     sandbox.start_command("agent", agent);
 }
 
-fn cluster(engine: &Engine, ports: u16) -> Sandbox {
+pub(crate) fn cluster(engine: &Engine, ports: u16) -> Sandbox {
     cluster_with_config(engine, ports, "")
 }
 

@@ -88,7 +88,7 @@ pub(super) fn fails_on_one_node(case: &Case<'_>, replica: &Replica<'_>) -> Optio
         return None;
     }
     let others = state
-        .allocs_on(replica.node.id)
+        .replicas_on(replica.node.id)
         .filter(|other| other.run && other.key != replica.alloc.key);
     let affected: BTreeSet<&WorkloadKey> = others
         .filter(|other| fails(other) && works_elsewhere(other))

@@ -160,6 +160,7 @@ impl Cluster {
             migrate: false,
             draining_since: None,
             unrouted_at: None,
+            one_off: None,
         });
     }
 

@@ -417,6 +417,13 @@ pub enum Command {
         enabled: bool,
         page: Option<String>,
     },
+    /// Creates a one-off replica, and records that `by` did `action` in it.
+    StartOneOff {
+        placement: Placement,
+        one_off: super::OneOff,
+        by: String,
+        action: String,
+    },
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -488,6 +495,7 @@ impl Command {
             {
                 Feature::SiteSettings.level()
             }
+            Command::StartOneOff { .. } => Feature::OneOffs.level(),
             Command::SetMaintenance { .. } => Feature::SiteSettings.level(),
             Command::Resize { limits, .. } if limits.cpu_request.is_some() => {
                 Feature::CpuRanges.level()
