@@ -207,9 +207,19 @@ pub struct WalReplayEnd {
 }
 
 const LAST_CHANGE: &str = "the last included change is from ";
+const GAP: &str = "; later changes are lost because WAL segment ";
 const NO_CHANGES: &str = "no changes were archived since the backup";
 
 impl WalReplayEnd {
+    /// Returns whether a gap in the WAL ended a restore before `time`. `result` is the message of the restore.
+    pub fn has_gap_before(result: &str, time: Timestamp) -> bool {
+        let wanted = WalReplayEnd {
+            last: Some(time),
+            ..WalReplayEnd::default()
+        };
+        result.contains(GAP) && wanted.exceeds_result(result)
+    }
+
     /// Returns whether this preview promised more than a restore delivered. `result` is the message of the restore,
     /// which is the only record of where its replay ended.
     pub fn exceeds_result(&self, result: &str) -> bool {
@@ -229,10 +239,7 @@ impl std::fmt::Display for WalReplayEnd {
         }
         match (&self.next, &self.missing) {
             (Some(next), _) => write!(f, ", the first excluded change is from {next}")?,
-            (None, Some(missing)) => write!(
-                f,
-                "; later changes are lost because WAL segment {missing} is missing"
-            )?,
+            (None, Some(missing)) => write!(f, "{GAP}{missing} is missing")?,
             (None, None) => f.write_str("; the WAL ends there")?,
         }
         match self.pending {

@@ -353,6 +353,10 @@ fields! {
     "backup.rpo", "a duration", "none", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", rpo = \"25h\" }", true,
         "The recovery point objective (RPO): the maximum acceptable data loss. If the latest backup is older, `optimus status` and \
          an event report it.";
+    "backup.failover_after", "a duration", "none: no automatic failover", "volumes = [\"data\"]\nexclusive = true\nbackup = { schedule = \"0 * * * *\", to = \"node:backup-1\", rpo = \"2h\", failover_after = \"2m\" }", true,
+        "Restores the volumes from their backups on another node, and starts the service there, when their node has been down for \
+         this long (at least 10s). Changes since the latest recovery point are lost, so the failover is refused if that is more than \
+         `backup.rpo`. It requires `exclusive` and a destination on another node or in a bucket. The service never moves back.";
     "backup.rto", "a duration", "none", "volumes = [\"data\"]\nbackup = { restore_test = \"7d\", rto = \"15m\" }", true,
         "The recovery time objective (RTO): the maximum acceptable restore time. If a restore test takes longer, `optimus status` \
          and an event report it.";

@@ -348,6 +348,28 @@ fn backup_schedule_and_limits_are_parsed_and_validated() {
 }
 
 #[test]
+fn failover_requires_a_single_writer_a_remote_backup_and_an_rpo() {
+    let valid = "name = 'w'\nrun = 'x'\nvolumes = ['a', 'b']\nexclusive = true\n\
+        [backup]\nfailover_after = '2m'\nto = 'node:b'\nrpo = '1h'\n";
+    parse_ok(valid);
+    parse_ok(&valid.replace("rpo = '1h'", "continuous = 'sqlite'"));
+    for (part, replacement, why) in [
+        ("exclusive = true", "", "requires `exclusive = true`"),
+        ("node:b", "/mnt/b", "requires backups off the node"),
+        ("rpo = '1h'", "", "requires `backup.rpo`"),
+        ("2m", "5s", "must be a duration from 10s"),
+        (
+            "[backup]",
+            "[backup]\nvolumes = ['a']",
+            "all of the workload's volumes",
+        ),
+    ] {
+        let rendered = parse_error(&valid.replace(part, replacement));
+        assert!(rendered.contains(why), "{rendered}");
+    }
+}
+
+#[test]
 fn continuous_backup_of_postgres_without_archiving_gets_a_warning() {
     for (start, is_warned) in [
         ("image = 'postgres:17'", true),

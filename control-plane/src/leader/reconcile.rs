@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use optimus_common::injected_bugs::is_injected;
 use optimus_common::lease::FENCED_AFTER;
-use optimus_common::{AllocId, NodeId, Timestamp};
+use optimus_common::{AllocId, NodeId, Span, Timestamp};
 use optimus_core::deployments::LeaderObservations;
 use optimus_core::reconciler::{self, WorkloadTracker};
 use optimus_core::state::{ApplyResult, Command, Plan, State};
@@ -165,6 +165,14 @@ impl DownNodes {
             .map(|(id, _)| *id)
             .collect()
     }
+
+    /// Returns how long each node has been down, as of the last call of [`Self::fenced_nodes`].
+    fn down_for(&self, now: Duration) -> BTreeMap<NodeId, Span> {
+        self.0
+            .iter()
+            .map(|(id, (_, since))| (*id, now.saturating_sub(*since).into()))
+            .collect()
+    }
 }
 
 async fn reconcile_pass(
@@ -193,6 +201,7 @@ async fn reconcile_pass(
     let observations = LeaderObservations {
         checks_startup_since: (!skips_startup_check()).then_some(first_pass_at),
         fenced: progress.down_nodes.fenced_nodes(&state, started_at),
+        down_for: progress.down_nodes.down_for(started_at),
         ..prefetcher.observations()
     };
     let decide = || {

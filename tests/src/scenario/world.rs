@@ -181,8 +181,12 @@ impl World {
             .filter(|node| is_fenced(node))
             .map(|node| node.id)
             .collect();
+        let down = self.state.nodes.values().filter(|node| !node.up);
         let observations = LeaderObservations {
             fenced,
+            down_for: down
+                .map(|node| (node.id, self.now.since(node.changed_at)))
+                .collect(),
             ..LeaderObservations::default()
         };
         let state = Arc::new(self.state.clone());

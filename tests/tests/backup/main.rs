@@ -7,6 +7,7 @@ mod databases;
 mod destinations;
 #[path = "../../../agent/tests/agent/container/engine.rs"]
 mod engine;
+mod failover;
 mod lifecycle;
 mod schedule;
 mod support;

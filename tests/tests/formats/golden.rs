@@ -796,6 +796,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             let lag = Some(optimus_core::state::WalLag {
                 complete_until: Timestamp(7),
                 why: "the disk is full".into(),
+                silent_since: None,
             });
             backup(BackupStep::WalStatus {
                 statuses: vec![optimus_core::state::WalStatus {
@@ -1355,6 +1356,7 @@ fn begin_volume_move(from: NodeId) -> Command {
         since: Timestamp(1),
         deadline: Timestamp(9),
         result: String::new(),
+        failover: None,
     };
     Command::MoveVolume {
         key: volume_key(),

@@ -20,6 +20,7 @@ use super::read::{Fields, SpecReader};
 use super::types::{CommandLine, Io};
 use super::window::DailyWindow;
 use crate::ids::Name;
+use crate::lease::FENCED_AFTER;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
@@ -94,6 +95,9 @@ pub struct BackupPolicy {
     /// The recovery time objective: the maximum duration of a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rto: Option<Span>,
+    /// Restore the volumes from their backups on another node when their node has been down for this long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover_after: Option<Span>,
     /// The maximum upload rate, in bytes per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<Bytes>,
@@ -300,6 +304,9 @@ impl SpecReader<'_> {
                 .map(|e| r.drill(&e.key, &e.node));
             policy.rpo = f.get("rpo").and_then(|n| r.span("rpo", n));
             policy.rto = f.get("rto").and_then(|n| r.span("rto", n));
+            policy.failover_after = f
+                .get("failover_after")
+                .and_then(|n| r.span("failover_after", n));
             policy.rate = f.get("rate").and_then(|n| r.size("rate", n));
             policy.cpu = f.get("cpu").and_then(|n| r.cpu(n));
             policy.io = r.io(f.get("io"));
@@ -407,6 +414,37 @@ impl SpecReader<'_> {
 }
 
 impl Validator {
+    /// Rejects a failover that could run two writers, or lose more data than the policy accepts.
+    fn failover(&mut self, delay: Span, policy: &BackupPolicy, placement: &Placement) {
+        let at = "backup.failover_after";
+        let delay_min = Span::from(FENCED_AFTER);
+        self.require((delay_min..=SPAN_MAX).contains(&delay), at, || {
+            format!("`{at}` must be a duration from {delay_min} to {SPAN_MAX}")
+        });
+        self.require(placement.exclusive, at, || {
+            format!("`{at}` requires `exclusive = true`, which stops the replica on a node that is only cut off")
+        });
+        let leaves_node = policy
+            .to
+            .iter()
+            .chain(&policy.secondary_destinations)
+            .any(|to| !BackupDestination::is_local(Some(to)));
+        self.require(leaves_node, at, || {
+            format!("`{at}` requires backups off the node; set `backup.to` or `backup.secondary_destinations` to node:NAME or s3://BUCKET")
+        });
+        self.require(policy.rpo.is_some() || policy.continuous.is_some(), at, || {
+            format!("`{at}` requires `backup.rpo`, the most data that a failover may lose, such as rpo = \"25h\"")
+        });
+        let has_all_volumes = policy.volumes.is_empty()
+            || placement
+                .volumes
+                .iter()
+                .all(|name| policy.volumes.contains(name));
+        self.require(has_all_volumes && policy.dump.is_none() && policy.directories.is_empty(), at, || {
+            format!("`{at}` restores all of the workload's volumes and nothing else; remove `volumes`, `directories` and `dump` from `backup`")
+        });
+    }
+
     pub(super) fn backup(&mut self, policy: Option<&BackupPolicy>, placement: &Placement) {
         let Some(policy) = policy else { return };
         let BackupPolicy {
@@ -428,10 +466,14 @@ impl Validator {
             restore_test,
             rpo,
             rto,
+            failover_after,
             rate,
             cpu,
             io,
         } = policy;
+        if let Some(delay) = failover_after {
+            self.failover(*delay, policy, placement);
+        }
         let check = restore_test
             .as_ref()
             .map_or(&None, |restore_test| &restore_test.check);

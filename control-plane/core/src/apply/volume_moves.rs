@@ -1,10 +1,11 @@
 //! Applies the steps of volume moves, which the leader decides in [`crate::volume_moves`].
 
-use optimus_common::model::volumes::VolumeMovePhase;
+use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::{DeploymentId, RunId};
 
 use super::*;
 use crate::backups::policy;
+use crate::state::{BackupRow, Feature};
 use crate::volume_moves::users;
 
 impl Applier<'_> {
@@ -57,6 +58,7 @@ impl Applier<'_> {
                         .volumes
                         .insert(key.clone(), Arc::new(Volume { key, node: row.to }));
                 }
+                self.record_lost_node(key, &row);
                 self.put_move(key, row, VolumeMovePhase::Starting)
             }
             (VolumeMoveStep::Succeed { result }, Some(row))
@@ -104,15 +106,49 @@ impl Applier<'_> {
                 return ApplyResult::Refused(CommandError::VolumeMoving(volume));
             }
         }
-        self.move_event(
-            key,
-            &format!(
-                "is moving from {} to {}",
-                self.state.volume_node_name(row.from),
-                self.state.volume_node_name(row.to)
-            ),
-        );
+        let from = self.state.volume_node_name(row.from);
+        let to = self.state.volume_node_name(row.to);
+        let what = match row.failover {
+            None => format!("is moving from {from} to {to}"),
+            Some(failover) => {
+                let is_same_outage = self
+                    .state
+                    .nodes
+                    .get(&row.from)
+                    .is_some_and(|node| !node.up && node.changed_at == failover.lost_at);
+                if !is_same_outage {
+                    return self.unchanged(); // The node has returned since the decision.
+                }
+                format!(
+                    "is failing over to {to} because {from} is down; up to {} of changes will be lost",
+                    failover.loss.human()
+                )
+            }
+        };
+        self.move_event(key, &what);
         self.put_move(key, row, VolumeMovePhase::Stopping)
+    }
+
+    /// Records which node a move from a backup has left, or forgets it when the volumes return there.
+    fn record_lost_node(&mut self, key: &VolumeKey, row: &VolumeMove) {
+        let is_lost = row.source == VolumeSource::Backup && self.state.supports(Feature::Failover);
+        for user in users(self.state, row.keys(key)) {
+            let Some(backups) = self.state.backups.get(&user.key) else {
+                continue;
+            };
+            let lost_node = is_lost
+                .then_some(row.from)
+                .or(backups.lost_node.filter(|node| *node != row.to));
+            if lost_node != backups.lost_node {
+                let backups = BackupRow {
+                    lost_node,
+                    ..BackupRow::clone(backups)
+                };
+                self.state
+                    .backups
+                    .insert(user.key.clone(), Arc::new(backups));
+            }
+        }
     }
 
     fn fail_move(

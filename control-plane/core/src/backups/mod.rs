@@ -36,8 +36,13 @@ pub use restore_check::{restore_start_result, was_started_during_backup};
 pub use retention::expired_snapshots;
 use schedule::BackupSchedule;
 pub use verification::{CHECK_PARTS, backup_problem};
-pub use wal::{WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config};
-pub use wal_status::{WalTarget, update_wal_status, wal_targets};
+pub use wal::{
+    DEFAULT_RPO, WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config,
+};
+pub use wal_status::{
+    WalTarget, unknown_backlog, update_wal_status, wal_complete_until, wal_status_of_silent_node,
+    wal_targets,
+};
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.
 pub const START_TIMEOUT: Span = Span::secs(3600);
@@ -420,10 +425,7 @@ fn advance_run(
             ));
         }
         BackupPhase::Stopping => {
-            if let Some(node) = run
-                .node
-                .filter(|_| state.allocs_of(key).all(|alloc| alloc.has_ended()))
-            {
+            if let Some(node) = run.node.filter(|_| !may_be_running(state, key, row)) {
                 decision.steps.push((
                     key.clone(),
                     BackupStep::EnterPhase {
@@ -475,6 +477,14 @@ fn advance_run(
         },
         _ => decision.work.push((key.clone(), run.clone())),
     }
+}
+
+/// Returns whether a replica may be using the workload's data. One on the lost node that the volumes have left cannot, and
+/// that node may never confirm its stop.
+pub fn may_be_running(state: &State, key: &WorkloadKey, row: &BackupRow) -> bool {
+    state
+        .allocs_of(key)
+        .any(|alloc| !alloc.has_ended() && (alloc.run || row.lost_node != Some(alloc.node)))
 }
 
 /// Returns whether a restore or a backup is under way that needs the workload's volumes to itself.

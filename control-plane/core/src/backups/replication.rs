@@ -10,7 +10,7 @@ use optimus_common::spec::BackupPolicy;
 use optimus_common::{Span, Timestamp};
 
 use super::zero_if_future;
-use crate::state::{BackupPhase, BackupRow, BackupTask, RecoveryPoint};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, RecoveryPoint};
 
 /// Maximum number of backups copied by one run.
 const MAX_COPIES_PER_RUN: usize = 20;
@@ -60,7 +60,7 @@ fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<Rec
         .points
         .iter()
         .skip(last.map_or(0, |last| last + 1))
-        .filter(|point| point.copy_of.is_none());
+        .filter(|point| point.copy_of.is_none() && !row.is_left_behind(point));
     later.filter(move |point| from.is_none_or(|from| point.reported_at > from))
 }
 
@@ -91,6 +91,15 @@ pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns whether a run ended before the volumes left their lost node, so that its failure says nothing about the new one.
+fn ended_on_lost_node(row: &BackupRow, run: &BackupRun) -> bool {
+    row.lost_node.is_some()
+        && row
+            .rewinds
+            .last()
+            .is_some_and(|restore| run.since <= restore.at)
+}
+
 pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
     let mut earliest = ReplicationDue::Never;
     for to in &policy.secondary_destinations {
@@ -103,7 +112,7 @@ pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Rep
             .iter()
             .rev()
             .find(|run| is_copy_task(&run.task))
-            .filter(|run| run.phase != BackupPhase::Succeeded);
+            .filter(|run| run.phase != BackupPhase::Succeeded && !ended_on_lost_node(row, run));
         match failed
             .map(|run| zero_if_future(run.since, now) + RETRY_DELAY)
             .filter(|retry_at| now < *retry_at)

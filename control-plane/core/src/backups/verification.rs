@@ -63,6 +63,7 @@ pub(super) fn schedule_verification(
     );
     let destinations: Vec<_> = destinations
         .filter_map(|destination| Some((destination, row.newest_in(destination)?)))
+        .filter(|(_, newest)| !row.is_left_behind(newest))
         .collect();
     let checked: Vec<_> = destinations
         .iter()
@@ -157,6 +158,7 @@ fn sample_older_point<'a>(
         .points
         .iter()
         .filter(|point| point.copy_destination() == destination && !point.continuous)
+        .filter(|point| !row.is_left_behind(point))
         .collect();
     let index = (seed / 4).checked_rem(candidates.len() as u128)?;
     seed.is_multiple_of(4).then(|| candidates[index as usize])

@@ -7,7 +7,7 @@ use super::{destinations, policy, zero_if_future};
 use crate::state::{BackupRow, BackupStep, BackupTask, State, Trigger};
 
 /// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
-const DEFAULT_RPO: Span = Span::secs(15 * 60);
+pub const DEFAULT_RPO: Span = Span::secs(15 * 60);
 /// Minimum interval between automatic base backups, after repeated WAL gaps or failures.
 const MIN_BASE_BACKUP_INTERVAL: Span = Span::secs(5 * 60);
 
@@ -85,18 +85,23 @@ pub fn request_base_backup(
     (may_begin && has_wal_gap(row, begins)).then(|| base_backup_step(key, row))
 }
 
-/// Returns when to start the backup that WAL archiving needs to begin. `None` if it exists or the database is not ready.
+/// Returns when to start the first backup of a workload that must not wait for its schedule: a database, or a service with
+/// a failover. `None` if that backup exists or the workload is not ready.
 pub(super) fn first_backup_due(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let (release, policy) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())?;
+    let (release, policy) = policy(state, key)?;
+    let is_continuous = policy.continuous.is_some();
+    if !is_continuous && policy.failover_after.is_none() {
+        return None;
+    }
     let has_base = row
         .points
         .iter()
-        .any(|point| point.continuous && point.to == policy.to);
+        .any(|point| (point.continuous || !is_continuous) && point.to == policy.to);
     let is_ready = state
         .allocs_of(key)
         .any(|alloc| alloc.run && alloc.release == release.number && alloc.is_ready());

@@ -1,6 +1,6 @@
 //! Tracks the recovery point of each destination of a continuous backup.
 
-use optimus_common::backup::WalBacklog;
+use optimus_common::backup::{UnarchivedChanges, WalBacklog};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
 use super::policy;
@@ -8,6 +8,11 @@ use crate::state::{BACKUP_MESSAGE_MAX, BackupRow, BackupStep, Feature, State, Wa
 
 /// A change reaches a healthy destination within this time.
 const SHIPPING_DELAY: Span = Span::secs(10);
+
+/// The changes that a destination may lack when it is recorded as up to date and the node is marked down. They are those
+/// of the 30 seconds between checks, the shipping delay, and the 5 seconds until a silent node is down.
+const UNCONFIRMED_MAX: Span = Span::secs(45);
+const NODE_SILENT: &str = "the database's node is not responding";
 
 /// A destination of a continuous backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +63,8 @@ pub fn update_wal_status(
             .chain(unshipped)
             .min_by_key(|changes| changes.since);
         let lag = oldest.map(|changes| {
-            let complete_until = match row.wal.iter().find(|status| status.to == target.to) {
+            let recorded = row.wal.iter().find(|status| status.to == target.to);
+            let complete_until = match recorded {
                 None => Timestamp(0),
                 Some(WalStatus { lag: Some(lag), .. }) => lag.complete_until,
                 Some(_) => {
@@ -69,6 +75,9 @@ pub fn update_wal_status(
             WalLag {
                 complete_until,
                 why: changes.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
+                silent_since: recorded
+                    .and_then(|status| status.lag.as_ref()?.silent_since)
+                    .filter(|_| changes.why == NODE_SILENT),
             }
         });
         WalStatus {
@@ -82,4 +91,65 @@ pub fn update_wal_status(
         .map(status)
         .collect();
     (statuses != row.wal).then_some(BackupStep::WalStatus { statuses })
+}
+
+/// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.
+pub fn unknown_backlog(previous_report: Option<Timestamp>, why: &str) -> WalBacklog {
+    let unarchived = UnarchivedChanges {
+        since: previous_report.unwrap_or_default(),
+        why: why.to_owned(),
+    };
+    WalBacklog {
+        unarchived: Some(unarchived),
+        ..WalBacklog::default()
+    }
+}
+
+/// Like [`update_wal_status`], for an agent that did not respond.
+///
+/// A leader that was elected because it shared the lost node has no previous report, and so no recovery point. A
+/// failover can still rely on the recorded status: an exclusive replica runs only while some leader checks its WAL.
+pub fn wal_status_of_silent_node(
+    state: &State,
+    key: &WorkloadKey,
+    targets: &[WalTarget],
+    previous_report: Option<Timestamp>,
+    now: Timestamp,
+) -> Option<BackupStep> {
+    let row = state.backups.get(key)?;
+    let backlog = unknown_backlog(previous_report, NODE_SILENT);
+    let mut step = update_wal_status(row, targets, &backlog, previous_report)?;
+    let has_failover =
+        policy(state, key).is_some_and(|(_, policy)| policy.failover_after.is_some());
+    if let BackupStep::WalStatus { statuses } = &mut step
+        && has_failover
+        && previous_report.is_none()
+    {
+        for status in statuses {
+            let was_current = row
+                .wal
+                .iter()
+                .any(|old| old.to == status.to && old.lag.is_none());
+            if let Some(lag) = status.lag.as_mut().filter(|_| was_current) {
+                lag.silent_since = Some(now);
+            }
+        }
+    }
+    Some(step)
+}
+
+/// Returns the time up to which the destination `to` has the WAL of a database whose node was lost at `lost_at`. Zero if
+/// nothing is known.
+pub fn wal_complete_until(row: &BackupRow, to: Option<&str>, lost_at: Timestamp) -> Timestamp {
+    let Some(status) = row.wal.iter().find(|status| status.to.as_deref() == to) else {
+        return Timestamp(0);
+    };
+    match &status.lag {
+        None => lost_at - UNCONFIRMED_MAX,
+        Some(WalLag {
+            silent_since: Some(since),
+            ..
+        }) => lost_at.min(*since) - UNCONFIRMED_MAX,
+        Some(lag) => lag.complete_until,
+    }
 }

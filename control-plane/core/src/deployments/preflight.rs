@@ -22,6 +22,8 @@ pub struct LeaderObservations {
     /// Nodes that have been down for [`FENCED_AFTER`](optimus_common::lease::FENCED_AFTER), so no exclusive replica
     /// still runs there.
     pub fenced: BTreeSet<NodeId>,
+    /// How long this leader has seen each node as down, on its own clock.
+    pub down_for: BTreeMap<NodeId, Span>,
     /// When this leader began to watch replicas for the startup check. `None` turns the check off, as in a dry run.
     pub checks_startup_since: Option<Timestamp>,
     /// See [`super::ErrorWatch::suspects`].

@@ -166,9 +166,9 @@ fn wal_lag(state: &State, key: &WorkloadKey, row: &BackupRow, now: Timestamp) ->
 fn pending(key: &WorkloadKey, policy: &BackupPolicy, row: &BackupRow) -> Option<Problem> {
     let summary = if policy.continuous.is_some() && !row.points.iter().any(|point| point.continuous)
     {
-        "point-in-time recovery is not possible until the first backup has finished"
+        "there is no recovery point: point-in-time recovery is not possible until the first backup has finished"
     } else if row.points.is_empty() {
-        "there is no backup yet"
+        "there is no backup yet, so there is no recovery point"
     } else {
         return None;
     };

@@ -16,6 +16,7 @@ pub const CLOCK_SKEW: &str = "clock_skew";
 pub const CRASH_LOOP: &str = "crash_loop";
 pub const DEPLOYMENT_FAILED: &str = "deployment_failed";
 pub const DEPLOYMENT_WAITING: &str = "deployment_waiting";
+pub const FAILOVER_BLOCKED: &str = "failover_blocked";
 pub const JOB_FAILED: &str = "job_failed";
 pub const LIMITS_UNENFORCED: &str = "limits_unenforced";
 pub const LOGIN_UNAVAILABLE: &str = "login_unavailable";

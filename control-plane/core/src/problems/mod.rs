@@ -8,6 +8,7 @@ mod certificates;
 mod cluster;
 pub mod codes;
 mod crashes;
+mod failover;
 mod merge;
 mod private_sites;
 pub(crate) mod readiness;
@@ -152,6 +153,7 @@ impl<'a> Health<'a> {
         }
         found.extend(releases::deployment_failed(self, facts));
         found.extend(releases::deployment_waiting(self.state, facts.row));
+        found.extend(failover::blocked(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));
         found.extend_from_slice(self.certificate_problems(Some(key)));
         found

@@ -4,7 +4,7 @@ use optimus_api_types::problems::{Problem, ProblemSeverity};
 use optimus_common::RunId;
 use optimus_common::model::volumes::VolumeSource;
 
-use super::{Health, WorkloadFacts, codes};
+use super::{Health, WorkloadFacts, codes, failover};
 use crate::state::VolumeKey;
 use crate::volume_moves::{DEFAULT_DEADLINE, MoveRequest, plan_move};
 
@@ -65,7 +65,10 @@ pub(super) fn node_down(health: &Health<'_>, facts: &WorkloadFacts<'_>) -> Optio
     let summary = format!("volume {} is on node {lost}, which {status}", key.name);
     Some(Problem {
         node: Some(lost),
-        evidence: Vec::from_iter(evidence),
+        evidence: evidence
+            .into_iter()
+            .chain(failover::upcoming(state, &facts.row.key, now))
+            .collect(),
         since,
         ..Problem::new(
             codes::VOLUME_NODE_DOWN,

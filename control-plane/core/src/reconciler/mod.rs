@@ -748,7 +748,16 @@ impl<'a> ReconcilePass<'a> {
             self.stop(alloc, Reason::StopRequested);
         }
         self.outcome.commands.extend(moves.commands);
-        if let Some(at) = wake_at.into_iter().chain(moves.wake_at).min() {
+        let down_for = &self.observations.down_for;
+        let failover = crate::volume_moves::begin_failover(state, down_for, self.now, &mut || {
+            (self.new_id)().0
+        });
+        self.outcome.commands.extend(failover.commands);
+        if let Some(at) = [wake_at, moves.wake_at, failover.wake_at]
+            .into_iter()
+            .flatten()
+            .min()
+        {
             self.wake(at);
         }
     }

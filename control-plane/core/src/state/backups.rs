@@ -75,6 +75,9 @@ pub struct BackupRow {
     /// The status of the WAL at each destination that has a base backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wal: Vec<super::WalStatus>,
+    /// The node from which the volumes were last moved with a backup, because it was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_node: Option<NodeId>,
 }
 
 /// A backup that a user has deleted.
@@ -481,16 +484,22 @@ impl BackupRow {
     /// Returns the newest point at or before `at` that is in the history of the data at that time. An original is
     /// preferred over its copies.
     pub fn point_before(&self, at: Timestamp) -> Option<&Arc<RecoveryPoint>> {
-        let is_rewound = |point: &RecoveryPoint| {
-            self.rewinds
-                .iter()
-                .any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at)
-        };
         let before = self
             .points
             .iter()
-            .filter(|point| point.at <= at && !is_rewound(point));
+            .filter(|point| point.at <= at && !self.is_rewound(point, at));
         before.max_by_key(|point| (point.at, point.copy_of.is_none()))
+    }
+    /// Returns whether a restore before `at` removed the point from the data's history.
+    pub fn is_rewound(&self, point: &RecoveryPoint, at: Timestamp) -> bool {
+        self.rewinds
+            .iter()
+            .any(|r| r.at <= at && point.at > r.to && point.reported_at <= r.at)
+    }
+    /// Returns whether the point is on the disk of the lost node. No automatic task uses it, because a run that waits
+    /// for that node would block the next backups.
+    pub fn is_left_behind(&self, point: &RecoveryPoint) -> bool {
+        self.lost_node == Some(point.node) && BackupDestination::is_local(point.to.as_deref())
     }
     /// Returns the newest original, or the newest copy in the given destination.
     pub fn newest_in(&self, copies_in: Option<&str>) -> Option<&Arc<RecoveryPoint>> {

@@ -35,6 +35,8 @@ pub enum Feature {
     EventRepeats,
     /// A file that a node cannot execute is tried on other nodes, also if the agent reports the details.
     ExecFaults,
+    /// Services can fail over from their backups, and backups left on a lost node are skipped.
+    Failover,
     /// Default URLs can be flat, new certificates are counted, and the fallback certificate can be chosen.
     FlatUrls,
     /// Hosts belong to environments, ports can be reserved, and further forwarding headers can be trusted.
@@ -87,6 +89,7 @@ impl Feature {
             | PipelineTrust | ProblemAlerts | ReleaseCommits | SecurityPolicies => 7,
             AcmeExtensions => 7,
             CpuRanges => 7,
+            Failover => 7,
             Invitations => 7,
             PrivateSites => 7,
             OneOffs => 7,

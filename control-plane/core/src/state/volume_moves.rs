@@ -1,7 +1,7 @@
 //! Stored moves of volumes between nodes.
 
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
-use optimus_common::{Name, NodeId, RunId, Timestamp, WorkloadKey};
+use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{BackupTask, Placement, VolumeKey};
@@ -41,6 +41,23 @@ pub struct VolumeMove {
     /// Human-readable result or error.
     #[serde(default)]
     pub result: String,
+    /// Set if the leader started the move because of `backup.failover_after`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<Failover>,
+}
+
+/// The details of an automatic move from a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failover {
+    /// Time at which the old node was marked down. It identifies the outage.
+    pub lost_at: Timestamp,
+    /// The longest period before the outage whose changes may be missing.
+    pub loss: Span,
+    /// The time that the WAL must reach without a gap, if the backup alone does not meet the RPO.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub must_reach: Option<Timestamp>,
+    /// The number of this attempt during the outage, starting at 1.
+    pub attempt: u32,
 }
 
 impl VolumeMove {

@@ -17,4 +17,8 @@ pub struct WalLag {
     /// The destination is known to have the changes up to this time. Zero if nothing is known.
     pub complete_until: Timestamp,
     pub why: String,
+    /// Time at which a new leader found the node silent, while the destination was recorded as up to date. Set only for
+    /// a service with a failover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_since: Option<Timestamp>,
 }

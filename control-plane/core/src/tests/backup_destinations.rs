@@ -15,9 +15,9 @@ use crate::backups::{
 };
 
 const DAY: Span = Span::secs(86_400);
-const BUCKET: &str = "s3://acme/optimus";
+pub(super) const BUCKET: &str = "s3://acme/optimus";
 
-fn host(n: u128) -> NodeId {
+pub(super) fn host(n: u128) -> NodeId {
     NodeId(id(100 + n))
 }
 
@@ -30,7 +30,7 @@ fn world(to: Option<&str>, copies_to: &[&str]) -> World {
     world_with(to, copies_to, |_| ())
 }
 
-fn world_with(
+pub(super) fn world_with(
     to: Option<&str>,
     copies_to: &[&str],
     customize: impl Fn(&mut BackupPolicy),
@@ -74,7 +74,7 @@ fn world_with(
 }
 
 impl World {
-    fn row(&self) -> Arc<BackupRow> {
+    pub(super) fn row(&self) -> Arc<BackupRow> {
         self.state
             .backups
             .get(&key("db"))
@@ -82,7 +82,7 @@ impl World {
             .unwrap_or_default()
     }
 
-    fn request_backup(&mut self) {
+    pub(super) fn request_backup(&mut self) {
         let run = RunId(self.next_id());
         let step = BackupStep::Request {
             id: run,
@@ -97,7 +97,10 @@ impl World {
 
     /// Runs backup scheduling until idle, with agents that complete every task except those matching `fails`. Returns
     /// the executed tasks and their nodes.
-    fn settle_backups(&mut self, fails: impl Fn(&BackupTask) -> bool) -> Vec<(BackupTask, NodeId)> {
+    pub(super) fn settle_backups(
+        &mut self,
+        fails: impl Fn(&BackupTask) -> bool,
+    ) -> Vec<(BackupTask, NodeId)> {
         let mut done = Vec::new();
         for _ in 0..100 {
             let mut ids = self.ids;

@@ -37,6 +37,7 @@ mod domains;
 mod drains;
 mod event_repeats;
 mod failed_checks;
+mod failover;
 mod fleet;
 mod host_owners;
 mod node_faults;

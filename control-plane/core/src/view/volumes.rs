@@ -66,6 +66,7 @@ fn volume_move(state: &State, key: &VolumeKey, row: &VolumeMove) -> api::VolumeM
         since: _,
         deadline,
         result: _,
+        failover: _,
     } = row;
     api::VolumeMove {
         id: *id,

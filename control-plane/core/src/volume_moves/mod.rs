@@ -6,12 +6,15 @@
 //! reconciler starts the replicas wherever the volumes are. The files on the old node are never changed.
 
 mod drains;
+mod failover;
 mod plan;
+mod recovery;
 mod status;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use optimus_common::backup::WalReplayEnd;
 use optimus_common::model::volumes::{VolumeMovePhase, VolumeSource};
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, DeploymentId, NodeId, RunId, Span, Timestamp, WorkloadKey};
@@ -24,6 +27,7 @@ use crate::state::{
 };
 
 pub use drains::{blocks_drain, remaining_volumes};
+pub use failover::{FailoverCandidate, FailoverRefusal, begin_failover};
 pub use plan::{DEFAULT_DEADLINE, MoveRefusal, MoveRequest, plan_move};
 pub use status::status;
 
@@ -31,6 +35,8 @@ pub use status::status;
 const NODE_DOWN_MAX: Span = Span::secs(120);
 /// How long a move waits for replicas to become ready on the target.
 const READY_TIMEOUT: Span = Span::secs(600);
+
+const CANCELLED: &str = "it was cancelled";
 
 /// The changes that moves need.
 #[derive(Debug, Default, PartialEq)]
@@ -84,7 +90,7 @@ pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> Uuid) -
 /// Returns the command that cancels a volume's move, or `None` if the volume is not waiting for one.
 pub fn cancel(state: &State, key: &VolumeKey, new_id: &mut dyn FnMut() -> Uuid) -> Option<Command> {
     let row = state.locking_move(key)?;
-    let step = MoveContext { state, key, row }.fail("it was cancelled".into(), new_id);
+    let step = MoveContext { state, key, row }.fail(CANCELLED.into(), new_id);
     Some(Command::MoveVolume {
         key: key.clone(),
         id: row.id,
@@ -134,6 +140,7 @@ impl MoveContext<'_> {
         }
         decision.wake(row.deadline);
         self.check_nodes(now, decision)?;
+        self.check_failover()?;
         let (owner, task) = if row.phase == VolumeMovePhase::Stopping {
             if !self.stop_holders(decision) {
                 return Ok(None);
@@ -223,6 +230,27 @@ impl MoveContext<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Fails a failover that is no longer needed, or that would lose more data than the policy accepts.
+    fn check_failover(self) -> Result<(), String> {
+        let Some(failover) = self.row.failover else {
+            return Ok(());
+        };
+        if let Some(node) = self.state.nodes.get(&self.row.from).filter(|node| node.up) {
+            return Err(format!(
+                "{} returned before the failover finished, so no data is lost",
+                node.facts.name
+            ));
+        }
+        let restore = self.run().filter(|run| run.phase == BackupPhase::Succeeded);
+        match restore.zip(failover.must_reach) {
+            Some((run, time)) if WalReplayEnd::has_gap_before(&run.message, time) => Err(format!(
+                "the restored data does not meet the RPO: {}",
+                run.message
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the allocations that use the volumes on the old node and have not ended.
@@ -402,7 +430,16 @@ impl MoveContext<'_> {
     /// Ends a move whose volumes are on the target. They stay there even if a service does not become ready, because it
     /// may have written to them.
     fn finish(self, now: Timestamp, decision: &mut MoveDecision) -> Option<VolumeMoveStep> {
-        let moved = format!("moved to {}", self.state.volume_node_name(self.row.to));
+        let to = self.state.volume_node_name(self.row.to);
+        let from = self.state.volume_node_name(self.row.from);
+        let moved = match self.row.failover {
+            None => format!("moved to {to}"),
+            Some(failover) => format!(
+                "failed over to {to} and lost up to {} of changes before {} (the old data stays on {from})",
+                failover.loss.human(),
+                failover.lost_at
+            ),
+        };
         let until = zero_if_future(self.row.since, now) + READY_TIMEOUT;
         let result = match self.unready_service() {
             None => moved,

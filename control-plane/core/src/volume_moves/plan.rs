@@ -8,11 +8,12 @@ use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::units::Bytes;
 use optimus_common::{Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 
+use super::recovery::{Outage, VolumeBackup, is_reachable, latest_backup};
 use super::{is_up, users};
+use crate::scheduler;
 use crate::state::{
-    AllocatedResources, BackupRow, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove,
+    AllocatedResources, BackupTask, Node, RecoveryPoint, State, VolumeKey, VolumeMove,
 };
-use crate::{backups, scheduler};
 
 /// The time that a move may take unless its request sets another.
 pub const DEFAULT_DEADLINE: Span = Span::secs(6 * 3600);
@@ -77,7 +78,7 @@ pub fn plan_move(
         .or_else(|detail| refuse(detail, "choose another node"))?;
     let (restores, data_loss) = match source {
         VolumeSource::Node => (vec![], None),
-        VolumeSource::Backup => select_backups(state, key, &group, to, now)
+        VolumeSource::Backup => select_backups(state, key, &group, from, to, now)
             .map(|(restores, loss)| (restores, Some(loss)))?,
         VolumeSource::Target => {
             let name = &target.facts.name;
@@ -103,6 +104,7 @@ pub fn plan_move(
         since: now,
         deadline: now + deadline,
         result: String::new(),
+        failover: None,
     })
 }
 
@@ -227,13 +229,25 @@ fn select_backups(
     state: &State,
     key: &VolumeKey,
     group: &[VolumeKey],
+    from: NodeId,
     to: NodeId,
     now: Timestamp,
 ) -> Result<(Vec<(WorkloadKey, BackupTask)>, String), MoveRefusal> {
     let mut selected: Vec<(&WorkloadKey, Arc<RecoveryPoint>, Vec<&Name>)> = vec![];
     let mut losses = vec![];
+    // The time at which a removed node went down is no longer known.
+    let lost_at = state.nodes.get(&from).map(|node| node.changed_at);
+    let outage = Outage {
+        node: from,
+        at: lost_at.unwrap_or(now),
+    };
     for member in group {
-        let Some((owner, point)) = latest_backup(state, member, to) else {
+        let Some(VolumeBackup {
+            owner,
+            point,
+            complete_until,
+        }) = backup_for_target(state, member, outage, to)
+        else {
             losses.push(format!(
                 "Volume {} has no reachable backup and will be empty.",
                 member.name
@@ -247,6 +261,13 @@ fn select_backups(
             ),
             false => format!("Volume {} will be restored from the backup of {}. Later changes will be lost.", member.name, point.at),
         });
+        if let Some(lost_at) = lost_at {
+            losses.push(format!(
+                "That is up to {} of changes before {} went down.",
+                lost_at.since(complete_until).human(),
+                state.volume_node_name(from)
+            ));
+        }
         match selected
             .iter_mut()
             .find(|(_, other, _)| other.snapshot == point.snapshot)
@@ -290,43 +311,18 @@ fn select_backups(
 }
 
 /// Returns the backup with the most recent data of a volume, among those that `to` can read.
-fn latest_backup<'a>(
+fn backup_for_target<'a>(
     state: &'a State,
     volume: &VolumeKey,
+    outage: Outage,
     to: NodeId,
-) -> Option<(&'a WorkloadKey, Arc<RecoveryPoint>)> {
-    let is_reachable =
-        |point: &RecoveryPoint| match backups::repository_host(state, point.to.as_deref()) {
-            Some(host) => host.is_ok_and(|host| is_up(state, host)),
-            None => point.node == to || !BackupDestination::is_local(point.to.as_deref()),
-        };
+) -> Option<VolumeBackup<'a>> {
+    let is_local = |point: &RecoveryPoint| BackupDestination::is_local(point.to.as_deref());
+    let is_readable = |point: &RecoveryPoint| {
+        is_reachable(state, point, outage.node) || (is_local(point) && point.node == to)
+    };
     // A directory of the lost node is the last resort. It works if the target has mounted the same disk or share.
-    let is_in_directory = |point: &RecoveryPoint| {
-        point.to.is_some() && BackupDestination::is_local(point.to.as_deref())
-    };
-    let latest = |is_usable: &dyn Fn(&RecoveryPoint) -> bool| {
-        let rows = state.backups.iter().filter(|(key, _)| {
-            key.project == volume.project && key.environment == volume.environment
-        });
-        let candidates = rows.filter_map(|(key, row)| {
-            let points = row
-                .points
-                .iter()
-                .filter(|point| point.volumes.contains(&volume.name) && is_usable(point))
-                .cloned()
-                .collect();
-            let usable = BackupRow {
-                points,
-                rewinds: row.rewinds.clone(),
-                ..BackupRow::default()
-            };
-            Some((key, usable.point_before(Timestamp(u64::MAX))?.clone()))
-        });
-        // A WAL that is still being archived continues past any other backup.
-        let is_archiving = |key: &WorkloadKey| {
-            backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some())
-        };
-        candidates.max_by_key(|(key, point)| (point.continuous && is_archiving(key), point.at))
-    };
-    latest(&is_reachable).or_else(|| latest(&is_in_directory))
+    let is_in_directory = |point: &RecoveryPoint| point.to.is_some() && is_local(point);
+    latest_backup(state, volume, outage, &is_readable)
+        .or_else(|| latest_backup(state, volume, outage, &is_in_directory))
 }

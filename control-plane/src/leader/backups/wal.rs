@@ -10,8 +10,9 @@ use optimus_common::backup::{
 };
 use optimus_common::{RunId, Timestamp, WorkloadKey};
 use optimus_core::backups::{
-    WalArchiveConfig, WalTarget, has_wal_gap, policy, request_base_backup, update_wal_status,
-    volumes_of, wal_archive_config, wal_targets,
+    WalArchiveConfig, WalTarget, has_wal_gap, may_be_running, policy, request_base_backup,
+    unknown_backlog, update_wal_status, volumes_of, wal_archive_config, wal_status_of_silent_node,
+    wal_targets,
 };
 use optimus_core::state::{BackupStep, Command, SecretScope, State};
 use tokio::task::{JoinError, JoinSet};
@@ -121,7 +122,7 @@ impl LeaderTask for WalTask {
                 }
                 continue;
             };
-            let is_running = state.allocs_of(key).any(|alloc| !alloc.has_ended());
+            let is_running = may_be_running(&state, key, row);
             let tracker = self.trackers.entry(key.clone()).or_default();
             // Ship a stopped workload's remaining WAL immediately, because its host may be shut down next.
             let has_changed = tracker.targets != targets || (tracker.was_running && !is_running);
@@ -173,6 +174,7 @@ impl LeaderTask for WalTask {
         };
         let now = store.env.clock.now();
         let previous_report = tracker.reported_at;
+        let is_silent = matches!(report, WalReport::NoResponse);
         let backlog = match report {
             WalReport::Received {
                 unsaved,
@@ -199,11 +201,9 @@ impl LeaderTask for WalTask {
                 .await;
                 backlog
             }
-            WalReport::NoResponse => {
-                unknown_backlog(previous_report, "the database's node is not responding")
-            }
+            WalReport::NoResponse => WalBacklog::default(),
         };
-        if backlog == WalBacklog::default() {
+        if !is_silent && backlog == WalBacklog::default() {
             tracker.rechecks = 0;
         } else {
             let delay = RECHECK_DELAY
@@ -212,26 +212,18 @@ impl LeaderTask for WalTask {
             tracker.next_request = store.env.clock.monotonic() + delay;
             tracker.rechecks = tracker.rechecks.saturating_add(1);
         }
-        let step = store
-            .state()
-            .backups
-            .get(&key)
-            .and_then(|row| update_wal_status(row, &targets, &backlog, previous_report));
+        let state = store.state();
+        let step = if is_silent {
+            wal_status_of_silent_node(&state, &key, &targets, previous_report, now)
+        } else {
+            state
+                .backups
+                .get(&key)
+                .and_then(|row| update_wal_status(row, &targets, &backlog, previous_report))
+        };
         if let Some(step) = step {
             propose(store, &key, step).await;
         }
-    }
-}
-
-/// Returns the backlog to assume without a report: no change since the previous report has arrived anywhere.
-fn unknown_backlog(previous_report: Option<Timestamp>, why: &str) -> WalBacklog {
-    let unarchived = UnarchivedChanges {
-        since: previous_report.unwrap_or_default(),
-        why: why.to_owned(),
-    };
-    WalBacklog {
-        unarchived: Some(unarchived),
-        ..WalBacklog::default()
     }
 }
 

@@ -77,6 +77,22 @@ const SETTINGS: &[Setting<WorkloadSpec>] = &[
         },
     },
     Setting {
+        key: "backup-rpo",
+        help: "the most data that may be lost; after `backup`",
+        set: |spec, value| {
+            policy(spec)?.rpo = Some(value.parse()?);
+            Ok(())
+        },
+    },
+    Setting {
+        key: "failover-after",
+        help: "how long the node of the volumes may be down; after `backup`",
+        set: |spec, value| {
+            policy(spec)?.failover_after = Some(value.parse()?);
+            Ok(())
+        },
+    },
+    Setting {
         key: "backup-missed",
         help: "`skip` or `run_once`; after `backup`",
         set: |spec, value| {

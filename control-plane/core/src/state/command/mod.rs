@@ -495,6 +495,16 @@ impl Command {
             {
                 Feature::SiteSettings.level()
             }
+            Command::Deploy { items }
+            | Command::DeployIf { items, .. }
+            | Command::Promote { items, .. }
+                if items
+                    .iter()
+                    .filter_map(|item| item.spec.backup.as_ref())
+                    .any(|policy| policy.failover_after.is_some()) =>
+            {
+                Feature::Failover.level()
+            }
             Command::StartOneOff { .. } => Feature::OneOffs.level(),
             Command::SetMaintenance { .. } => Feature::SiteSettings.level(),
             Command::Resize { limits, .. } if limits.cpu_request.is_some() => {

@@ -1,0 +1,115 @@
+//! Finds the backup from which the volume of a lost node is restored, and estimates how recent its data is.
+
+use std::sync::Arc;
+
+use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::{NodeId, Timestamp, WorkloadKey};
+
+use super::is_up;
+use crate::backups;
+use crate::state::{BackupRow, RecoveryPoint, State, VolumeKey};
+
+/// The loss of a node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Outage {
+    pub node: NodeId,
+    pub at: Timestamp,
+}
+
+/// A backup that restores a volume.
+pub(super) struct VolumeBackup<'a> {
+    pub owner: &'a WorkloadKey,
+    pub point: Arc<RecoveryPoint>,
+    /// The backup and its WAL have all changes up to this time.
+    pub complete_until: Timestamp,
+}
+
+/// Returns whether any node can read a backup without the node `lost`.
+pub(super) fn is_reachable(state: &State, point: &RecoveryPoint, lost: NodeId) -> bool {
+    match backups::repository_host(state, point.to.as_deref()) {
+        Some(host) => host.is_ok_and(|host| host != lost && is_up(state, host)),
+        None => !BackupDestination::is_local(point.to.as_deref()),
+    }
+}
+
+/// Returns the usable backup with the most recent data of a volume.
+pub(super) fn latest_backup<'a>(
+    state: &'a State,
+    volume: &VolumeKey,
+    outage: Outage,
+    is_usable: &dyn Fn(&RecoveryPoint) -> bool,
+) -> Option<VolumeBackup<'a>> {
+    let rows = state
+        .backups
+        .iter()
+        .filter(|(key, _)| key.project == volume.project && key.environment == volume.environment);
+    let candidates = rows.filter_map(|(owner, row)| {
+        let has_volume = |point: &RecoveryPoint| point.volumes.contains(&volume.name);
+        let backups = newest_per_repository(row, has_volume, is_usable)
+            .into_iter()
+            .map(|point| VolumeBackup {
+                owner,
+                complete_until: complete_until(state, owner, row, &point, outage),
+                point,
+            });
+        backups.max_by_key(|backup| {
+            (
+                backup.complete_until,
+                backup.point.at,
+                backup.point.copy_of.is_none(),
+            )
+        })
+    });
+    // A WAL that is still being archived continues past any other backup.
+    candidates.max_by_key(|backup| {
+        (
+            backup.point.continuous && is_archiving(state, backup.owner),
+            backup.point.at,
+        )
+    })
+}
+
+fn is_archiving(state: &State, key: &WorkloadKey) -> bool {
+    backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some())
+}
+
+/// Returns the newest point of each usable repository that is in the history of the current data.
+fn newest_per_repository(
+    row: &BackupRow,
+    has_volume: impl Fn(&RecoveryPoint) -> bool,
+    is_usable: &dyn Fn(&RecoveryPoint) -> bool,
+) -> Vec<Arc<RecoveryPoint>> {
+    let mut newest: Vec<Arc<RecoveryPoint>> = vec![];
+    let points = row
+        .points
+        .iter()
+        .filter(|point| has_volume(point) && !row.is_rewound(point, Timestamp(u64::MAX)));
+    for point in points {
+        let is_beside = |other: &RecoveryPoint| other.to == point.to && other.node == point.node;
+        match newest.iter_mut().find(|other| is_beside(other)) {
+            Some(other) if other.at <= point.at => *other = point.clone(),
+            Some(_) => {}
+            None => newest.push(point.clone()),
+        }
+    }
+    newest.retain(|point| is_usable(point));
+    newest
+}
+
+fn complete_until(
+    state: &State,
+    owner: &WorkloadKey,
+    row: &BackupRow,
+    point: &RecoveryPoint,
+    outage: Outage,
+) -> Timestamp {
+    // A backup cannot be newer than the time it was reported, regardless of its node's clock.
+    let backup_at = point.at.min(point.reported_at);
+    // The status of a directory describes the lost node's own.
+    let is_other_directory =
+        BackupDestination::is_local(point.to.as_deref()) && point.node != outage.node;
+    if !point.continuous || !is_archiving(state, owner) || is_other_directory {
+        return backup_at;
+    }
+    backups::wal_complete_until(row, point.to.as_deref(), outage.at).max(backup_at)
+}
