@@ -87,12 +87,11 @@ impl ToolchainSection {
 
     /// Returns the mise backend that provides a tool. The defaults are built into mise, so they need no plugin.
     pub(super) fn backend(&self, tool: &str) -> Option<String> {
-        let default = || {
-            if tool == "php" {
-                "conda:php".to_owned()
-            } else {
-                format!("core:{tool}")
-            }
+        let default = || match tool {
+            "php" => "conda:php".to_owned(),
+            "postgres" => "conda:postgresql".to_owned(),
+            "redis" | "valkey" => format!("conda:{tool}-server"),
+            _ => format!("core:{tool}"),
         };
         self.backends
             .get(tool)

@@ -307,7 +307,8 @@ impl Toolchains {
             .collect()
     }
 
-    /// Returns the best acceptable version on this node: the preferred one, else the default, else the highest.
+    /// Returns the best acceptable version on this node: the preferred one, else the default, else the highest. A
+    /// database server always gets the highest, because an older one may not read the files of a newer one.
     fn best(
         &self,
         required: &Requirement,
@@ -320,7 +321,7 @@ impl Toolchains {
         usable.max_by_key(|(tool, _)| {
             (
                 required.preferred.as_ref() == Some(&tool.version),
-                tool.is_default,
+                tool.is_default && !required.is_database(),
                 probe::version_parts(&tool.version),
             )
         })
@@ -329,13 +330,15 @@ impl Toolchains {
 
 impl ToolchainError {
     fn about(self, required: &Requirement) -> ToolchainError {
+        let describe = |why: String| match required.debian_package() {
+            Some(package) => format!(
+                "{required} is not available: {why}; the node can also use that version of the Debian package {package}"
+            ),
+            None => format!("{required} is not available: {why}"),
+        };
         match self {
-            ToolchainError::NoSuchVersion(why) => {
-                ToolchainError::NoSuchVersion(format!("{required} is not available: {why}"))
-            }
-            ToolchainError::Node(why) => {
-                ToolchainError::Node(format!("{required} is not available: {why}"))
-            }
+            ToolchainError::NoSuchVersion(why) => ToolchainError::NoSuchVersion(describe(why)),
+            ToolchainError::Node(why) => ToolchainError::Node(describe(why)),
         }
     }
 }

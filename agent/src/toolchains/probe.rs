@@ -27,6 +27,9 @@ pub const VERSION_MAX: usize = 32;
 pub enum VersionSource {
     /// Run the program with these arguments.
     Command(&'static [&'static str]),
+    /// Run the program with `--version`, and take the version after the first of these texts that it prints. A program
+    /// that prints none is another product: Valkey also installs itself as `redis-server`.
+    Banner(&'static [&'static str]),
     /// Read `package.json` of the program's package.
     Package,
     /// Read a file beside its `bin`. The fields are the file name and the prefix of the version line.
@@ -36,7 +39,7 @@ pub enum VersionSource {
 }
 
 /// The known toolchains, as name in a plan, program and version source.
-pub const KNOWN_TOOLCHAINS: [(&str, &str, VersionSource); 25] = [
+pub const KNOWN_TOOLCHAINS: [(&str, &str, VersionSource); 29] = [
     ("python", "python3", VersionSource::Command(&["--version"])),
     ("uv", "uv", VersionSource::Command(&["--version"])),
     ("poetry", "poetry", VersionSource::Command(&["--version"])),
@@ -70,6 +73,23 @@ pub const KNOWN_TOOLCHAINS: [(&str, &str, VersionSource); 25] = [
     ("dockerd", "dockerd", VersionSource::Command(&["--version"])),
     ("bash", "bash", VersionSource::Command(&["--version"])),
     ("zsh", "zsh", VersionSource::Command(&["--version"])),
+    (
+        "postgres",
+        "postgres",
+        VersionSource::Banner(&["(PostgreSQL) "]),
+    ),
+    ("mariadb", "mariadbd", VersionSource::Banner(&[" Ver "])),
+    // Valkey 7 does not print its name.
+    (
+        "valkey",
+        "valkey-server",
+        VersionSource::Banner(&["Valkey server v=", "Server v="]),
+    ),
+    (
+        "redis",
+        "redis-server",
+        VersionSource::Banner(&["Redis server v="]),
+    ),
 ];
 
 /// Returns the name of a known tool's program.
@@ -149,6 +169,13 @@ pub async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Opt
     let dir = real.parent()?;
     let text = match version {
         VersionSource::Command(arguments) => program_output(path, arguments).await?,
+        VersionSource::Banner(prefixes) => {
+            let output = program_output(path, &["--version"]).await?;
+            let (_, version) = prefixes
+                .iter()
+                .find_map(|prefix| output.split_once(prefix))?;
+            version.to_owned()
+        }
         VersionSource::Package => match package_version(name, path) {
             Some(version) => version,
             None => program_output(path, &["--version"]).await?,

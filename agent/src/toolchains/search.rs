@@ -60,6 +60,7 @@ impl SearchPath {
         roots.extend(
             [
                 "/usr/lib/jvm",
+                "/usr/lib/postgresql",
                 "/opt/pyenv/versions",
                 "/usr/local/nvm/versions/node",
             ]
@@ -108,6 +109,9 @@ impl SearchPath {
         installations.extend(roots.iter().flat_map(|root| entries(root, |_| true)));
         installations.extend(entries(Path::new("/usr/lib"), |name| {
             name.starts_with("go-")
+        }));
+        installations.extend(entries(Path::new("/usr"), |name| {
+            name.starts_with("pgsql-")
         }));
         let mut other = configured.to_vec();
         other.extend(std::env::split_paths(

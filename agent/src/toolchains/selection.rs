@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::build::toolchains::DATABASES;
 
 use super::cache::{Entry, IN_USE, create_public_dir};
 use super::{DEFAULT_PATH, Toolchain, probe, venv};
@@ -19,13 +20,27 @@ pub struct Selection {
     pub(super) downloaded: Vec<Arc<Entry>>,
 }
 
+fn is_system_dir(dir: &Path) -> bool {
+    std::env::split_paths(DEFAULT_PATH).any(|entry| entry == dir)
+}
+
 impl Selection {
     /// Adds a tool. `links` is where a directory of symlinks is created if the tool needs one.
     pub(super) fn add(&mut self, tool: &str, toolchain: Toolchain, links: &Path) -> io::Result<()> {
+        if DATABASES.contains(&tool) {
+            // The server's other programs, such as `initdb`, must have its version. They are beside the real file.
+            let program = fs::canonicalize(&toolchain.program)?;
+            let dir = program
+                .parent()
+                .filter(|dir| !(toolchain.is_default && is_system_dir(dir)));
+            self.dirs.splice(..0, dir.map(Path::to_owned));
+            self.tools.insert(tool.to_owned(), toolchain);
+            return Ok(());
+        }
         let dir = toolchain.program.parent().unwrap_or(Path::new("/"));
         let name = probe::program_of(tool).unwrap_or(tool);
         // Moving a system directory forward would also promote unrelated programs.
-        let is_system_dir = std::env::split_paths(DEFAULT_PATH).any(|entry| entry == dir);
+        let is_system_dir = is_system_dir(dir);
         if !toolchain.is_default && (is_system_dir || !toolchain.program.ends_with(name)) {
             let dir = links.join(toolchain.program.to_string_lossy().replace('/', "_"));
             create_public_dir(&dir)?;
@@ -81,12 +96,17 @@ impl Selection {
             .collect()
     }
 
-    /// Protects the tools from eviction while the run exists, and adapts its copy of the artifact in `app`. Blocking.
-    pub fn prepare_run(&self, spec: &WorkloadSpec, run_dir: &Path, app: &Path) -> io::Result<()> {
+    /// Protects the tools from eviction while the run exists. Blocking.
+    pub fn pin(&self, run_dir: &Path) -> io::Result<()> {
         for entry in &self.downloaded {
             fs::create_dir_all(run_dir.join(IN_USE))?;
             fs::write(run_dir.join(IN_USE).join(entry.name()), "")?;
         }
+        Ok(())
+    }
+
+    /// Adapts a run's copy of the artifact in `app` to the tools. Blocking.
+    pub fn adapt_artifact(&self, spec: &WorkloadSpec, app: &Path) -> io::Result<()> {
         let (Some(plan), Some(python)) = (&spec.build, self.tools.get("python")) else {
             return Ok(());
         };

@@ -344,3 +344,69 @@ fn virtual_environment_is_linked_to_the_local_interpreter() {
         format!("home = {}/local\nversion = 3.12.1\n", root.display())
     );
 }
+
+#[tokio::test]
+async fn database_servers_are_identified_by_their_banners() {
+    let found = async |programs: &[(&str, &str)]| {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, banner) in programs {
+            program(
+                &dir.path().join(name),
+                &format!("#!/bin/sh\necho '{banner}'\n"),
+            );
+        }
+        let found = find_in(&[dir.path().to_owned()], false).await;
+        found
+            .iter()
+            .map(|(name, all)| format!("{name} {}", all[0].version))
+            .collect::<Vec<_>>()
+    };
+    let valkey = "Valkey server v=9.1.0 sha=30d80890:0";
+    let redis = "Redis server v=7.0.15 sha=00000000:0";
+    assert_eq!(
+        found(&[
+            (
+                "postgres",
+                "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)"
+            ),
+            (
+                "mariadbd",
+                "/opt/db-2/bin/mariadbd  Ver 10.11.11-MariaDB-0+deb12u1"
+            ),
+            ("valkey-server", valkey),
+            ("redis-server", valkey),
+        ])
+        .await,
+        ["mariadb 10.11.11", "postgres 15.14", "valkey 9.1.0"]
+    );
+    assert_eq!(
+        found(&[("valkey-server", redis), ("redis-server", redis)]).await,
+        ["redis 7.0.15"]
+    );
+}
+
+#[tokio::test]
+async fn database_gets_the_highest_version_with_the_programs_beside_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = fs::canonicalize(dir.path()).unwrap();
+    for version in ["7.0.15", "7.4.7"] {
+        program(
+            &root.join(version).join("redis-server"),
+            &format!("#!/bin/sh\necho Redis server v={version}\n"),
+        );
+    }
+    symlink("7.4.7/redis-server", root.join("redis-server")).unwrap();
+    let toolchains = Toolchains::open(ToolchainSection::default(), &root, "unit-test");
+    let found = find_in(&[root.join("7.0.15"), root.clone()], false).await;
+    *toolchains.installed.lock() = Arc::new(found);
+    toolchains.first_scan.set(()).unwrap();
+
+    let selection = toolchains
+        .for_build(&plan("redis", ">= 7, < 8"), &|_| {})
+        .await
+        .unwrap();
+    assert_eq!(
+        selection.path(&[], &root, "/bin"),
+        format!("{}/7.4.7:/bin", root.display())
+    );
+}

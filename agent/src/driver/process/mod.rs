@@ -475,13 +475,12 @@ impl Driver for ProcessDriver {
         let artifacts = self.config.artifacts.clone();
         let toolchains = self.config.toolchains.clone();
         Box::pin(async move {
-            let Some(digest) = spec.artifact else {
-                return Ok(());
-            };
-            artifacts
-                .tree(digest)
-                .await
-                .map_err(|e| StartError::step("fetch the artifact", e))?;
+            if let Some(digest) = spec.artifact {
+                artifacts
+                    .tree(digest)
+                    .await
+                    .map_err(|e| StartError::step("fetch the artifact", e))?;
+            }
             toolchains
                 .for_run(&spec)
                 .await

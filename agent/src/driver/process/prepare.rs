@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use optimus_common::protocol::{DesiredAlloc, ONE_OFF_SLOT};
 use optimus_common::reason::Reason;
+use optimus_common::spec::build::toolchains::Requirement;
 use optimus_common::spec::{ContinuousDatabase, SandboxProfile, WorkloadSpec};
 use optimus_common::wal::SOCKET_VARIABLE;
 
@@ -95,9 +96,8 @@ pub fn prepare(
                 tree,
                 switches_user.then_some((user.uid, user.gid)),
             )?;
-            let run_dir = alloc_dir(&config.allocs_dir, alloc.id).join(attempt.to_string());
             tools
-                .prepare_run(spec, &run_dir, &app)
+                .adapt_artifact(spec, &app)
                 .map_err(|e| StartError::step("provide the toolchain", e))?;
             spec.dir
                 .as_deref()
@@ -137,6 +137,9 @@ pub fn prepare(
     }
     let run_dir = alloc_dir.join(attempt.to_string());
     make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
+    tools
+        .pin(&run_dir)
+        .map_err(|e| StartError::step("provide the toolchain", e))?;
     if is_one_off {
         let program = pause::write(&run_dir)
             .map_err(|e| StartError::step("write the one-off replica's main program", e))?;
@@ -422,8 +425,11 @@ struct ChosenUser {
 fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenUser, StartError> {
     let spec = &request.spec;
     let current = users::current();
-    // `optimus dev` runs workloads as its own user, who may be root.
-    let fallback = non_root::is_required(spec).then_some(WorkloadUser::Own);
+    // `optimus dev` runs workloads as its own user, who may be root. PostgreSQL and MariaDB refuse to run as root.
+    let is_database = Requirement::for_run(spec)
+        .iter()
+        .any(Requirement::is_database);
+    let fallback = (is_database || non_root::is_required(spec)).then_some(WorkloadUser::Own);
     let name = match (
         &spec.user,
         config.workload_user.as_ref().or(fallback.as_ref()),

@@ -18,8 +18,12 @@ use crate::spec::{Attribute, Constraint, Driver, WorkloadSpec};
 pub const SINCE_VERSION: u32 = 6;
 /// The attribute that lists the tools that a node can download.
 pub const FETCHES_ATTRIBUTE: &str = "toolchain.mise.fetches";
-/// The runtimes that a node with mise downloads by default.
-pub const FETCHABLE: [&str; 8] = ["bun", "deno", "go", "java", "node", "php", "python", "ruby"];
+/// The runtimes and database servers that a node with mise downloads by default.
+pub const FETCHABLE: [&str; 11] = [
+    "bun", "deno", "go", "java", "node", "php", "postgres", "python", "redis", "ruby", "valkey",
+];
+/// The tools that are database servers.
+pub const DATABASES: [&str; 4] = ["mariadb", "postgres", "redis", "valkey"];
 /// The installation instructions for mise.
 pub const MISE_INSTALL_URL: &str = "https://mise.jdx.dev/installing-mise.html";
 
@@ -72,10 +76,16 @@ impl Requirement {
         Self::from_rules(&rules, &BTreeMap::new())
     }
 
-    /// Returns the tools that a process needs to run an uploaded source or the output of its build.
+    /// Returns the tools that a process needs to run an uploaded source or the output of its build. A process
+    /// without one gets only database servers: its other constraints test the node's default versions.
     pub fn for_run(spec: &WorkloadSpec) -> Vec<Requirement> {
-        if spec.artifact.is_none() || spec.driver != Driver::Process {
+        if spec.driver != Driver::Process {
             return vec![];
+        }
+        if spec.artifact.is_none() {
+            let mut required = Self::from_rules(&spec.placement.constraints, &BTreeMap::new());
+            required.retain(Requirement::is_database);
+            return required;
         }
         match spec
             .build
@@ -115,6 +125,26 @@ impl Requirement {
         self.rules
             .iter()
             .all(|rule| rule.test.evaluate(Some(version)))
+    }
+
+    pub fn is_database(&self) -> bool {
+        DATABASES.contains(&self.tool.as_str())
+    }
+
+    /// Returns the Debian package to install, if the tool is a database server.
+    pub fn debian_package(&self) -> Option<String> {
+        let tool = self.tool.as_str();
+        if tool != "postgres" {
+            return self.is_database().then(|| format!("{tool}-server"));
+        }
+        // PostgreSQL has a package for each major version, and a Debian release has only one of them.
+        let major = (10..100).find(|major| self.accepts(&format!("{major}.0")));
+        Some(
+            match major.filter(|major| !self.accepts(&format!("{}.0", major + 1))) {
+                Some(major) => format!("postgresql-{major} from apt.postgresql.org"),
+                None => "postgresql".to_owned(),
+            },
+        )
     }
 
     /// Returns how a node with these attributes can provide the tool.
@@ -189,5 +219,23 @@ mod tests {
         );
         assert_eq!(on(FETCHES_ATTRIBUTE, "go,node"), Availability::Fetchable);
         assert_eq!(on(FETCHES_ATTRIBUTE, "go"), Availability::Missing);
+    }
+
+    #[test]
+    fn database_servers_name_their_debian_package() {
+        let package = |rule: &str| {
+            Requirement::from_rules(&[rule.parse::<Constraint>().unwrap()], &BTreeMap::new())[0]
+                .debian_package()
+        };
+        assert_eq!(
+            package("toolchain.postgres version >= 17, < 18").unwrap(),
+            "postgresql-17 from apt.postgresql.org"
+        );
+        assert_eq!(package("toolchain.postgres exists").unwrap(), "postgresql");
+        assert_eq!(
+            package("toolchain.mariadb exists").unwrap(),
+            "mariadb-server"
+        );
+        assert_eq!(package("toolchain.node exists"), None);
     }
 }

@@ -47,6 +47,7 @@ use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
 use optimus_common::protocol::{AllocStatus, Phase};
+use optimus_common::spec::build::toolchains::Requirement;
 use optimus_common::spec::{Driver, Strategy, WorkloadSpec};
 use optimus_common::{Span, Timestamp};
 
@@ -120,7 +121,9 @@ fn fetch_time(state: &State, deployment: &Deployment) -> Span {
 fn fetch_timeout(spec: &WorkloadSpec) -> Option<Span> {
     match &spec.driver {
         Driver::Container(container) => Some(container.pull_timeout),
-        Driver::Process => spec.artifact.map(|_| ARTIFACT_FETCH_TIMEOUT),
+        // A database has no artifact, but its node may have to download the server.
+        Driver::Process => (spec.artifact.is_some() || !Requirement::for_run(spec).is_empty())
+            .then_some(ARTIFACT_FETCH_TIMEOUT),
     }
 }
 

@@ -151,7 +151,7 @@ pub(super) fn report_constraints(
                 continue;
             }
             Some(required) => (
-                describe_missing_tool(node, rule, &required.tool),
+                describe_missing_tool(node, rule, &required),
                 installed_versions(node, &required.tool),
             ),
             None => (
@@ -165,15 +165,20 @@ pub(super) fn report_constraints(
 }
 
 /// Describes an unmet toolchain constraint, and mentions mise if the node's agent could use it.
-fn describe_missing_tool(node: &Node, rule: &Constraint, tool: &str) -> String {
-    match toolchains::FETCHABLE.contains(&tool)
-        && node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE)
-    {
-        true => format!(
-            "{rule} (install it, or mise to download it: {})",
-            toolchains::MISE_INSTALL_URL
+fn describe_missing_tool(node: &Node, rule: &Constraint, required: &Requirement) -> String {
+    let is_fetchable = toolchains::FETCHABLE.contains(&required.tool.as_str())
+        && node.facts.attributes.contains_key(PROTOCOL_ATTRIBUTE);
+    let mise = match is_fetchable {
+        true => format!(", or mise to download it: {}", toolchains::MISE_INSTALL_URL),
+        false => String::new(),
+    };
+    match required.debian_package() {
+        Some(package) => format!(
+            "{rule} (install that version of the Debian package {package}{mise}; then restart the agent. \
+             A new database can also run as a container on a node with Docker or Podman)"
         ),
-        false => rule.to_string(),
+        None if is_fetchable => format!("{rule} (install it{mise})"),
+        None => rule.to_string(),
     }
 }
 

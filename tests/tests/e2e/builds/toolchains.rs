@@ -8,6 +8,8 @@ use super::*;
 
 /// Installed by `scripts/setup test`, outside `PATH`.
 const MISE: &str = "/opt/optimus-test/mise/bin/mise";
+/// The conda-forge packages of PostgreSQL 17 and Valkey 9, which `scripts/setup test` downloads.
+const CONDA_PACKAGES: &str = "/opt/optimus-test/databases/conda-packages";
 const SERVER: &str = "require('http').createServer((_, reply) => reply.end(process.env.NODE_RELEASE)).listen(process.env.PORT)";
 
 /// Publishes a Node.js release whose `node` runs the host's, with the release's version in `NODE_RELEASE`.
@@ -85,7 +87,8 @@ fn cluster_with_mirror(cache: &Path) -> Sandbox {
     });
 
     let settings = format!(
-        "[toolchains]\nfetch = true\nmise = {MISE:?}\ncache_dir = {cache:?}\nenv = {{ MISE_NODE_GPG_VERIFY = \"false\" }}\n\
+        "[toolchains]\nfetch = true\nmise = {MISE:?}\ncache_dir = {cache:?}\n\
+         env = {{ MISE_NODE_GPG_VERIFY = \"false\", MISE_CONDA_CHANNEL = \"http://127.0.0.1:{port}/conda-forge\" }}\n\
          mirrors = {{ \"regex:^https://[^/]+\" = \"http://127.0.0.1:{port}\" }}\n"
     );
     write(&sandbox.path("dev"), &[("agent/node.toml", &settings)]);
@@ -167,5 +170,80 @@ fn missing_runtime_is_downloaded_for_builds_and_replicas() {
     assert!(
         output.contains("node >= 94, < 95 is not available: mise install failed"),
         "{output}"
+    );
+}
+
+#[test]
+fn missing_database_servers_are_downloaded() {
+    let cache = tempfile::tempdir_in("/var/cache").unwrap();
+    fs::set_permissions(cache.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let sandbox = cluster_with_mirror(cache.path());
+    let published = Command::new("python3")
+        .args(["-c", include_str!("conda_channel.py"), CONDA_PACKAGES])
+        .arg(sandbox.path("mirror/conda-forge"))
+        .status();
+    assert!(published.unwrap().success());
+    wait_for("the node's toolchains", || {
+        let nodes = sandbox.run(&["nodes", "--json"]).expect(0).json();
+        nodes["items"][0]["attributes"]
+            .get("toolchain.mise.fetches")
+            .cloned()
+    });
+    // Like a managed database, this process has no artifact.
+    let deploy = |name: &str, constraints: &[&str]| {
+        let project = format!(
+            "name = {name:?}\ndir = \"/\"\nmemory = \"256M\"\ncpu = 1\nconstraints = {constraints:?}\n\
+             run = \"initdb -N -A trust $TMPDIR/data && exec postgres -D $TMPDIR/data -k '' -h 127.0.0.1 -p $PORT\"\n\
+             port = \"auto\"\nhealth = {{ command = \"pg_isready -h 127.0.0.1 -p $PORT && psql -V | grep ') 17'\" }}\n"
+        );
+        let dir = sandbox.project(name, &[("optimus.toml", &project)]);
+        sandbox.run(&["deploy", dir.to_str().unwrap()])
+    };
+    let constraints = [
+        "toolchain.postgres version >= 17",
+        "toolchain.postgres version < 18",
+        "toolchain.valkey version >= 9",
+    ];
+    deploy("db", &constraints).expect(0);
+    let workloads = sandbox.run(&["api", "/v1/workloads"]).expect(0).json();
+    assert!(
+        workloads["items"][0]["spec"]
+            .as_object()
+            .unwrap()
+            .get("artifact")
+            .is_none(),
+        "{workloads}"
+    );
+
+    // Commands in a replica get the downloaded programs, even though the node has another PostgreSQL.
+    let exec = |command: &str| {
+        sandbox
+            .run(&["exec", "db", "--", "sh", "-c", command])
+            .expect(0)
+            .stdout
+    };
+    assert!(exec("pg_dump --version").contains(") 17."));
+    assert!(exec("valkey-cli --version").contains(" 9."));
+    let query = "create extension pg_trgm; select similarity('word', 'words') > 0, timestamptz '2026-01-01 00:00Z' at time zone 'Asia/Tokyo'";
+    assert_eq!(
+        exec(&format!(
+            "psql -h 127.0.0.1 -p $PORT -qAtc \"{query}\" postgres"
+        ))
+        .trim(),
+        "t|2026-01-01 09:00:00"
+    );
+
+    // This file keeps the server from being evicted from the cache.
+    let pins = Command::new("find")
+        .arg(sandbox.path("dev/agent"))
+        .args(["-path", "*/toolchains/postgres-17.*"])
+        .output();
+    assert!(!pins.unwrap().stdout.is_empty());
+
+    let refused = deploy("old", &["toolchain.mariadb version < 10"]);
+    assert!(
+        refused.code != 0 && refused.all().contains("Debian package mariadb-server"),
+        "{}",
+        refused.all()
     );
 }
