@@ -8,7 +8,7 @@ use optimus_common::{Name, spec};
 use optimus_detect::{self as detect, Detected, Directory, Options};
 
 use crate::project::{FILE_NAME, project_name_from_dir};
-use crate::ui::error::{Exit, Failure};
+use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -90,6 +90,9 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         terminal.json_document(&serde_json::json!({ "file": file, "found": detected.as_ref().map(|detected| &detected.title) }))?;
     } else {
         terminal.line(&display_path.to_string())?;
+    }
+    for database in detected.iter().flat_map(|detected| &detected.databases) {
+        terminal.note(&format!("note: {}", escape_control(&database.summary())));
     }
     match &detected {
         Some(detected) => terminal.note(&format!(

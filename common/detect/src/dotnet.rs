@@ -119,6 +119,19 @@ fn solution_projects(text: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns the project files at the root, and those of the solutions there.
+pub(super) fn project_files(tree: &SourceTree<'_>) -> Vec<String> {
+    let solutions = files_with_extension(tree, &SOLUTIONS);
+    let listed = solutions
+        .iter()
+        .filter_map(|path| tree.text(path))
+        .flat_map(|text| solution_projects(&text));
+    files_with_extension(tree, &PROJECTS)
+        .into_iter()
+        .chain(listed)
+        .collect()
+}
+
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let solutions = files_with_extension(tree, &SOLUTIONS);
     let mut paths = files_with_extension(tree, &PROJECTS);

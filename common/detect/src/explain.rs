@@ -6,7 +6,7 @@ use optimus_common::spec::CommandLine;
 use optimus_common::spec::build::{BuildPlan, CacheLocation, Tool};
 
 use super::project_toml::quoted;
-use super::{Decision, Detected, Port};
+use super::{DatabaseProposal, Decision, Detected, Port};
 
 /// Formats a command as a user would type it.
 pub(super) fn command_line(run: &CommandLine) -> String {
@@ -160,9 +160,11 @@ pub fn explain(found: &Detected) -> String {
             let _ = writeln!(text, "{:width$}    change:  {change}", "");
         }
     }
-    if !found.notes.is_empty() {
+    let proposals = found.databases.iter().map(DatabaseProposal::summary);
+    let notes: Vec<String> = found.notes.iter().cloned().chain(proposals).collect();
+    if !notes.is_empty() {
         text.push('\n');
-        for note in &found.notes {
+        for note in notes {
             let _ = writeln!(text, "note: {note}");
         }
     }

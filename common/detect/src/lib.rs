@@ -12,6 +12,7 @@
 //! [`jar`] runs later, as a step of a Java build, and picks the jar to start.
 
 mod complete;
+mod databases;
 mod deno;
 mod docker;
 mod dotnet;
@@ -43,6 +44,7 @@ use optimus_common::spec::{BuildSource, CommandLine};
 use serde::Serialize;
 
 pub use complete::complete;
+pub use databases::DatabaseProposal;
 pub use explain::explain;
 pub use ports::Port;
 pub use project_toml::project_file;
@@ -91,6 +93,9 @@ pub struct Detected {
     pub decisions: Vec<Decision>,
     /// Things that the user should know and may want to change.
     pub notes: Vec<String>,
+    /// The databases that the dependencies suggest. They are never created without an edit of the project file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<DatabaseProposal>,
 }
 
 /// A process to start.
@@ -441,7 +446,11 @@ fn detect_checked(
             fault,
             "make it readable, or write an optimus.toml with `run` and `build`",
         )),
-        None => found,
+        // A manifest that only a proposal needs may be unreadable.
+        None => found.map(|found| Detected {
+            databases: databases::propose(&tree, &found.processes),
+            ..found
+        }),
     }
 }
 
@@ -707,6 +716,7 @@ fn finish(mut draft: Draft) -> Result<Detected, DetectError> {
         memory,
         decisions,
         notes,
+        databases: vec![],
     };
     found.decisions = explain::in_order(&found);
     Ok(found)

@@ -7,7 +7,7 @@ use optimus_common::Name;
 use optimus_common::spec::CommandLine;
 use optimus_common::spec::build::{BuildPlan, Tool};
 
-use super::{Detected, Health, Port, Process};
+use super::{DatabaseProposal, Detected, Health, Port, Process};
 
 /// Formats text as a TOML string.
 pub(super) fn quoted(text: &str) -> String {
@@ -24,10 +24,21 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
         let _ = writeln!(text, "# Note: {note}");
     }
     text.push('\n');
+    let workloads: Vec<&str> = found
+        .processes
+        .iter()
+        .map(|process| process.name.as_deref().unwrap_or(name.as_str()))
+        .collect();
+    let databases: Vec<DatabaseProposal> = found
+        .databases
+        .iter()
+        .map(|database| database.renamed(&workloads))
+        .collect();
     match found.processes.as_slice() {
         [one] => {
             let _ = writeln!(text, "name = \"{name}\"");
             workload(&mut text, found, one, true);
+            proposed_env(&mut text, &databases);
         }
         several => {
             for (n, process) in several.iter().enumerate() {
@@ -38,10 +49,39 @@ pub fn project_file(name: &Name, found: &Detected) -> String {
                     process.name.as_deref().unwrap_or(name.as_str())
                 );
                 workload(&mut text, found, process, n == 0);
+                proposed_env(&mut text, &databases);
             }
         }
     }
+    for DatabaseProposal {
+        name,
+        engine,
+        version,
+        because,
+        env: _,
+    } in &databases
+    {
+        let table = format!("[database.{name}]");
+        let version = if version.contains('.') {
+            quoted(version)
+        } else {
+            (*version).to_owned()
+        };
+        let _ = writeln!(
+            text,
+            "\n# {table:<26} # {}; uncomment this table and the `env` lines for it",
+            because.escape_debug()
+        );
+        let _ = writeln!(text, "# engine = \"{engine}\"\n# version = {version}");
+    }
     text
+}
+
+/// Adds the variables that would connect a workload to the proposed databases, as comments.
+fn proposed_env(text: &mut String, databases: &[DatabaseProposal]) {
+    for (variable, value) in databases.iter().flat_map(|database| &database.env) {
+        let _ = writeln!(text, "# env.{variable} = {}", quoted(value));
+    }
 }
 
 fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bool) {

@@ -292,3 +292,126 @@ fn frameworks_do_not_rebuild_their_caches_at_each_start() {
     let ruby = detected("config.ru\nGemfile\n    gem \"puma\"\n    gem \"bootsnap\"\n");
     assert_eq!(ruby.env["DISABLE_BOOTSNAP_COMPILE_CACHE"], "1");
 }
+
+#[test]
+fn proposed_databases_work_once_uncommented() {
+    let spring = "<project><groupId>org.springframework.boot</groupId><groupId>org.postgresql</groupId></project>";
+    let dotnet = r#"<Project><PackageReference Include="MySqlConnector" /><PackageReference Include="StackExchange.Redis" /></Project>"#;
+    let cases = [
+        (
+            "requirements.txt",
+            "psycopg[binary]==3.2\ncelery[redis]\n",
+            "postgres valkey",
+            "REDIS_URL",
+        ),
+        (
+            "requirements.txt",
+            "flask  # no psycopg\nredis-om-stubs\n",
+            "",
+            "",
+        ),
+        (
+            "pyproject.toml",
+            "description = \"like redis\"\ndependencies = [\"PyMySQL>=1\"]\n",
+            "mariadb",
+            "DATABASE_URL",
+        ),
+        (
+            "package.json",
+            r#"{"dependencies": {"pg": "8", "mysql2": "3"}, "devDependencies": {"redis": "4"}}"#,
+            "postgres",
+            "DATABASE_URL",
+        ),
+        (
+            "Gemfile",
+            "gem 'trilogy'\n# gem \"redis\"\n",
+            "mariadb",
+            "DATABASE_URL",
+        ),
+        (
+            "composer.json",
+            r#"{"require": {"ext-pdo_pgsql": "*", "predis/predis": "2"}}"#,
+            "postgres valkey",
+            "REDIS_URL",
+        ),
+        (
+            "go.mod",
+            "require (\n\tgithub.com/jackc/pgx/v5 v5.7.0\n\tgithub.com/gomodule/redigo v1.9.0 // indirect\n)\n",
+            "postgres",
+            "DATABASE_URL",
+        ),
+        (
+            "Cargo.toml",
+            "[dependencies]\nsqlx = { version = \"0.8\", features = [\"postgres\"] }\n",
+            "postgres",
+            "DATABASE_URL",
+        ),
+        ("pom.xml", spring, "postgres", "SPRING_DATASOURCE_URL"),
+        (
+            "Shop.csproj",
+            dotnet,
+            "mariadb valkey",
+            "ConnectionStrings__Redis",
+        ),
+    ];
+    // The project has the name that its database would get.
+    let name = Name::new("db").unwrap();
+    let context = ParseContext {
+        default_project: Some(name.clone()),
+        base_dir: "/srv/db".into(),
+        environment: None,
+    };
+    let parse = |file: &str| {
+        spec::parse_toml("optimus.toml", file, &context)
+            .unwrap_or_else(|errors| panic!("{errors}\n{file}"))
+            .spec
+    };
+    for procfile in ["web: serve\n", "web: serve\ncache: work\n"] {
+        for (manifest, text, engines, variable) in cases {
+            let files = [
+                (manifest, text),
+                ("Dockerfile", "FROM scratch\n"),
+                ("Procfile", procfile),
+            ];
+            let files = Files(
+                files
+                    .map(|(path, text)| (path.to_owned(), text.into()))
+                    .into(),
+            );
+            let options = Options {
+                language: Some("docker".into()),
+                containers: true,
+            };
+            let found = detect::detect(&files, &options).unwrap();
+            let proposed: Vec<&str> = found
+                .databases
+                .iter()
+                .map(|database| database.engine)
+                .collect();
+            assert_eq!(proposed.join(" "), engines, "{text}");
+
+            let file = detect::project_file(&name, &found);
+            assert_eq!(
+                parse(&file).workloads.len(),
+                found.processes.len(),
+                "{file}"
+            );
+            let (header, body) = file.split_once("\n\n").unwrap();
+            let enabled = format!("{header}\n{}", body.replace("\n# ", "\n"));
+            let project = parse(&enabled);
+            assert_eq!(spec::check(&project), [], "{enabled}");
+            let (databases, clients): (Vec<_>, Vec<_>) = project
+                .workloads
+                .values()
+                .partition(|spec| !spec.placement.volumes.is_empty());
+            assert_eq!(databases.len(), proposed.len(), "{enabled}");
+            assert!(
+                proposed.is_empty()
+                    || clients
+                        .iter()
+                        .all(|spec| spec.runtime.env_references.contains_key(variable)),
+                "{enabled}"
+            );
+        }
+    }
+}

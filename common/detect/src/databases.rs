@@ -1,0 +1,287 @@
+//! Proposes databases for the drivers among a project's dependencies. A driver does not prove that the project needs a
+//! new database, so a proposal only appears as comments in the project file.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use super::tree::SourceTree;
+use super::{Process, dotnet};
+
+/// Maximum number of manifests that are read for one language.
+const MANIFESTS_MAX: usize = 20;
+
+/// A database that the project probably needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct DatabaseProposal {
+    /// The name of its `[database.NAME]` table.
+    pub name: String,
+    pub engine: &'static str,
+    pub version: &'static str,
+    /// The variables that connect a process to it.
+    pub env: Vec<(&'static str, String)>,
+    /// The evidence, such as `requirements.txt lists psycopg`.
+    pub because: String,
+}
+
+impl DatabaseProposal {
+    /// Returns the proposal under a name that none of the `workloads` has.
+    pub(super) fn renamed(&self, workloads: &[&str]) -> DatabaseProposal {
+        let mut renamed = self.clone();
+        while workloads.contains(&renamed.name.as_str()) {
+            renamed.name.push('2');
+        }
+        for (_, value) in &mut renamed.env {
+            *value = value.replace(
+                &format!("databases.{}.", self.name),
+                &format!("databases.{}.", renamed.name),
+            );
+        }
+        renamed
+    }
+
+    /// Returns a note for users who have not seen the project file.
+    pub fn summary(&self) -> String {
+        format!(
+            "{}, so `optimus init` proposes a {} database; uncomment its lines in optimus.toml to create it",
+            self.because, self.engine
+        )
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Engine {
+    Postgres,
+    MariaDb,
+    Valkey,
+}
+
+/// A language's manifests and drivers. Each list is separated by spaces.
+struct Ecosystem {
+    language: &'static str,
+    manifests: &'static str,
+    postgres: &'static str,
+    mariadb: &'static str,
+    valkey: &'static str,
+}
+
+const ECOSYSTEMS: [Ecosystem; 8] = [
+    Ecosystem {
+        language: "go",
+        manifests: "go.mod",
+        postgres: "github.com/jackc/pgx github.com/lib/pq gorm.io/driver/postgres",
+        mariadb: "github.com/go-sql-driver/mysql gorm.io/driver/mysql",
+        valkey: "github.com/redis/go-redis github.com/go-redis/redis github.com/gomodule/redigo github.com/valkey-io/valkey-go",
+    },
+    Ecosystem {
+        language: "rust",
+        manifests: "Cargo.toml",
+        // `postgres` and `mysql` are also the features of SQLx and Diesel.
+        postgres: "postgres tokio-postgres deadpool-postgres sqlx-postgres",
+        mariadb: "mysql mysql-async sqlx-mysql",
+        valkey: "redis deadpool-redis fred",
+    },
+    Ecosystem {
+        language: "java",
+        manifests: "pom.xml build.gradle build.gradle.kts",
+        postgres: "org.postgresql quarkus-jdbc-postgresql",
+        mariadb: "mariadb-java-client mysql-connector-j mysql-connector-java quarkus-jdbc-mariadb quarkus-jdbc-mysql",
+        valkey: "spring-boot-starter-data-redis jedis lettuce-core redisson",
+    },
+    Ecosystem {
+        language: "dotnet",
+        manifests: "",
+        postgres: "npgsql npgsql.entityframeworkcore.postgresql",
+        mariadb: "mysqlconnector mysql.data pomelo.entityframeworkcore.mysql",
+        valkey: "stackexchange.redis microsoft.extensions.caching.stackexchangeredis",
+    },
+    Ecosystem {
+        language: "python",
+        manifests: "requirements.txt pyproject.toml Pipfile requirements/base.txt requirements/prod.txt requirements/production.txt",
+        postgres: "psycopg psycopg-binary psycopg2 psycopg2-binary asyncpg pg8000",
+        mariadb: "mysqlclient pymysql aiomysql asyncmy mysql-connector-python mariadb",
+        valkey: "redis valkey django-redis django-valkey channels-redis rq",
+    },
+    Ecosystem {
+        language: "ruby",
+        manifests: "Gemfile",
+        postgres: "pg",
+        mariadb: "mysql2 trilogy",
+        valkey: "redis redis-client sidekiq",
+    },
+    Ecosystem {
+        language: "php",
+        manifests: "composer.json",
+        postgres: "ext-pgsql ext-pdo-pgsql",
+        mariadb: "ext-mysqli ext-pdo-mysql",
+        valkey: "ext-redis predis/predis",
+    },
+    Ecosystem {
+        language: "node",
+        manifests: "package.json",
+        postgres: "pg pg-promise postgres @prisma/adapter-pg",
+        mariadb: "mysql mysql2 mariadb @prisma/adapter-mariadb",
+        valkey: "redis ioredis iovalkey bullmq",
+    },
+];
+
+/// A manifest and the packages that it names.
+struct Manifest {
+    path: String,
+    language: &'static str,
+    packages: BTreeSet<String>,
+}
+
+/// Returns at most one SQL database and one cache.
+pub(super) fn propose(tree: &SourceTree<'_>, processes: &[Process]) -> Vec<DatabaseProposal> {
+    let is_site = |process: &Process| {
+        process
+            .run
+            .as_ref()
+            .is_some_and(|run| run.starts_with("optimus serve "))
+    };
+    if processes.iter().all(is_site) {
+        return vec![];
+    }
+    let manifests: Vec<(&Ecosystem, Manifest)> = ECOSYSTEMS
+        .iter()
+        .flat_map(|ecosystem| read(tree, ecosystem).map(move |manifest| (ecosystem, manifest)))
+        .collect();
+    let find = |engine: Engine, name: &str| {
+        manifests.iter().find_map(|(ecosystem, manifest)| {
+            let drivers = match engine {
+                Engine::Postgres => ecosystem.postgres,
+                Engine::MariaDb => ecosystem.mariadb,
+                Engine::Valkey => ecosystem.valkey,
+            };
+            let driver = drivers
+                .split(' ')
+                .find(|driver| manifest.packages.contains(*driver))?;
+            Some(proposal(engine, name, manifest, driver))
+        })
+    };
+    let sql = find(Engine::Postgres, "db").or_else(|| find(Engine::MariaDb, "db"));
+    sql.into_iter()
+        .chain(find(Engine::Valkey, "cache"))
+        .collect()
+}
+
+fn read(tree: &SourceTree<'_>, ecosystem: &Ecosystem) -> impl Iterator<Item = Manifest> {
+    let language = ecosystem.language;
+    let paths = match language {
+        "dotnet" => dotnet::project_files(tree),
+        _ => ecosystem.manifests.split(' ').map(str::to_owned).collect(),
+    };
+    paths
+        .into_iter()
+        .take(MANIFESTS_MAX)
+        .filter_map(move |path| {
+            let packages = packages(&path, &tree.text(&path)?);
+            Some(Manifest {
+                path,
+                language,
+                packages,
+            })
+        })
+}
+
+/// Returns the names in a manifest that can be packages, in lowercase and with `-` for `_`.
+fn packages(path: &str, text: &str) -> BTreeSet<String> {
+    // A Go module's path ends in its major version.
+    let normalize = |name: &str| {
+        let versioned = name
+            .rsplit_once("/v")
+            .filter(|(_, major)| major.parse::<u8>().is_ok());
+        versioned
+            .map_or(name, |(name, _)| name)
+            .to_ascii_lowercase()
+            .replace('_', "-")
+    };
+    if path.ends_with(".json") {
+        let json: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
+        let tables = ["dependencies", "require"]
+            .into_iter()
+            .filter_map(|key| json.get(key)?.as_object());
+        return tables
+            .flat_map(|table| table.keys())
+            .map(|name| normalize(name))
+            .collect();
+    }
+    let is_prose = |line: &str| {
+        [
+            "//",
+            "<!--",
+            "<description",
+            "description",
+            "keywords",
+            "name ",
+            "name=",
+        ]
+        .iter()
+        .any(|start| line.starts_with(start))
+    };
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !is_prose(line) && !line.ends_with("// indirect"))
+        .filter_map(|line| line.split('#').next())
+        .flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c)))
+        .map(normalize)
+        .collect()
+}
+
+fn proposal(engine: Engine, name: &str, manifest: &Manifest, driver: &str) -> DatabaseProposal {
+    let is_spring = manifest.packages.contains("org.springframework.boot");
+    let jdbc = match (engine, driver.contains("mysql")) {
+        (Engine::Postgres, _) => "jdbc:postgresql://<host>:<port>/<name>",
+        (_, true) => "jdbc:mysql://<host>:<port>/<name>",
+        (_, false) => "jdbc:mariadb://<host>:<port>/<name>",
+    };
+    // These drivers do not accept the usual URL.
+    let env = match (manifest.language, engine) {
+        ("java", Engine::Valkey) if is_spring => vec![("SPRING_DATA_REDIS_URL", "<url>")],
+        ("dotnet", Engine::Valkey) => vec![(
+            "ConnectionStrings__Redis",
+            "<host>:<port>,password=<password>",
+        )],
+        (_, Engine::Valkey) => vec![("REDIS_URL", "<url>")],
+        ("java", _) if is_spring => vec![
+            ("SPRING_DATASOURCE_URL", jdbc),
+            ("SPRING_DATASOURCE_USERNAME", "<user>"),
+            ("SPRING_DATASOURCE_PASSWORD", "<password>"),
+        ],
+        ("java", _) => vec![
+            ("JDBC_DATABASE_URL", jdbc),
+            ("JDBC_DATABASE_USERNAME", "<user>"),
+            ("JDBC_DATABASE_PASSWORD", "<password>"),
+        ],
+        ("dotnet", _) => vec![(
+            "ConnectionStrings__DefaultConnection",
+            "Host=<host>;Port=<port>;Database=<name>;Username=<user>;Password=<password>",
+        )],
+        ("go", Engine::MariaDb) => vec![(
+            "DATABASE_URL",
+            "<user>:<password>@tcp(<host>:<port>)/<name>",
+        )],
+        _ => vec![("DATABASE_URL", "<url>")],
+    };
+    let references = |value: &str| {
+        value
+            .replace('<', &format!("{{{{ databases.{name}."))
+            .replace('>', " }}")
+    };
+    let (engine, version) = match engine {
+        Engine::Postgres => ("postgres", "17"),
+        Engine::MariaDb => ("mariadb", "10.11"),
+        Engine::Valkey => ("valkey", "9"),
+    };
+    DatabaseProposal {
+        name: name.to_owned(),
+        engine,
+        version,
+        env: env
+            .into_iter()
+            .map(|(variable, value)| (variable, references(value)))
+            .collect(),
+        because: format!("{} lists {driver}", manifest.path),
+    }
+}
