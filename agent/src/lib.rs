@@ -8,6 +8,7 @@ pub mod attach;
 pub mod backup;
 pub mod builds;
 pub mod data_dir;
+mod database;
 pub mod driver;
 mod handlers;
 pub mod health;

@@ -7,15 +7,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream};
+use optimus_common::attach::{AttachExit, AttachRequest, channel};
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::model::otlp::OtlpProgress;
 use optimus_common::protocol::{
-    Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Scrape,
-    ScrapeRequest, VolumeDeleteRequest,
+    Attach, Blob, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, Message,
+    Scrape, ScrapeRequest, StreamChunk, VolumeDeleteRequest,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
 use optimus_common::{DeploymentId, NodeId, Span};
+use optimus_core::state::Alloc;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::sync::mpsc;
 
@@ -59,6 +61,50 @@ pub type OtlpCall<'a> =
 pub struct AttachStream {
     pub to_agent: FrameWriter,
     pub from_agent: FrameReader,
+}
+
+/// Maximum size of the output of [`call_replica`].
+const REPLY_MAX: usize = 1 << 20;
+
+/// Sends a replica's agent a request with all of its input, and returns the result with the output of both channels. The
+/// caller sets the deadline.
+pub async fn call_replica(
+    agents: &dyn AgentCalls,
+    alloc: &Alloc,
+    request: &AttachRequest,
+    input: &[u8],
+) -> Result<(AttachExit, Vec<u8>), AgentCallError> {
+    let attach = Attach {
+        alloc: alloc.id,
+        request: Blob::encode(request),
+    };
+    let mut stream = agents.attach(alloc.node, attach).await?;
+    if !input.is_empty() {
+        for bytes in [input.to_vec(), vec![]] {
+            // If this fails, the response has the cause.
+            let _ = stream
+                .to_agent
+                .send(StreamChunk {
+                    channel: channel::INPUT,
+                    bytes,
+                })
+                .await;
+        }
+    }
+    let mut output = Vec::new();
+    while let Ok(Some(Message::StreamChunk(StreamChunk { channel, bytes }))) =
+        stream.from_agent.next().await
+    {
+        match channel {
+            channel::END => match serde_json::from_slice(&bytes) {
+                Ok(exit) => return Ok((exit, output)),
+                Err(_) => break,
+            },
+            _ if output.len() + bytes.len() > REPLY_MAX => break,
+            _ => output.extend(bytes),
+        }
+    }
+    Err(AgentCallError::NotConnected)
 }
 
 pub type AttachCall<'a> =

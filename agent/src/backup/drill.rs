@@ -213,7 +213,7 @@ async fn run_check(
     // The check gets the replica's variables. From its scratch environment, it cannot connect to the services they name.
     let spec = ctx
         .networks
-        .resolve_env(&alloc.key, &spec)
+        .resolve_env(&alloc, &spec)
         .map_err(|reason| format!("could not be started: {reason}"))?;
     let mut alloc = DesiredAlloc::clone(&alloc);
     let id = AllocId(backup_request.id.0); // a repeated request reuses the same run

@@ -121,6 +121,10 @@ fn attributes(
             "true".to_owned(),
         ),
         (SECRETS_ATTRIBUTE.to_owned(), "1".to_owned()),
+        (
+            optimus_common::spec::database::ATTRIBUTE.to_owned(),
+            "1".to_owned(),
+        ),
         ("hostname".to_owned(), text(host.nodename())),
     ]);
     for driver in drivers.iter().filter(|d| d.usable) {

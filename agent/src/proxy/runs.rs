@@ -8,7 +8,7 @@ use std::{fs, io};
 use futures_util::future::BoxFuture;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::spec::{ContainerNetwork, Driver as SpecDriver, WorkloadSpec};
-use optimus_common::{AllocId, Name, Reason, Span, WorkloadKey};
+use optimus_common::{AllocId, Name, Reason, Span};
 use optimus_host::net::namespace::NetworkNamespace;
 use optimus_proxy::control::{Run as Attachment, RunNetwork};
 use tokio::sync::oneshot;
@@ -21,6 +21,7 @@ use crate::data_dir::{alloc_dir, make_dir};
 use crate::driver::{
     Driver, HOSTS_PATH, NetworkSetup, RESOLV_CONF_PATH, Run, StartError, StartRequest,
 };
+use crate::network::ports::run_ports;
 
 /// Files in the allocation's directory. A run has a `resolv.conf` exactly if its network is private.
 const HOSTS_FILE: &str = "hosts";
@@ -42,17 +43,23 @@ impl RunNetworks {
     /// Returns the spec with the references in its variables replaced. The result may contain secrets.
     pub fn resolve_env(
         &self,
-        caller: &WorkloadKey,
+        alloc: &DesiredAlloc,
         spec: &Arc<WorkloadSpec>,
     ) -> Result<Arc<WorkloadSpec>, Reason> {
         if !spec.has_env_references() {
             return Ok(Arc::clone(spec));
         }
+        let caller = &alloc.key;
+        let mut spec = WorkloadSpec::clone(spec);
+        let port = run_ports(alloc, &spec).first().map(|port| port.inner);
+        if let Some((own, port)) = spec.bindings.own_ports.get_mut(&caller.workload).zip(port) {
+            *own = port;
+        }
         let env = match &self.0 {
             Some(proxy) => {
                 let mut state = proxy.state();
                 state.assign_addresses(caller);
-                spec.resolve_env(&|name: &Name| variables::endpoint(&state, caller, spec, name))
+                spec.resolve_env(&|name: &Name| variables::endpoint(&state, caller, &spec, name))
             }
             // Simulated workloads connect to nothing.
             None => spec.resolve_env(&|name: &Name| Some((name.to_string(), 0))),
@@ -61,25 +68,22 @@ impl RunNetworks {
             step: "resolve the environment variables".to_owned(),
             error,
         })?;
-        Ok(Arc::new(WorkloadSpec {
-            env,
-            ..WorkloadSpec::clone(spec)
-        }))
+        Ok(Arc::new(WorkloadSpec { env, ..spec }))
     }
 
     /// Like [`RunNetworks::resolve_env`], but waits briefly for services that were deployed at the same time.
     pub async fn resolve_env_for_start(
         &self,
-        caller: &WorkloadKey,
+        alloc: &DesiredAlloc,
         spec: &Arc<WorkloadSpec>,
     ) -> Result<Arc<WorkloadSpec>, Reason> {
         let Some(proxy) = self.0.as_ref().filter(|_| !spec.env_services().is_empty()) else {
-            return self.resolve_env(caller, spec);
+            return self.resolve_env(alloc, spec);
         };
         let mut changes = proxy.table_changes.subscribe();
         let mut timeout = proxy.env.clock.sleep(SERVICES_WAIT);
         loop {
-            let reason = match self.resolve_env(caller, spec) {
+            let reason = match self.resolve_env(alloc, spec) {
                 Err(reason) => reason,
                 resolved => return resolved,
             };

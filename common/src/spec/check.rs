@@ -34,6 +34,9 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
                 .into_iter()
                 .map(|violation| to_field_error(name, spec, &violation.field, violation.message)),
         );
+        if let Some(message) = super::database::name_error(name, spec) {
+            errors.push(to_field_error(name, spec, &["database".into()], message));
+        }
         if let Some(key) = spec.network.ingress.unread_page() {
             let message = format!(
                 "the file of `ingress.{key}` was not loaded; deploy with the `optimus` CLI, or use `html`"
@@ -168,6 +171,10 @@ fn json_path(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
             .chain(field[1..].iter().cloned())
             .collect(),
         ["expose" | "allow_from" | "publish" | "ingress", ..] => ["network".to_owned()]
+            .into_iter()
+            .chain(field.iter().cloned())
+            .collect(),
+        ["version" | "settings" | "extensions" | "driver", ..] => ["database".to_owned()]
             .into_iter()
             .chain(field.iter().cloned())
             .collect(),
@@ -308,6 +315,9 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         backup,
         monitoring: _,
         autoscale: _,
+        database: _,
+        generated_secrets: _,
+        bindings: _,
     } = spec;
     let in_container = matches!(driver, Driver::Container(_));
     rules.run(run, in_container);
@@ -322,6 +332,8 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     super::network::check(&mut rules, spec);
     super::monitoring::check(&mut rules, spec);
     super::autoscale::check(&mut rules, spec);
+    super::database::check(&mut rules, spec);
+    super::generated_secrets::check(&mut rules, spec);
     rules.resources(resources);
     for (field, probe) in [
         ("health", &health.readiness),
@@ -373,7 +385,8 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
 }
 
 /// Collects the violations found while validating a workload.
-pub(super) struct Validator(Vec<Violation>);
+#[derive(Default)]
+pub(super) struct Validator(pub(super) Vec<Violation>);
 
 impl Validator {
     /// Records a violation at the dotted `path` unless `valid` is true.

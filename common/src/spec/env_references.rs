@@ -1,4 +1,4 @@
-//! References to secrets and services in `env` values, such as `{{ secret.KEY }}` and `{{ services.db.port }}`.
+//! References to secrets, services and databases in `env` values, such as `{{ secret.KEY }}` and `{{ databases.db.url }}`.
 //!
 //! Any other braces are text. Only the variables listed in [`RuntimeSpec::env_references`](super::RuntimeSpec) are
 //! resolved, so a release that was stored before references existed keeps its literal values.
@@ -6,7 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
 use super::check::{Validator, secret_name_error};
+use super::database::{Engine, password_secret};
 use super::error::printable;
 use super::types::WorkloadSpec;
 use crate::ids::Name;
@@ -16,9 +20,50 @@ const REFERENCES_MAX: usize = 32;
 /// Maximum size of a resolved value. Linux allows 128 KiB for a variable and its name.
 const RESOLVED_MAX: usize = 127 << 10;
 
+/// The values of the references that the control plane resolves. A reference that has none here is text.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = EnvBindings)]
+pub struct Bindings {
+    /// The engine of each database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub databases: BTreeMap<Name, Engine>,
+    /// The public URL of each service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub public_urls: BTreeMap<Name, String>,
+    /// The port that each service listens on. The agent replaces the replica's own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub own_ports: BTreeMap<Name, u16>,
+}
+
+impl Bindings {
+    pub fn is_empty(&self) -> bool {
+        *self == Bindings::default()
+    }
+}
+
+/// A workload that `env` refers to, and for which [`Bindings`] need an entry.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BoundName {
+    Database(Name),
+    PublicUrl(Name),
+    OwnPort(Name),
+}
+
 enum Reference<'t> {
     Secret { name: &'t str, urlencode: bool },
     Service { name: Name, part: AddressPart },
+    Database { name: Name, part: DatabasePart },
+    PublicUrl(Name),
+    OwnPort(Name),
+}
+
+enum DatabasePart {
+    Url,
+    Host,
+    Port,
+    User,
+    Password,
+    Name,
 }
 
 enum AddressPart {
@@ -42,59 +87,77 @@ impl<'t> Reference<'t> {
                 urlencode: filter.is_some(),
             });
         }
-        let rest = expression.strip_prefix("services.")?;
-        let (name, part) = match rest.split_once('.') {
-            None => (rest, AddressPart::HostAndPort),
-            Some((name, "host")) => (name, AddressPart::Host),
-            Some((name, "port")) => (name, AddressPart::Port),
-            Some(_) => return None,
-        };
+        let (kind, rest) = expression.split_once('.')?;
+        let (name, part) = rest
+            .split_once('.')
+            .map_or((rest, None), |(name, part)| (name, Some(part)));
         // Config file templates write `-` as `_`, so both forms are accepted.
-        Some(Reference::Service {
-            name: name.replace('_', "-").parse().ok()?,
+        let name: Name = name.replace('_', "-").parse().ok()?;
+        let service = |part| Reference::Service {
+            name: name.clone(),
             part,
+        };
+        let database = |part| Reference::Database {
+            name: name.clone(),
+            part,
+        };
+        Some(match (kind, part) {
+            ("services", None) => service(AddressPart::HostAndPort),
+            ("services", Some("host")) => service(AddressPart::Host),
+            ("services", Some("port")) => service(AddressPart::Port),
+            ("services", Some("public_url")) => Reference::PublicUrl(name),
+            ("services", Some("own_port")) => Reference::OwnPort(name),
+            ("databases", Some("url")) => database(DatabasePart::Url),
+            ("databases", Some("host")) => database(DatabasePart::Host),
+            ("databases", Some("port")) => database(DatabasePart::Port),
+            ("databases", Some("user")) => database(DatabasePart::User),
+            ("databases", Some("password")) => database(DatabasePart::Password),
+            ("databases", Some("name")) => database(DatabasePart::Name),
+            _ => return None,
         })
     }
 }
 
-/// Splits a value into pieces of text, each with the reference that follows it, if any.
-fn split(value: &str) -> impl Iterator<Item = (&str, Option<Reference<'_>>)> {
-    let mut rest = value;
-    std::iter::from_fn(move || {
-        if rest.is_empty() {
-            return None;
-        }
-        let (piece, after) = rest.split_at(rest.find("}}").map_or(rest.len(), |at| at + 2));
-        rest = after;
-        let braced = piece
+/// A piece of a value: text, followed by a reference if it has one.
+struct Piece<'t> {
+    /// The piece as written.
+    source: &'t str,
+    text: &'t str,
+    reference: Option<Reference<'t>>,
+}
+
+fn split(value: &str) -> impl Iterator<Item = Piece<'_>> {
+    value.split_inclusive("}}").map(|source| {
+        let braced = source
             .strip_suffix("}}")
             .and_then(|piece| piece.rsplit_once("{{"));
-        Some(
-            braced
-                .and_then(|(text, expression)| Some((text, Some(Reference::parse(expression)?))))
-                .unwrap_or((piece, None)),
-        )
+        let (text, reference) = braced
+            .and_then(|(text, expression)| Some((text, Some(Reference::parse(expression)?))))
+            .unwrap_or((source, None));
+        Piece {
+            source,
+            text,
+            reference,
+        }
     })
 }
 
 fn references(value: &str) -> impl Iterator<Item = Reference<'_>> {
-    split(value).filter_map(|(_, reference)| reference)
+    split(value).filter_map(|piece| piece.reference)
 }
 
 /// Returns the sorted names of the secrets that a value refers to, or `None` if it has no reference of any kind.
 fn secrets_of(value: &str) -> Option<Vec<String>> {
     references(value).next()?;
     let names = references(value).filter_map(|reference| match reference {
-        Reference::Secret { name, .. } => Some(name),
-        Reference::Service { .. } => None,
+        Reference::Secret { name, .. } => Some(name.to_owned()),
+        Reference::Database {
+            name,
+            part: DatabasePart::Url | DatabasePart::Password,
+        } => Some(password_secret(&name)),
+        _ => None,
     });
-    Some(
-        names
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .map(str::to_owned)
-            .collect(),
-    )
+    Some(names.collect::<BTreeSet<_>>().into_iter().collect())
 }
 
 /// Returns the variables that have references, each with the secrets that it refers to.
@@ -105,7 +168,8 @@ pub(super) fn find(env: &BTreeMap<String, String>) -> BTreeMap<String, Vec<Strin
 }
 
 /// Percent-encodes every byte except the unreserved characters of RFC 3986.
-fn push_urlencoded(out: &mut String, text: &str) {
+fn urlencode(text: &str) -> String {
+    let mut out = String::new();
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             out.push(char::from(byte));
@@ -113,6 +177,7 @@ fn push_urlencoded(out: &mut String, text: &str) {
             let _ = write!(out, "%{byte:02X}");
         }
     }
+    out
 }
 
 impl WorkloadSpec {
@@ -121,20 +186,51 @@ impl WorkloadSpec {
         !self.runtime.env_references.is_empty()
     }
 
-    /// Returns the sorted names of the services that `env` values refer to.
-    pub fn env_services(&self) -> Vec<Name> {
-        let values = self
-            .runtime
-            .env_references
-            .keys()
-            .filter_map(|variable| self.env.get(variable));
-        let names = values
+    fn env_references(&self) -> impl Iterator<Item = Reference<'_>> {
+        let variables = self.runtime.env_references.keys();
+        variables
+            .filter_map(|variable| self.env.get(variable))
             .flat_map(|value| references(value))
+    }
+
+    /// Returns the sorted names of the services and databases whose addresses `env` values refer to.
+    pub fn env_services(&self) -> Vec<Name> {
+        let names = self
+            .env_references()
             .filter_map(|reference| match reference {
-                Reference::Service { name, .. } => Some(name),
-                Reference::Secret { .. } => None,
+                Reference::Service { name, .. } | Reference::Database { name, .. } => Some(name),
+                _ => None,
             });
         names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns the references in `env` that the control plane resolves.
+    pub fn bound_names(&self) -> BTreeSet<BoundName> {
+        let names = self
+            .env_references()
+            .filter_map(|reference| match reference {
+                Reference::Database { name, .. } => Some(BoundName::Database(name)),
+                Reference::PublicUrl(name) => Some(BoundName::PublicUrl(name)),
+                Reference::OwnPort(name) => Some(BoundName::OwnPort(name)),
+                Reference::Secret { .. } | Reference::Service { .. } => None,
+            });
+        names.collect()
+    }
+
+    /// Returns whether the value of a variable refers to a workload for which `is_missing` holds.
+    pub fn variable_refers_to(&self, variable: &str, is_missing: &dyn Fn(&Name) -> bool) -> bool {
+        let mut all = self
+            .env
+            .get(variable)
+            .into_iter()
+            .flat_map(|value| references(value));
+        all.any(|reference| match reference {
+            Reference::Secret { .. } => false,
+            Reference::Service { name, .. }
+            | Reference::Database { name, .. }
+            | Reference::PublicUrl(name)
+            | Reference::OwnPort(name) => is_missing(&name),
+        })
     }
 
     /// Returns all of `env` with the references replaced. `service` returns the host and default port of a service.
@@ -164,35 +260,61 @@ impl WorkloadSpec {
         value: &str,
         service: &dyn Fn(&Name) -> Option<(String, u16)>,
     ) -> Result<String, String> {
+        let secret = |name: &str| {
+            let value = self.secret_values.get(name).map(|secret| secret.reveal());
+            value.ok_or_else(|| format!("refers to secret `{name}`, which is not set"))
+        };
+        let address = |name: &Name| {
+            service(name).ok_or_else(|| {
+                format!("refers to service `{name}`, which does not exist in this environment or has no port")
+            })
+        };
         let mut out = String::new();
-        for (text, reference) in split(value) {
-            out.push_str(text);
-            match reference {
-                None => {}
-                Some(Reference::Secret { name, urlencode }) => {
-                    let secret = self
-                        .secret_values
-                        .get(name)
-                        .ok_or_else(|| format!("refers to secret `{name}`, which is not set"))?;
-                    if urlencode {
-                        push_urlencoded(&mut out, secret.reveal());
-                    } else {
-                        out.push_str(secret.reveal());
-                    }
-                }
+        for Piece {
+            source,
+            text,
+            reference,
+        } in split(value)
+        {
+            let replacement = match reference {
+                None => None,
+                Some(Reference::Secret {
+                    name,
+                    urlencode: true,
+                }) => Some(urlencode(secret(name)?)),
+                Some(Reference::Secret { name, .. }) => Some(secret(name)?.to_owned()),
                 Some(Reference::Service { name, part }) => {
-                    let missing = || {
-                        format!(
-                            "refers to service `{name}`, which does not exist in this environment or has no port"
-                        )
-                    };
-                    let (host, port) = service(&name).ok_or_else(missing)?;
-                    out.push_str(&match part {
+                    let (host, port) = address(&name)?;
+                    Some(match part {
                         AddressPart::HostAndPort => format!("{host}:{port}"),
                         AddressPart::Host => host,
                         AddressPart::Port => port.to_string(),
-                    });
+                    })
                 }
+                Some(Reference::Database { name, part }) => {
+                    match self.bindings.databases.get(&name) {
+                        None => None,
+                        Some(engine) => Some(match part {
+                            DatabasePart::Url => {
+                                let (host, port) = address(&name)?;
+                                engine.url(secret(&password_secret(&name))?, &host, port)
+                            }
+                            DatabasePart::Host => address(&name)?.0,
+                            DatabasePart::Port => address(&name)?.1.to_string(),
+                            DatabasePart::User => engine.facts().user.to_owned(),
+                            DatabasePart::Password => secret(&password_secret(&name))?.to_owned(),
+                            DatabasePart::Name => engine.facts().database.to_owned(),
+                        }),
+                    }
+                }
+                Some(Reference::PublicUrl(name)) => self.bindings.public_urls.get(&name).cloned(),
+                Some(Reference::OwnPort(name)) => {
+                    self.bindings.own_ports.get(&name).map(u16::to_string)
+                }
+            };
+            match replacement {
+                Some(replacement) => out.extend([text, &replacement]),
+                None => out.push_str(source),
             }
             if out.len() > RESOLVED_MAX {
                 return Err(format!(
@@ -230,23 +352,48 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
 
 /// Returns a warning for each variable with text that looks like a mistyped reference.
 pub(super) fn warnings(workload: &Name, spec: &WorkloadSpec) -> Vec<String> {
-    let looks_like_reference = |text: &str| {
-        let prefixes = ["secret.", "secrets.", "service.", "services."];
-        text.split("{{").skip(1).any(|after| {
-            prefixes
-                .iter()
-                .any(|prefix| after.trim_start().starts_with(prefix))
-        })
+    let own = |part: &str| format!("; did you mean `{{{{ services.{workload}.{part} }}}}`?");
+    let hint_for_braces = |after: &str| {
+        let after = after.trim_start();
+        let prefixes = [
+            "secret.",
+            "secrets.",
+            "service.",
+            "services.",
+            "database.",
+            "databases.",
+        ];
+        match after.split_once("}}").map(|(word, _)| word.trim()) {
+            Some("port" | "PORT") => Some(own("own_port")),
+            Some("url" | "public_url") => Some(own("public_url")),
+            _ if prefixes.iter().any(|prefix| after.starts_with(prefix)) => {
+                Some("; see `optimus explain env`".to_owned())
+            }
+            _ => None,
+        }
     };
-    let mistyped = spec
-        .env
-        .iter()
-        .filter(|(_, value)| split(value).any(|(text, _)| looks_like_reference(text)));
-    let warning = |(variable, _): (&String, &String)| {
-        format!(
-            "{workload}: `env.{}` has braces that are not a valid reference, so they stay text; see `optimus explain env`",
-            printable(variable)
-        )
+    let names_port = |value: &str| {
+        let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        value.contains("${PORT}")
+            || value
+                .split("$PORT")
+                .skip(1)
+                .any(|after| !after.starts_with(is_name))
     };
-    mistyped.map(warning).collect()
+    let warning = |(variable, value): (&String, &String)| {
+        let variable = printable(variable);
+        let mut braces = split(value).flat_map(|piece| piece.text.split("{{").skip(1));
+        match braces.find_map(hint_for_braces) {
+            Some(hint) => Some(format!(
+                "{workload}: `env.{variable}` has braces that are not a valid reference, so they stay text{hint}"
+            )),
+            None => names_port(value).then(|| {
+                format!(
+                    "{workload}: `$PORT` in `env.{variable}` is not expanded{}",
+                    own("own_port")
+                )
+            }),
+        }
+    };
+    spec.env.iter().filter_map(warning).collect()
 }

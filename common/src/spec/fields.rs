@@ -93,7 +93,9 @@ fields! {
         "Environment variables of the process. Nothing is inherited. They are set in this order: PATH, HOME, USER, LANG, TMPDIR and \
          (with a port) WEB_CONCURRENCY; then these variables; then PORT, PORT_<NAME> and OPTIMUS_*. A value can refer to a secret with \
          `{{ secret.NAME }}` or `{{ secret.NAME | urlencode }}`, and to a service of the same environment with `{{ services.NAME }}` \
-         (host:port), `{{ services.NAME.host }}` or `{{ services.NAME.port }}`. Any other braces are text.";
+         (host:port), `{{ services.NAME.host }}` or `{{ services.NAME.port }}`. `{{ services.NAME.public_url }}` is the URL that visitors \
+         use, and `{{ services.NAME.own_port }}` is the port that the service listens on. `{{ databases.NAME.url }}` is the connection \
+         URL of a database, whose parts are `host`, `port`, `user`, `password` and `name`. Any other braces are text.";
     "user", "a user on the node", "the agent's default for workloads", "user = \"www-data\"", true,
         "The user that the process runs as. For a container, it is a user in the image or UID:GID, and defaults to the image's user.";
     "replicas", "0 to 10000, or a range", "the current count; initially 1", "replicas = 3", true,
@@ -439,6 +441,30 @@ fields! {
     "runs.payload", "optional, required or forbidden", "optional", "runs = { payload = \"required\" }", true, "Whether a run takes a payload of at most 16 KiB: `optimus run JOB --payload FILE`. OPTIMUS_PAYLOAD_FILE contains the path of \
      the payload file.";
     "runs.start_within", "a duration", "1h", "runs = { start_within = \"10m\" }", true, "How long a run may wait for capacity on a node before it fails.";
+    "database", "a table of databases", "none", "database.db = { engine = \"postgres\", version = 17 }", true,
+        "Managed databases, usually written as [database.NAME] sections. Each is a service with a volume, a private port, a generated \
+         password, a health check and daily backups. It also takes these fields of a service: `affinity`, `alerts`, `allow_from`, \
+         `anti_affinity`, `arch`, `backup`, `constraints`, `container`, `cpu`, `exclusive`, `image`, `io`, `labels`, `logs`, `memory`, \
+         `pids`, `pool`, `priority` and `publish`. Its `backup` table changes only the fields that it sets.";
+    "database.engine", "postgres, mariadb, valkey or redis", "required", "database.db = { engine = \"postgres\", version = 17 }", true,
+        "The database server. It cannot change once the database has data.";
+    "database.version", "a major version, such as 17 or \"11.8\"", "required", "database.db = { engine = \"postgres\", version = 17 }", true,
+        "The major version of the engine. It cannot change once the database has data.";
+    "database.settings", "a table of values", "derived from the memory limit", "database.db = { engine = \"postgres\", version = 17, settings = { work_mem = \"16MB\" } }", true,
+        "Settings for the engine's configuration file. A change restarts the database.";
+    "database.extensions", "a list of names", "none", "database.db = { engine = \"postgres\", version = 17, extensions = [\"pg_trgm\"] }", true,
+        "PostgreSQL extensions to create in the application's database. Removing a name does not drop the extension.";
+    "database.driver", "container or process", "container, if a node has a container engine", "database.db = { engine = \"postgres\", version = 17, driver = \"process\" }", true,
+        "Whether the database runs from an image or from the node's packages. It cannot change once the database has data.";
+    "database.size", "a size", "no limit", "database.db = { engine = \"postgres\", version = 17, size = \"20G\" }", true,
+        "The size of the database's volume, as in `volumes`.";
+    "secret", "a table of secrets", "none", "secret.SESSION_KEY = { generate = 32 }", true,
+        "Secrets to generate, usually written as [secret.NAME] sections. A deploy creates each one that a workload uses and that does \
+         not exist in the environment. It never replaces a value.";
+    "secret.generate", "8 to 1024", "required", "secret.SESSION_KEY = { generate = 32 }", true,
+        "The number of random characters. For base64, it is the number of bytes before encoding.";
+    "secret.format", "alphanumeric, hex or base64", "alphanumeric", "secret.APP_KEY = { generate = 32, format = \"base64\" }", true,
+        "The encoding of the value.";
     "pipeline", "a table", "build and deploy the default branch", "pipeline = { branches = [\"main\"], tags = [\"v*\"] }", true,
         "The triggers and stages of a connected repository's pipeline. `optimus deploy` checks the table but does not use it.";
     "pipeline.branches", "a list of patterns", "the default branch", "pipeline = { branches = [\"main\", \"release/*\"] }", true,
@@ -492,7 +518,7 @@ impl Field {
                 &[Kind::Service, Kind::Daemon]
             }
             "autoscale" => &[Kind::Service],
-            "project" | "pipeline" => &[],
+            "project" | "pipeline" | "database" | "secret" => &[],
             _ => ALL_KINDS,
         }
     }

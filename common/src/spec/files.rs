@@ -106,7 +106,8 @@ impl ConfigFile {
 }
 
 impl WorkloadSpec {
-    /// Returns all secrets that the workload receives: as variables, in `env` values, in files or as a registry login.
+    /// Returns all secrets that the workload receives: as variables, in `env` values, in files, as a registry login or
+    /// as the password of its database.
     pub fn all_secrets(&self) -> BTreeSet<&String> {
         let login = self
             .container()
@@ -114,6 +115,11 @@ impl WorkloadSpec {
         self.secrets_in_variables()
             .chain(self.runtime.files.values().flat_map(|file| &file.secrets))
             .chain(login)
+            .chain(
+                self.database
+                    .iter()
+                    .map(|database| &database.password_secret),
+            )
             .collect()
     }
 

@@ -16,11 +16,13 @@ pub mod config_template;
 mod container;
 mod container_options;
 mod cron;
+pub mod database;
 mod edited;
 mod env_references;
 mod error;
 pub mod fields;
 mod files;
+mod generated_secrets;
 mod inherited;
 pub mod job;
 mod job_fields;
@@ -56,9 +58,11 @@ pub use container::{Container, ContainerNetwork, PullPolicy};
 pub use container_options::{BIND_NODE, PortProtocol, Ulimit};
 pub use cron::{CronError, CronOccurrence, CronSchedule};
 pub use edited::parse_edited;
+pub use env_references::{Bindings, BoundName};
 pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
+pub use generated_secrets::{SecretFormat, SecretGenerator};
 pub use inherited::InheritedFields;
 pub use job::{
     KEEP_MAX, MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule,

@@ -215,6 +215,9 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         backup,
         monitoring,
         autoscale,
+        database,
+        generated_secrets,
+        bindings: _,
     } = new;
     // The references describe `env`, so both must come from the same spec.
     let env_references = if old.env == env {
@@ -266,6 +269,9 @@ fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> W
         backup: merge_field(&release.backup, &old.backup, backup),
         monitoring: merge_field(&release.monitoring, &old.monitoring, monitoring),
         autoscale,
+        database: merge_field(&release.database, &old.database, database),
+        generated_secrets,
+        bindings: Default::default(),
         // A promoted release is never rebuilt.
         build: release.build.clone(),
     }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::InheritedFields;
 use super::aliases::{released_key, standard_key, standard_path, written_path};
-use super::check::{check_workload, dependency_cycle_error, warnings};
+use super::check::{Violation, check_workload, dependency_cycle_error, warnings};
 use super::container_options::PortProtocol;
 use super::error::{SpecError, nearest, parse, printable};
 use super::network::NetworkSpec;
@@ -26,8 +26,10 @@ const KINDS: [(&str, Kind); 3] = [
     ("job", Kind::Job),
     ("daemon", Kind::Daemon),
 ];
+/// The section of databases, which are services. A flat file can have it too.
+const DATABASES: (&str, Kind) = ("database", Kind::Service);
 /// The documented top-level fields that are not part of a workload's spec.
-const FILE_KEYS: [&str; 3] = ["project", "name", "pipeline"];
+const FILE_KEYS: [&str; 5] = ["project", "name", "pipeline", "database", "secret"];
 /// How long a replica without a readiness check must stay up to count as ready.
 pub const MIN_READY_UNCHECKED: Span = Span::secs(1);
 /// Maximum number of workloads in a file.
@@ -188,7 +190,12 @@ impl SpecReader<'_> {
             return None;
         };
         let top = Fields { entries };
-        let sectioned = KINDS.iter().any(|(kind, _)| top.get(kind).is_some());
+        let sectioned = KINDS.iter().any(|(kind, _)| top.get(kind).is_some())
+            || (top.get(DATABASES.0).is_some() && top.get("name").or(top.get("run")).is_none());
+        let generators = top
+            .get("secret")
+            .map(|node| self.secret_generators(node))
+            .unwrap_or_default();
         let environment = match &self.context.environment {
             Some(name) => name.clone(),
             None => Name::new(DEFAULT_ENVIRONMENT).ok()?,
@@ -223,18 +230,26 @@ impl SpecReader<'_> {
             } {
                 let outer = std::mem::replace(&mut r.path, found.path);
                 let base = std::mem::replace(&mut r.base, r.path.len());
-                if let Some(spec) = r.workload(found.kind, &found.entries, &found.span) {
+                let is_database = r.path.first().is_some_and(|word| word == DATABASES.0);
+                let spec = match is_database {
+                    true => r.database(&found.name, &found.entries, &found.span),
+                    false => r.workload(found.kind, &found.entries, &found.span),
+                };
+                if let Some(mut spec) = spec {
                     let has_key = |key: &str| found.entries.iter().any(|e| e.key == key);
                     let secrets = found
                         .entries
                         .iter()
                         .any(|e| e.key == "secrets" && is_all_secrets(&e.node));
+                    spec.attach_generators(&generators, secrets);
+                    // An environment's default limits are meant for applications.
                     let inherited_fields = InheritedFields {
-                        cpu: found
-                            .entries
-                            .iter()
-                            .all(|e| e.key != "cpu" || super::values::is_auto(&e.node)),
-                        memory: !has_key("memory"),
+                        cpu: !is_database
+                            && found
+                                .entries
+                                .iter()
+                                .all(|e| e.key != "cpu" || super::values::is_auto(&e.node)),
+                        memory: !is_database && !has_key("memory"),
                         secrets,
                     };
                     specs.push((found.name, spec, r.source.take(), inherited_fields));
@@ -256,6 +271,13 @@ impl SpecReader<'_> {
             }
             workloads.insert(name, spec);
         }
+        let is_unused = |name: &&String| {
+            let mut specs = workloads.values();
+            specs.all(|spec: &WorkloadSpec| !spec.generated_secrets.contains_key(*name))
+        };
+        notes.extend(generators.keys().filter(is_unused).map(|name| {
+            format!("secret {name} is not generated, because no workload uses it; add `secrets = [\"{name}\"]` to one")
+        }));
         // Report a dependency cycle only once, for its first workload.
         if let Some(message) = workloads
             .keys()
@@ -363,7 +385,7 @@ impl SpecReader<'_> {
             }
             if entries
                 .iter()
-                .all(|e| matches!(e.key.as_str(), "project" | "env" | "pipeline"))
+                .all(|e| matches!(e.key.as_str(), "project" | "env" | "pipeline" | "secret"))
             {
                 self.error(&entries[0].key_span, None, "the file defines no workload")
                     .hint = Some(
@@ -407,33 +429,38 @@ impl SpecReader<'_> {
         }
         let overlay_entries: Vec<Entry> = overlay_entries
             .iter()
-            .filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k))
+            .filter(|e| e.key != DATABASES.0 && !KINDS.iter().any(|(k, _)| e.key == *k))
             .cloned()
             .collect();
-        let entries: Vec<Entry> = entries
+        let own: Vec<Entry> = entries
             .iter()
             .filter(|e| !FILE_KEYS.contains(&e.key.as_str()))
             .map(without_overlays)
             .collect();
-        let entries = merge(&entries, &overlay_entries, overlay.map(|(env, _)| env));
-        name.map(|name| RawWorkload {
+        let workload = name.map(|name| RawWorkload {
             kind: Kind::Service,
             name,
-            entries,
+            entries: merge(&own, &overlay_entries, overlay.map(|(env, _)| env)),
             span,
             path: Vec::new(),
-        })
-        .into_iter()
-        .collect()
+        });
+        self.named_workloads(
+            &[DATABASES],
+            entries,
+            overlay,
+            workload.into_iter().collect(),
+        )
     }
 
-    /// Finds the workloads in `[service.NAME]`, `[job.NAME]` and `[daemon.NAME]` sections.
+    /// Finds the workloads of a file that has only sections, such as `[service.NAME]`.
     fn sections(
         &mut self,
         entries: &[Entry],
         overlay: Option<(&Name, &[Entry])>,
     ) -> Vec<RawWorkload> {
-        let known = ["service", "job", "daemon", "project", "env", "pipeline"];
+        let known = [
+            "service", "job", "daemon", "database", "secret", "project", "env", "pipeline",
+        ];
         let fields = fields::child_keys("");
         let (stray, rest): (Vec<Entry>, Vec<Entry>) = entries.iter().cloned().partition(|e| {
             fields.contains(&standard_key("", &e.key)) && !known.contains(&e.key.as_str())
@@ -471,10 +498,27 @@ impl SpecReader<'_> {
         if let Some((env, overlay)) = overlay {
             self.within("env", |r| {
                 r.within(env.as_str(), |r| {
-                    r.reject_unknown_keys(overlay, &known[..3], &format!("env.{env}"))
+                    r.reject_unknown_keys(overlay, &known[..4], &format!("env.{env}"))
                 })
             });
         }
+        let [services, jobs, daemons] = KINDS;
+        self.named_workloads(
+            &[services, jobs, daemons, DATABASES],
+            entries,
+            overlay,
+            Vec::new(),
+        )
+    }
+
+    /// Adds the workloads in the sections of the given kinds to `found`.
+    fn named_workloads(
+        &mut self,
+        kinds: &[(&str, Kind)],
+        entries: &[Entry],
+        overlay: Option<(&Name, &[Entry])>,
+        mut found: Vec<RawWorkload>,
+    ) -> Vec<RawWorkload> {
         let in_overlay = |key: &str| {
             overlay
                 .iter()
@@ -482,8 +526,7 @@ impl SpecReader<'_> {
                 .chain([key.to_owned()])
                 .collect()
         };
-        let mut found: Vec<RawWorkload> = Vec::new();
-        for (word, kind) in KINDS {
+        for &(word, kind) in kinds {
             let section = entries.iter().find(|e| e.key == word);
             let overlay_entries = overlay.and_then(|(_, o)| o.iter().find(|e| e.key == word));
             let outer = std::mem::replace(&mut self.path, in_overlay(word));
@@ -626,7 +669,7 @@ impl SpecReader<'_> {
         }
     }
 
-    fn workload(
+    pub(super) fn workload(
         &mut self,
         kind: Kind,
         entries: &[Entry],
@@ -732,6 +775,9 @@ impl SpecReader<'_> {
             update,
             logs: self.logs(f.get("logs")),
             secret_values: BTreeMap::new(),
+            database: None,
+            generated_secrets: Default::default(),
+            bindings: Default::default(),
             secrets: f
                 .get("secrets")
                 .filter(|n| !is_all_secrets(n))
@@ -752,15 +798,27 @@ impl SpecReader<'_> {
             monitoring: self.monitoring(&f),
             autoscale,
         };
-        // Run the cross-field rules. Skip fields that already have an error, since they hold defaults that the user did
-        // not write.
+        self.report_violations(check_workload(&spec), entries, span, first_error);
+        self.source = source;
+        Some(spec)
+    }
+
+    /// Reports the violations of cross-field rules. Skips the fields that have an error from `first_error` on, since they
+    /// hold defaults that the user did not write.
+    pub(super) fn report_violations(
+        &mut self,
+        violations: Vec<Violation>,
+        entries: &[Entry],
+        span: &Option<Range<usize>>,
+        first_error: usize,
+    ) {
         let depth = self.path.len();
         let invalid_keys: Vec<String> = self.errors[first_error..]
             .iter()
             .filter_map(|e| e.path.get(depth).cloned())
             .collect();
         let has_error = |key: &str| invalid_keys.iter().any(|r| r == key);
-        for violation in check_workload(&spec) {
+        for violation in violations {
             let field = written_path(entries, &violation.field);
             let top = field[0].as_str();
             let needs_ports = matches!(
@@ -787,8 +845,6 @@ impl SpecReader<'_> {
                 error.path.splice(0..0, ["env".to_owned(), env]);
             }
         }
-        self.source = source;
-        Some(spec)
     }
 }
 
@@ -852,7 +908,7 @@ fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> 
 }
 
 /// The tables that an overlay merges into. It replaces all other fields.
-const MERGED: [&str; 5] = ["alerts", "autoscale", "env", "labels", "files"];
+const MERGED: [&str; 6] = ["alerts", "autoscale", "env", "labels", "files", "settings"];
 
 fn merge(base: &[Entry], overlay_entries: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     let env = env.map(Name::to_string);

@@ -12,10 +12,11 @@ const DATABASE_MEMORY_MIN: Bytes = Bytes::mib(256);
 const AUTOSCALED_REQUEST_MIN: Millicores = Millicores(100);
 
 impl WorkloadSpec {
-    /// Returns the name of the workload's image, such as `postgres`, if it is a well-known database.
+    /// Returns the name of the workload's image, such as `postgres`, if it is a well-known database that Optimus does not manage.
     pub fn database_image(&self) -> Option<&str> {
         // With another entrypoint and no data, the image only provides client programs.
         self.container()
+            .filter(|_| self.database.is_none())
             .filter(|container| {
                 container.entrypoint.is_none() || !self.placement.volumes.is_empty()
             })

@@ -112,6 +112,15 @@ pub struct WorkloadSpec {
     /// The autoscaling policy. A spec that has one has no fixed number of replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<Box<Autoscale>>,
+    /// The settings of a managed database, if the workload is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<Box<super::database::Database>>,
+    /// The secrets that a deploy generates if they do not exist.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generated_secrets: BTreeMap<String, super::SecretGenerator>,
+    /// What the references in `env` stood for when the release was created. The server replaces any value in a request.
+    #[serde(default, skip_serializing_if = "super::Bindings::is_empty")]
+    pub bindings: super::Bindings,
 }
 
 impl WorkloadSpec {

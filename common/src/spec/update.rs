@@ -228,10 +228,14 @@ impl WorkloadSpec {
                 monitoring: Default::default(),
                 autoscale: None,
                 network: spec.network.restart_fields(),
+                generated_secrets: Default::default(),
                 ..spec.clone()
             }
         };
-        restart_relevant(self) != restart_relevant(new)
+        // A database sizes its buffers at startup, from the memory limit.
+        let resizes_database =
+            new.database.is_some() && self.resources.memory_limit != new.resources.memory_limit;
+        resizes_database || restart_relevant(self) != restart_relevant(new)
     }
 
     /// Returns the spec for running the release command, if set. The command runs as one attempt of a job, with a

@@ -472,6 +472,7 @@ impl From<CommandError> for ApiError {
             | CommandError::RootKeyNotHeld(_)
             | CommandError::RotationPastAbort
             | CommandError::ClusterVersionTooLow { .. }
+            | CommandError::Database(_)
             | CommandError::SecretInUse { .. }
             | CommandError::BackupInProgress { .. }
             | CommandError::EnvironmentInUse { .. }

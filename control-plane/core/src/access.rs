@@ -164,6 +164,8 @@ permissions! {
     Environments = "environments:admin", Some(Operator);
     /// Create, browse and restore backups; together with `remove`, also delete them.
     Backup = "backup", Some(Operator);
+    /// Read the connection URL of a database, which contains its password.
+    DatabaseUrl = "database:url", Some(Developer);
 }
 
 impl fmt::Display for Permission {

@@ -103,6 +103,7 @@ pub fn plan_command(
     };
     // No router acknowledges a simulated change, so the rollout would stall at the first replica that it drains.
     simulation.state.routers.clear();
+    simulation.state.assume_generated_secrets(&command, now);
     let unchanged: BTreeSet<WorkloadKey> = match simulation.apply(command) {
         ApplyResult::Refused(refusal) => return Err(refusal),
         ApplyResult::Deployed { unchanged, .. } => unchanged.into_iter().collect(),

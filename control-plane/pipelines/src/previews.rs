@@ -114,8 +114,16 @@ async fn copy_secrets(deps: &PipelineDeps, to: &SecretScope) -> Result<(), CallE
         scope: vault.clone(),
         name: name.to_owned(),
     };
+    let is_generated = |name: &str| {
+        let workloads = state.workloads_in(&from.project, &from.environment);
+        let mut releases = workloads.filter_map(|row| state.release(&row.key, row.release));
+        optimus_common::spec::database::password_owner(name).is_some()
+            || releases.any(|release| release.spec.generated_secrets.contains_key(name))
+    };
     let originals: Vec<_> = state
         .secrets_in(&from)
+        // Each preview generates its own.
+        .filter(|(name, _)| !is_generated(name))
         .filter_map(|(name, row)| Some((name.clone(), row.versions.last()?.clone())))
         .collect();
     for (name, original) in originals {

@@ -10,6 +10,7 @@ pub mod backups;
 pub mod builds;
 pub mod ca_rotation;
 mod council;
+mod database_passwords;
 pub mod driver;
 mod exports;
 pub mod membership;
@@ -80,6 +81,9 @@ pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
         }),
         LeaderLoop::new(deps, |d| {
             council::CouncilTask::new(d.agents.clone(), d.telemetry.clone())
+        }),
+        LeaderLoop::new(deps, |d| {
+            database_passwords::PasswordTask::new(d.agents.clone(), d.identity.clone())
         }),
         LeaderLoop::new(deps, |d| acme::AcmeTask::new(d.identity.clone())),
         LeaderLoop::new(deps, |d| autoscale::AutoscaleTask::new(d.telemetry.clone())),

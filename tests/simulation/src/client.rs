@@ -117,6 +117,9 @@ pub fn spec(workload: &str, value: u64, replicas: Option<u32>) -> WorkloadSpec {
             vec![]
         },
         secret_values: Default::default(),
+        database: None,
+        generated_secrets: Default::default(),
+        bindings: Default::default(),
         runtime: Default::default(),
         labels: BTreeMap::new(),
         placement: Default::default(),

@@ -652,6 +652,42 @@ fn commands() -> Vec<(&'static str, Command)> {
                 data_key: vault(),
             },
         ),
+        (
+            "generate_secret",
+            Command::GenerateSecret {
+                key: secret_key(),
+                sealed: vec![3; 60],
+                data_key: vault(),
+            },
+        ),
+        (
+            "rotate_database_password",
+            Command::Database {
+                key: key(),
+                change: optimus_core::state::DatabaseChange::RotatePassword {
+                    sealed: vec![3; 60],
+                    data_key: vault(),
+                    deployment: DeploymentId(uuid::Uuid::from_u128(9)),
+                },
+            },
+        ),
+        (
+            "database_password_changed",
+            Command::Database {
+                key: key(),
+                change: optimus_core::state::DatabaseChange::PasswordChanged {
+                    version: 2,
+                    deployments: vec![(key().workload, DeploymentId(uuid::Uuid::from_u128(9)))],
+                },
+            },
+        ),
+        (
+            "reveal_database_url",
+            Command::Database {
+                key: key(),
+                change: optimus_core::state::DatabaseChange::RevealUrl,
+            },
+        ),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
         (
             "if",
@@ -1603,6 +1639,16 @@ fn name_of(command: &Command) -> &'static str {
         Command::MoveVolume { .. } => "move_volume",
         Command::Council(_) => "council",
         Command::SetSecret { .. } => "set_secret",
+        Command::GenerateSecret { .. } => "generate_secret",
+        Command::Database { change, .. } => match change {
+            optimus_core::state::DatabaseChange::RotatePassword { .. } => {
+                "rotate_database_password"
+            }
+            optimus_core::state::DatabaseChange::PasswordChanged { .. } => {
+                "database_password_changed"
+            }
+            optimus_core::state::DatabaseChange::RevealUrl => "reveal_database_url",
+        },
         Command::RemoveSecret { .. } => "remove_secret",
         Command::AckEvents { .. } => "ack_events",
         Command::FlushEvents { .. } => "flush_events",

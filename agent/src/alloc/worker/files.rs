@@ -67,7 +67,7 @@ impl Worker {
         let spec = self
             .ctx
             .networks
-            .resolve_env(&self.alloc.key, &self.spec)
+            .resolve_env(&self.alloc, &self.spec)
             .unwrap_or_else(without_env);
         let (rendered, render_error) = self.ctx.files.render(&self.alloc, &spec, run.attempt());
         if let Some(reason) = &render_error {

@@ -165,7 +165,7 @@ impl Worker {
         Box::pin(async move {
             let prerequisites = async {
                 let spec = networks
-                    .resolve_env_for_start(&request.alloc.key, &request.spec)
+                    .resolve_env_for_start(&request.alloc, &request.spec)
                     .await
                     .map_err(StartError::retryable)?;
                 let rendered = files

@@ -37,9 +37,9 @@ const SERVICES_CACHE_FILE: &str = "services";
 /// Endpoints of each service that templates on this node refer to.
 pub type Services = BTreeMap<WorkloadKey, Vec<ServiceReplica>>;
 
-/// Whether a spec has config files or identity tokens.
+/// Whether a spec has config files, identity tokens or the files of a database.
 pub fn has_any(spec: &WorkloadSpec) -> bool {
-    !spec.runtime.files.is_empty() || !spec.runtime.identity.is_empty()
+    !spec.runtime.files.is_empty() || !spec.runtime.identity.is_empty() || spec.database.is_some()
 }
 
 /// The audience of tokens for AWS, and the variable in which AWS SDKs expect the token's path.
@@ -70,6 +70,24 @@ fn token_files(spec: &WorkloadSpec) -> impl Iterator<Item = RenderedFile> + '_ {
                 [ours].into_iter().chain(amazon).collect()
             },
         })
+}
+
+/// Returns the files of a managed database. A new password takes effect without a restart.
+fn database_files(spec: &WorkloadSpec) -> impl Iterator<Item = RenderedFile> {
+    let volume = spec
+        .placement
+        .volumes
+        .first()
+        .map_or("", |name| name.as_str());
+    let files = crate::database::files(spec, &super::volumes::variable_name(volume));
+    files.into_iter().map(|(name, text)| RenderedFile {
+        name: name.to_owned(),
+        at: None,
+        on_change: OnChange::Nothing,
+        bytes: Zeroizing::new(text.into_bytes()),
+        variables: vec![],
+        path_variables: vec![],
+    })
 }
 
 /// Renders config files for this node's allocations.
@@ -269,7 +287,7 @@ impl ConfigFileRenderer {
         });
         let mut rendered = RenderedFiles {
             dir,
-            files: token_files(spec).collect(),
+            files: token_files(spec).chain(database_files(spec)).collect(),
         };
         for (name, file) in &spec.runtime.files {
             match render_file(name, file, &context) {

@@ -39,9 +39,8 @@ pub struct AllocVolume {
 impl AllocVolume {
     /// Returns the environment variable that gives the workload the volume's path.
     pub fn variable(&self) -> (String, String) {
-        let name = self.name.to_ascii_uppercase().replace('-', "_");
         (
-            format!("OPTIMUS_VOLUME_{name}"),
+            variable_name(&self.name),
             self.target
                 .as_ref()
                 .unwrap_or(&self.dir)
@@ -49,6 +48,14 @@ impl AllocVolume {
                 .to_string(),
         )
     }
+}
+
+/// Returns the name of the environment variable that holds a volume's path.
+pub fn variable_name(volume: &str) -> String {
+    format!(
+        "OPTIMUS_VOLUME_{}",
+        volume.to_ascii_uppercase().replace('-', "_")
+    )
 }
 
 /// Returns the volumes of an allocation under `volumes_dir`. Creates nothing.

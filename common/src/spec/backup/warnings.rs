@@ -17,7 +17,7 @@ const POSTGRES_IMAGES: [&str; 5] = [
 /// set them where the project file does not show it; the agent then checks the running server.
 pub(in crate::spec) fn archiving_off(name: &Name, spec: &WorkloadSpec) -> Option<String> {
     let policy = spec.backup.as_ref()?;
-    if policy.continuous != Some(ContinuousDatabase::Postgres) {
+    if policy.continuous != Some(ContinuousDatabase::Postgres) || spec.database.is_some() {
         return None;
     }
     let container = spec.container();

@@ -176,7 +176,7 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
             is_dry_run: true,
         });
     }
-    drop(before);
+    generate_secrets(ctx, before, &command).await?;
     let applied = ctx
         .store()
         .propose_idempotent(fingerprint.id, fingerprint.digest, command)
@@ -190,6 +190,46 @@ pub(crate) async fn commit<C: Into<Option<Command>>>(
         replayed,
         is_dry_run: false,
     })
+}
+
+/// Creates the missing generated secrets of the workloads that a command deploys, unless the command would be refused.
+async fn generate_secrets(
+    ctx: &Ctx,
+    mut state: Arc<State>,
+    command: &Command,
+) -> Result<(), ApiError> {
+    let missing = state.secrets_to_generate(command);
+    let env = &ctx.store().env;
+    if !missing.is_empty()
+        && let ApplyResult::Refused(refusal) =
+            dry_run(&mut State::clone(&state), env.clock.now(), command.clone())
+    {
+        return Err(refusal.into());
+    }
+    for (key, generator) in missing {
+        let value = generator.generate(|bytes| env.entropy.fill(bytes));
+        // Another request may create the environment's data key first.
+        for is_last_attempt in [false, true] {
+            let sealed = ctx.shared.deps.secrets.seal(&state, &key, &value);
+            let (sealed, data_key) =
+                sealed.map_err(|error| ApiError::conflict(error.to_string()))?;
+            let applied = ctx
+                .store()
+                .propose(Command::GenerateSecret {
+                    key: key.clone(),
+                    sealed,
+                    data_key,
+                })
+                .await?;
+            state = ctx.store().read().await?;
+            match applied {
+                ApplyResult::Refused(CommandError::DataKeyChanged(_)) if !is_last_attempt => {}
+                ApplyResult::Refused(refusal) => return Err(refusal.into()),
+                _ => break,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Attributes a simulated edit to the caller, who is its author and may extend only their own held deployment.
@@ -209,6 +249,7 @@ pub(crate) fn as_caller(ctx: &Ctx, command: Command) -> Command {
 /// Runs the same `apply` as a commit does, on a clone of the state.
 fn dry_run(state: &mut State, at: Timestamp, command: Command) -> ApplyResult {
     let index = state.index + 1;
+    state.assume_generated_secrets(&command, at);
     state.apply(
         index,
         Proposal {

@@ -19,7 +19,7 @@ use optimus_common::protocol::{Attach, Blob, Message as Frame, Phase, StreamChun
 use optimus_common::reason::code;
 use optimus_common::spec::{Driver, WorkloadSpec};
 use optimus_common::{Name, Timestamp};
-use optimus_control_plane::agent_calls::AttachStream;
+use optimus_control_plane::agent_calls::{AttachStream, call_replica};
 use optimus_core::state::{Alloc, Command, State};
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -42,9 +42,8 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 const MESSAGE_MAX: usize = 1 << 20;
 /// Number of chunks buffered for a client before the agent is blocked.
 const CHUNK_QUEUE: usize = 4;
-/// Time and size limits for an agent's response to a one-shot request.
+/// Time limit for an agent's response to a one-shot request.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
-const RESPONSE_MAX: usize = 1 << 20;
 /// Maximum number of characters of a command recorded in an event.
 const EVENT_COMMAND_MAX: usize = 200;
 /// Minimum interval in milliseconds between events for one client's connections to one port.
@@ -346,45 +345,14 @@ pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 /// Sends an agent a request that takes no input, and waits for the complete response.
-async fn call_agent(
+pub(super) async fn call_agent(
     ctx: &Ctx,
     alloc: &Alloc,
     request: &AttachRequest,
 ) -> Result<(AttachExit, Vec<u8>), ApiError> {
-    let mut stream = ctx
-        .shared
-        .deps
-        .agents
-        .attach(
-            alloc.node,
-            Attach {
-                alloc: alloc.id,
-                request: Blob::encode(request),
-            },
-        )
-        .await?;
-    let mut output = Vec::new();
-    let response = async {
-        while let Ok(Some(Frame::StreamChunk(StreamChunk { channel, bytes }))) =
-            stream.from_agent.next().await
-        {
-            match channel {
-                channel::END => return serde_json::from_slice(&bytes).ok(),
-                _ if output.len() + bytes.len() > RESPONSE_MAX => return None,
-                _ => output.extend(bytes),
-            }
-        }
-        None
-    };
-    match tokio::time::timeout(AGENT_TIMEOUT, response).await {
-        Ok(Some(exit)) => Ok((exit, output)),
-        Ok(None) => Err(ApiError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            code::NODE_DOWN,
-            "the connection to the node was lost",
-        )),
-        Err(_) => Err(ApiError::timed_out(AGENT_TIMEOUT)),
-    }
+    let call = call_replica(&*ctx.shared.deps.agents, alloc, request, &[]);
+    let response = tokio::time::timeout(AGENT_TIMEOUT, call).await;
+    Ok(response.map_err(|_| ApiError::timed_out(AGENT_TIMEOUT))??)
 }
 
 /// Returns the allocation named in the path and its spec. Fails if it is not running.

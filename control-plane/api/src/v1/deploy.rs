@@ -361,11 +361,18 @@ pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<()
             name: name.to_owned(),
         })
     };
+    // The command itself refuses a reference to a missing database.
+    let is_generated = |name: &str| {
+        spec::database::password_owner(name).is_some()
+            || workloads
+                .values()
+                .any(|workload| workload.generated_secrets.contains_key(name))
+    };
     let secrets = workloads
         .values()
         .flat_map(WorkloadSpec::all_secrets)
         .map(String::as_str)
-        .filter(|name| !is_secret(name));
+        .filter(|name| !is_secret(name) && !is_generated(name));
     reject_missing("secret", &secrets.collect(), &vault, |name| {
         format!("set it first: `optimus secret set {name} --project {project} --env {environment}`")
     })?;
@@ -449,6 +456,7 @@ pub(crate) fn apply_defaults_to_workload(
     if let Some(row) = state.environments.get(&EnvironmentKey::for_workload(key)) {
         row.rules.apply_defaults(spec, inherited);
     }
+    optimus_core::databases::adapt_to_cluster(state, key, spec);
     // `apply` sets the label too. Without it here, every plan would show its removal.
     if let Some(labelled) = state.with_policy_label(&key.project, spec) {
         *spec = labelled;

@@ -17,6 +17,7 @@ mod built_images;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod council;
+pub(crate) mod databases;
 pub(crate) mod deploy;
 pub(crate) mod deployment_actions;
 pub(crate) mod deployments;

@@ -120,13 +120,14 @@ fn audit_target(command: &Command) -> Option<AuditTarget> {
         }
         | Command::Scale { key, .. }
         | Command::Resize { key, .. }
+        | Command::Database { key, .. }
         | Command::SetMaintenance { key, .. }
         | Command::StopWorkload { key }
         | Command::RemoveWorkload { key }
         | Command::ControlDeployment { key, .. } => AuditTarget::Workloads(vec![key.clone()]),
-        Command::SetSecret { key, .. } | Command::RemoveSecret { key } => {
-            AuditTarget::Secret(key.clone())
-        }
+        Command::SetSecret { key, .. }
+        | Command::GenerateSecret { key, .. }
+        | Command::RemoveSecret { key } => AuditTarget::Secret(key.clone()),
         Command::SetQuota { key, .. } | Command::RemoveQuota { key } => {
             AuditTarget::Quota(key.clone())
         }

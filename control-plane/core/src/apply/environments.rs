@@ -110,12 +110,15 @@ impl Applier<'_> {
             .next()
             .map(|row| ObjectRef::Workload(row.key.clone()));
         let secret = || {
-            self.state.secrets_in(&key).next().map(|(name, _)| {
-                ObjectRef::Secret(SecretKey {
-                    scope: key.clone(),
-                    name: name.clone(),
+            let mut secrets = self.state.secrets_in(&key);
+            secrets
+                .find(|(name, _)| optimus_common::spec::database::password_owner(name).is_none())
+                .map(|(name, _)| {
+                    ObjectRef::Secret(SecretKey {
+                        scope: key.clone(),
+                        name: name.clone(),
+                    })
                 })
-            })
         };
         if let Some(by) = workload.or_else(secret) {
             return ApplyResult::Refused(CommandError::EnvironmentInUse {
@@ -124,6 +127,7 @@ impl Applier<'_> {
             });
         }
         self.state.environments.remove(&key);
+        self.remove_database_passwords(&key);
         self.forget_healing_policy(&key);
         let project = Some(key.project.clone());
         let environment = Some(key.environment.clone());
@@ -269,7 +273,17 @@ impl Applier<'_> {
         mut workload: Workload,
         approval: Option<Approval>,
     ) {
-        if let Some(rebased) = self.state.rebased_release(&held.key) {
+        if let Some(mut rebased) = self.state.rebased_release(&held.key) {
+            // If a reference has lost its target in the meantime, the request's bindings make the replicas report that.
+            match crate::bindings::bind(self.state, &held.key, &rebased.spec, &[]) {
+                Ok(spec) => rebased.spec = spec,
+                Err(_) => {
+                    let requested = self.state.release(&held.key, held.release);
+                    Arc::make_mut(&mut rebased.spec).bindings = requested
+                        .map(|release| release.spec.bindings.clone())
+                        .unwrap_or_default();
+                }
+            }
             self.state
                 .releases
                 .insert((held.key.clone(), held.release), Arc::new(rebased));

@@ -19,6 +19,7 @@ mod backups;
 mod builds;
 mod ca_rotation;
 mod council;
+mod databases;
 mod deployment_actions;
 mod deployments;
 mod endpoints;
@@ -300,6 +301,15 @@ impl Applier<'_> {
                 sealed,
                 data_key,
             } => self.set_secret(key, sealed, data_key),
+            Command::GenerateSecret { key, .. } if self.state.secrets.contains_key(&key) => {
+                self.unchanged()
+            }
+            Command::GenerateSecret {
+                key,
+                sealed,
+                data_key,
+            } => self.set_secret(key, sealed, data_key),
+            Command::Database { key, change } => self.change_database(key, change),
             Command::RemoveSecret { key } => self.remove_secret(key),
             Command::FlushEvents { allocs } => self.flush_events(allocs),
             Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),

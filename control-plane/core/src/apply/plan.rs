@@ -440,6 +440,7 @@ impl Applier<'_> {
         for id in allocs {
             self.state.remove_alloc(id);
         }
+        self.retain_database(key);
         let all = (key.clone(), 0)..=(key.clone(), u64::MAX);
         let releases: Vec<u64> = self
             .state

@@ -73,6 +73,7 @@ impl Applier<'_> {
                 moving: false,
             });
         }
+        self.forget_database(key);
         self.state.volume_moves.remove(key);
         match self.state.volumes.remove(key) {
             Some(_) => self.done(),

@@ -9,6 +9,7 @@ use super::deployments::DeploymentParams;
 use super::overrides::Lineage;
 use super::*;
 use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRecord, is_unbuilt};
+use crate::{bindings, databases};
 
 impl Applier<'_> {
     /// Deploys specs that already include their overrides. Each item has one lineage.
@@ -57,6 +58,9 @@ impl Applier<'_> {
                     is,
                 });
             }
+            if let Err(refusal) = databases::check_deploy(self.state, &item.key, &item.spec) {
+                return ApplyResult::Refused(refusal.into());
+            }
             if let Some(refusal) = self.state.policy_refuses_deploy(&item.key, &item.spec) {
                 return ApplyResult::Refused(refusal);
             }
@@ -75,9 +79,17 @@ impl Applier<'_> {
         if let Err(conflict) = crate::ingress::check_deploy(self.state, &specs) {
             return ApplyResult::Refused(CommandError::Ingress(conflict));
         }
+        let bound = items
+            .iter()
+            .map(|item| bindings::bind(self.state, &item.key, &item.spec, &specs));
+        let bound: Vec<_> = match bound.collect() {
+            Ok(bound) => bound,
+            Err(refusal) => return ApplyResult::Refused(refusal.into()),
+        };
         let mut deployments = Vec::new();
         let mut unchanged = Vec::new();
-        for (mut item, lineage) in items.into_iter().zip(lineages) {
+        for ((mut item, lineage), spec) in items.into_iter().zip(lineages).zip(bound) {
+            item.spec = spec;
             if let Some(spec) = self.state.with_policy_label(&item.key.project, &item.spec) {
                 item.spec = Arc::new(spec);
             }
@@ -407,8 +419,14 @@ impl Applier<'_> {
             return self.unchanged();
         }
         let fresh = force_restart || current.secrets_require_restart(&current.spec, &secrets);
+        // A restart picks up changed URLs. It keeps the old ones if it cannot, and in a release that has no bindings.
+        let rebinds = force_restart && !current.spec.bindings.is_empty();
+        let spec = rebinds
+            .then(|| bindings::bind(self.state, &key, &current.spec, &[]).ok())
+            .flatten();
         let release = Release {
             number,
+            spec: spec.unwrap_or_else(|| current.spec.clone()),
             created_at: self.at,
             force_restart: fresh,
             secrets,
@@ -468,6 +486,9 @@ impl Applier<'_> {
         };
         if self.kind_of(&key) == Some(Kind::Daemon) {
             return ApplyResult::Refused(CommandError::NotScalable(key));
+        }
+        if copies > 1 && databases::release(self.state, &key).is_some() {
+            return ApplyResult::Refused(DatabaseError::NotScalable(key).into());
         }
         if let Some(refusal) = self.autoscaled_refusal(&workload) {
             return refusal;
@@ -572,6 +593,9 @@ impl Applier<'_> {
         };
         if copies.is_some() && current.spec.kind == Kind::Daemon {
             return ApplyResult::Refused(CommandError::NotScalable(key));
+        }
+        if copies > Some(1) && current.spec.database.is_some() {
+            return ApplyResult::Refused(DatabaseError::NotScalable(key).into());
         }
         if let Some(refusal) = copies.and_then(|_| self.autoscaled_refusal(&workload)) {
             return refusal;

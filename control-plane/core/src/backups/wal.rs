@@ -95,7 +95,7 @@ pub(super) fn first_backup_due(
 ) -> Option<Timestamp> {
     let (release, policy) = policy(state, key)?;
     let is_continuous = policy.continuous.is_some();
-    if !is_continuous && policy.failover_after.is_none() {
+    if !is_continuous && policy.failover_after.is_none() && release.spec.database.is_none() {
         return None;
     }
     let has_base = row

@@ -10,12 +10,11 @@ use super::{RESTARTS_MAX, serving_replicas};
 use crate::scheduler::{self, daemon_nodes};
 use crate::state::{Deployment, Feature, JobRun, Release, RunPhase, State};
 
+/// Returns the workloads in `after`, and the databases that `env` refers to.
 fn dependencies(release: &Release) -> impl Iterator<Item = WorkloadKey> {
-    let others = release
-        .spec
-        .update
-        .after
-        .iter()
+    let spec = &release.spec;
+    let others = (spec.update.after.iter())
+        .chain(spec.bindings.databases.keys())
         .filter(|name| **name != release.key.workload);
     others.map(|name| WorkloadKey {
         workload: name.clone(),
@@ -113,8 +112,12 @@ fn service_failure(state: &State, key: &WorkloadKey) -> Option<String> {
             status.diagnosis().filter(|_| is_looping)
         })?,
     };
+    let role = match crate::databases::release(state, key) {
+        Some(_) => "a database that it needs",
+        None => "listed in `after`",
+    };
     Some(format!(
-        "{}, listed in `after`, has failed: {cause}; run `optimus diagnose {key}`",
+        "{}, {role}, has failed: {cause}; run `optimus diagnose {key}`",
         key.workload
     ))
 }

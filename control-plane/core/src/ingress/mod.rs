@@ -24,4 +24,4 @@ pub(crate) use routes::is_alias;
 pub use routes::{host_routes, hosts, published_ports_of, redirects_of, route_rivals, routes_of};
 pub use settings::{is_ingress_node, updated_settings};
 pub use tunnels::{BlockedTunnel, blocked_tunnels};
-pub use urls::{url_of, urls_of};
+pub use urls::{public_url, url_of, urls_of};

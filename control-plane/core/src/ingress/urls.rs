@@ -1,8 +1,10 @@
 //! Builds the URLs that users see.
 
 use optimus_common::WorkloadKey;
+use optimus_common::spec::WorkloadSpec;
 
 use super::certificates::{is_localhost, wildcard_for};
+use super::default_hosts::default_host;
 use super::routes::{is_alias, routes_of};
 use crate::state::State;
 
@@ -13,6 +15,17 @@ pub fn urls_of(state: &State, key: &WorkloadKey) -> Vec<String> {
         .filter(|route| !is_alias(state, &route.host))
         .filter_map(|route| Some(url_of(state, &route.host)? + route.path.as_str()))
         .collect()
+}
+
+/// Returns the main URL that a workload has with `spec`, which need not be deployed yet.
+pub fn public_url(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<String> {
+    let mut domains = spec.network.domains.iter();
+    let domain = domains.find_map(|route| Some(url_of(state, &route.host)? + route.path.as_str()));
+    let has_default_url = spec.is_web_service() && spec.network.ingress.default_url;
+    domain.or_else(|| {
+        let host = default_host(&state.ingress.settings, key).filter(|_| has_default_url)?;
+        url_of(state, &host)
+    })
 }
 
 /// Returns the URL of a host, without a trailing slash, or `None` for a wildcard.

@@ -85,6 +85,7 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
         placement,
         build,
         backup,
+        database,
         monitoring: Monitoring { alerts, metrics: _ },
         // These stay within the replica, the environment or its quota.
         kind: _,
@@ -101,6 +102,8 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
         logs: _,
         secrets: _,
         secret_values: _,
+        generated_secrets: _,
+        bindings: _,
         schedule: _,
         timeout: _,
         disconnect: _,
@@ -122,7 +125,7 @@ fn confine_workload(workload: &mut WorkloadSpec, preview: &PreviewTarget, remove
     confine_runtime(runtime, driver, removed);
     confine_placement(placement, driver, removed);
     // A backup policy names directories of the node, and destinations that other environments use.
-    removed.note("`backup`", backup.take().is_some());
+    removed.note("`backup`", backup.take().is_some() && database.is_none());
     // Alerts would send the pull request's text to the project's receivers.
     removed.note("`alerts`", !take(alerts).is_empty());
     labels.insert(PREVIEW_LABEL.to_owned(), preview.environment.to_string());

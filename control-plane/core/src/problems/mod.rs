@@ -12,6 +12,7 @@ mod failover;
 mod merge;
 mod private_sites;
 pub(crate) mod readiness;
+mod references;
 mod releases;
 mod replicas;
 mod repositories;
@@ -154,6 +155,7 @@ impl<'a> Health<'a> {
         found.extend(releases::deployment_failed(self, facts));
         found.extend(releases::deployment_waiting(self.state, facts.row));
         found.extend(failover::blocked(self.state, key, self.now));
+        found.extend(references::problems(self.state, key, self.now));
         found.extend(backups::problems(self.state, key, self.now));
         found.extend_from_slice(self.certificate_problems(Some(key)));
         found
@@ -168,6 +170,7 @@ impl<'a> Health<'a> {
             seen.failing_requests.contains_key(key) || rejections(seen, key).is_some()
         }) || self.logged_oom_kill(key).is_some()
             || !private_sites::problems(self.state, key).is_empty()
+            || !references::problems(self.state, key, self.now).is_empty()
             || !self.certificate_problems(Some(key)).is_empty()
             || self
                 .firing

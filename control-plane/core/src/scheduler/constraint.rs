@@ -7,6 +7,7 @@ use optimus_common::protocol::PROTOCOL_ATTRIBUTE;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::security_policy::{NON_ROOT_ATTRIBUTE, NON_ROOT_LABEL};
 use optimus_common::spec::build::toolchains::{self, Availability, Requirement};
+use optimus_common::spec::database;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{
     Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec,
@@ -97,6 +98,17 @@ pub(super) fn report_constraints(
     {
         report(InfeasibleReason::Constraint {
             rule: format!("{PROTOCOL_ATTRIBUTE} >= 8 (required by {feature})"),
+            found: None,
+        })?;
+    }
+    if (spec.database.is_some() || !spec.bindings.is_empty())
+        && !node.facts.attributes.contains_key(database::ATTRIBUTE)
+    {
+        report(InfeasibleReason::Constraint {
+            rule: format!(
+                "{} (databases and these references in `env` require a newer agent)",
+                database::ATTRIBUTE
+            ),
             found: None,
         })?;
     }

@@ -81,6 +81,12 @@ pub fn edit(
             "only the project file can switch between a process and an `image`",
         ));
     }
+    if before.spec.database != after.spec.database {
+        return Err(invalid(
+            "",
+            "only a [database.NAME] section of the project file can change the engine, version, driver, settings or extensions",
+        ));
+    }
     if before.spec.build != after.spec.build {
         return Err(invalid(
             "build",

@@ -83,7 +83,11 @@ pub(super) fn assignments(
 
 /// Formats `values` as the section of the workload `name`.
 pub fn document(name: &Name, spec: &WorkloadSpec, values: &Map<String, Value>) -> String {
-    format!("[{}.{name}]\n{}", spec.kind.as_str(), lines(spec, values))
+    let section = spec
+        .database
+        .as_ref()
+        .map_or(spec.kind.as_str(), |_| "database");
+    format!("[{section}.{name}]\n{}", lines(spec, values))
 }
 
 pub(super) fn lines(spec: &WorkloadSpec, values: &Map<String, Value>) -> String {

@@ -2,6 +2,8 @@
 
 use optimus_common::Name;
 use optimus_common::spec::build::BuildPlan;
+use optimus_common::spec::build::toolchains::required_tool;
+use optimus_common::spec::database::{self, Database, DatabaseDriver, SERVICE_KEYS};
 use optimus_common::spec::network::IngressPolicy;
 use optimus_common::spec::{
     Autoscale, BackupPolicy, Check, CommandLine, ConfigFile, Container, ContainerNetwork,
@@ -12,6 +14,13 @@ use serde_json::{Map, Value, json};
 
 /// Returns the workload's table in a project file. Build output and uploaded files have no syntax, and are left out.
 pub fn values(spec: &WorkloadSpec) -> Map<String, Value> {
+    match &spec.database {
+        Some(database) => database_values(spec, database),
+        None => workload_values(spec),
+    }
+}
+
+fn workload_values(spec: &WorkloadSpec) -> Map<String, Value> {
     let sections = [
         program(spec),
         limits(spec),
@@ -21,6 +30,40 @@ pub fn values(spec: &WorkloadSpec) -> Map<String, Value> {
         placement(&spec.placement),
     ];
     sections.into_iter().flat_map(entries).collect()
+}
+
+/// Returns a database's table, without what the parser adds to it.
+fn database_values(spec: &WorkloadSpec, database: &Database) -> Map<String, Value> {
+    let mut written = spec.clone();
+    let constraints = &mut written.placement.constraints;
+    constraints.retain(|rule| required_tool(rule) != Some(database.engine.facts().name));
+    let policy = written.backup.as_mut();
+    if let Some(test) = policy.and_then(|policy| policy.restore_test.as_mut()) {
+        test.check
+            .take_if(|check| check.argv() == database::command(&["check"]));
+    }
+    let mut table = workload_values(&written);
+    // What a database's policy omits has a default, so it must be turned off explicitly.
+    let backup = table.remove("backup").map_or(json!(false), |policy| {
+        with(
+            json!({ "continuous": false, "restore_test": false, "schedule": false }),
+            policy,
+        )
+    });
+    table.retain(|key, _| SERVICE_KEYS.contains(&key.as_str()));
+    if database.driver != Some(DatabaseDriver::Container) {
+        table.retain(|key, _| key != "image" && key != "container");
+    }
+    table.extend(entries(json!({
+        "engine": database.engine,
+        "version": database.version,
+        "driver": database.driver,
+        "settings": database.settings,
+        "extensions": database.extensions,
+        "size": text(spec.placement.sizes.values().next().copied()),
+        "backup": backup,
+    })));
+    table
 }
 
 /// Returns the entries of a table that have a value.

@@ -25,6 +25,8 @@ pub enum Feature {
     Council,
     /// A workload can reserve less CPU than its limit.
     CpuRanges,
+    /// Managed databases, generated secrets and the references that the control plane resolves.
+    Databases,
     /// ACME can use DNS-01, an external account binding and renewal information.
     AcmeExtensions,
     /// A Dockerfile build can have a target or arguments.
@@ -89,6 +91,7 @@ impl Feature {
             | PipelineTrust | ProblemAlerts | ReleaseCommits | SecurityPolicies => 7,
             AcmeExtensions => 7,
             CpuRanges => 7,
+            Databases => 7,
             Failover => 7,
             Invitations => 7,
             PrivateSites => 7,

@@ -18,6 +18,7 @@ pub(crate) mod claims;
 mod cluster;
 pub mod command;
 mod council;
+mod databases;
 mod decode;
 mod deployments;
 mod drains;
@@ -74,6 +75,7 @@ pub use command::{
     JobRunRequest, LEVEL, NewLimits, NodeChange, Placement, Plan, Proposal, RunStep, ServerFacts,
 };
 pub use council::*;
+pub use databases::*;
 pub use deployments::*;
 pub use drains::*;
 pub use environments::*;

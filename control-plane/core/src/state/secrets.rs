@@ -6,12 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use optimus_common::model::deployments::DeploymentPhase;
-use optimus_common::spec::WorkloadSpec;
 use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::spec::database::password_owner;
+use optimus_common::spec::{SecretGenerator, WorkloadSpec};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Release, State, Workload};
+use super::{Command, Release, State, Workload};
 
 pub const SECRETS_MAX: usize = 10_000;
 /// Number of versions kept per secret, in addition to those that stored releases use.
@@ -120,6 +121,41 @@ impl State {
         spec.all_secrets().into_iter().filter_map(newest).collect()
     }
 
+    /// Returns the secrets that must be generated before a command deploys its workloads.
+    pub fn secrets_to_generate(&self, command: &Command) -> BTreeMap<SecretKey, SecretGenerator> {
+        let items = match command {
+            Command::Deploy { items }
+            | Command::DeployIf { items, .. }
+            | Command::Promote { items, .. } => items.as_slice(),
+            Command::Patch { item } => std::slice::from_ref(item),
+            Command::If { then, .. } => return self.secrets_to_generate(then),
+            _ => &[],
+        };
+        let all = items.iter().flat_map(|item| {
+            let generators = item.spec.secret_generators();
+            generators
+                .map(|(name, generator)| (SecretKey::for_workload(&item.key, name), generator))
+        });
+        all.filter(|(key, _)| !self.secrets.contains_key(key))
+            .collect()
+    }
+
+    /// Adds an empty secret for each that a command would generate. Only for a simulation, on a clone of the state.
+    pub fn assume_generated_secrets(&mut self, command: &Command, at: Timestamp) {
+        for key in self.secrets_to_generate(command).into_keys() {
+            let version = SecretVersion {
+                number: 1,
+                sealed: vec![],
+                created_at: at,
+            };
+            let secret = Secret {
+                newest: 1,
+                versions: vec![Arc::new(version)],
+            };
+            self.secrets.insert(key, Arc::new(secret));
+        }
+    }
+
     /// Returns an environment's secrets in name order, without scanning other secrets.
     pub fn secrets_in<'s>(
         &'s self,
@@ -136,7 +172,7 @@ impl State {
     }
 
     /// Expands `secrets = "all"` to the secrets that the spec names and all others in the environment. Excluded are
-    /// variables that the spec sets itself and the credentials of backup buckets, which workloads must not see.
+    /// variables that the spec sets itself, the passwords of databases and the credentials of backup buckets.
     pub fn all_secrets_for(&self, vault: &SecretScope, spec: &WorkloadSpec) -> Vec<String> {
         let mut backup_credentials = backup_credential_names(spec);
         for row in self.workloads_in(&vault.project, &vault.environment) {
@@ -150,14 +186,13 @@ impl State {
             !spec.secrets.contains(name)
                 && !spec.env.contains_key(*name)
                 && !backup_credentials.contains(*name)
+                && password_owner(name).is_none()
         };
+        let stored = self.secrets_in(vault).map(|(name, _)| name);
+        let all: BTreeSet<&String> = stored.chain(spec.generated_secrets.keys()).collect();
         spec.secrets
             .iter()
-            .chain(
-                self.secrets_in(vault)
-                    .map(|(name, _)| name)
-                    .filter(should_add),
-            )
+            .chain(all.into_iter().filter(should_add))
             .cloned()
             .collect()
     }

@@ -130,6 +130,9 @@ pub struct State {
     #[serde(default, skip_serializing_if = "super::Pipelines::is_empty")]
     pub pipelines: super::Pipelines,
     /// Derived from the tables, and rebuilt when a snapshot is loaded.
+    /// Retained data and password rotations of databases.
+    #[serde(default, skip_serializing_if = "super::Databases::is_empty")]
+    pub databases: super::Databases,
     #[serde(skip)]
     pub(crate) indexes: super::indexes::Indexes,
 }

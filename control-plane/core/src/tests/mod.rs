@@ -31,6 +31,7 @@ mod council;
 mod crash_loops;
 mod crons;
 mod daemons_and_jobs;
+mod databases;
 mod deployments;
 mod diagnosis;
 mod domains;
@@ -111,6 +112,9 @@ fn spec() -> WorkloadSpec {
         },
         secrets: vec![],
         secret_values: Default::default(),
+        database: None,
+        generated_secrets: Default::default(),
+        bindings: Default::default(),
         labels: BTreeMap::new(),
         placement: Default::default(),
         schedule: None,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use optimus_common::preview::PREVIEW_LABEL;
+use optimus_common::spec::database::password_owner;
 use optimus_common::spec::{
     CommandLine, Driver, Health, Kind, Placement, ProjectSpec, RunOn, RunPolicy, RuntimeSpec,
     UpdatePolicy, WorkloadSpec,
@@ -79,6 +80,7 @@ fn job(workload: &WorkloadSpec, run: CommandLine) -> WorkloadSpec {
         backup: None,
         monitoring: Default::default(),
         autoscale: None,
+        database: None,
         ..workload.clone()
     }
 }
@@ -124,8 +126,14 @@ pub(super) fn remove_unavailable(
     has_secret: &dyn Fn(&str) -> bool,
     has_service: &dyn Fn(&Name) -> bool,
 ) -> Vec<String> {
+    let original = job.clone();
+    // A deploy generates these secrets. A database's password exists if the database does.
+    let has_secret = |name: &str| {
+        has_secret(name)
+            || original.generated_secrets.contains_key(name)
+            || password_owner(name).is_some_and(|database| has_service(&database))
+    };
     let has_secrets = |names: &[String]| names.iter().all(|name| has_secret(name));
-    let lacks_service = !job.env_services().iter().all(has_service);
     let mut removed = Vec::new();
     let mut keep = |name: &str, is_available: bool| {
         removed.extend((!is_available).then(|| name.to_owned()));
@@ -140,10 +148,8 @@ pub(super) fn remove_unavailable(
     });
     let env = &mut job.env;
     job.runtime.env_references.retain(|name, secrets| {
-        let needs_missing_service = lacks_service
-            && env
-                .get(name)
-                .is_some_and(|value| value.contains("services."));
+        let needs_missing_service =
+            original.variable_refers_to(name, &|service| !has_service(service));
         let is_kept = keep(name, has_secrets(secrets) && !needs_missing_service);
         if !is_kept {
             env.remove(name);

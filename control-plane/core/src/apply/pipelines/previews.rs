@@ -68,7 +68,10 @@ impl Applier<'_> {
                 .is_some_and(|preview| !preview.pull_request.fork)
             && self.state.supports(Feature::PipelineTrust)
         {
-            retain(&mut self.state.secrets, |secret, _| secret.scope != key);
+            retain(&mut self.state.secrets, |secret, _| {
+                secret.scope != key
+                    || optimus_common::spec::database::password_owner(&secret.name).is_some()
+            });
         }
         if existing.is_none() {
             self.set_environment(key.clone(), EnvironmentRules::default(), None);

@@ -194,6 +194,14 @@ pub enum CommandError {
         "release {release} of {key} is waiting to be deployed; approve or abort that deployment, or wait until it starts"
     )]
     EditBlocked { key: WorkloadKey, release: u64 },
+    #[error("{0}")]
+    Database(Box<crate::state::DatabaseError>),
+}
+
+impl From<crate::state::DatabaseError> for CommandError {
+    fn from(error: crate::state::DatabaseError) -> Self {
+        CommandError::Database(Box::new(error))
+    }
 }
 
 /// The reason why an action is not possible on a workload's newest deployment.

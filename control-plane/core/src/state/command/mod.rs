@@ -424,6 +424,17 @@ pub enum Command {
         by: String,
         action: String,
     },
+    /// Like [`Command::SetSecret`], but has no effect if the secret exists.
+    GenerateSecret {
+        key: SecretKey,
+        sealed: Vec<u8>,
+        data_key: WrappedDataKey,
+    },
+    /// Rotates or reveals a database's password.
+    Database {
+        key: WorkloadKey,
+        change: super::DatabaseChange,
+    },
 }
 
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
@@ -463,6 +474,16 @@ impl Command {
     /// earlier.
     pub fn level(&self) -> u32 {
         match self {
+            Command::GenerateSecret { .. } | Command::Database { .. } => Feature::Databases.level(),
+            Command::Deploy { items }
+            | Command::DeployIf { items, .. }
+            | Command::Promote { items, .. }
+                if items.iter().any(|DeployItem { spec, .. }| {
+                    spec.secret_generators().next().is_some() || !spec.bound_names().is_empty()
+                }) =>
+            {
+                Feature::Databases.level()
+            }
             Command::Deploy { items }
             | Command::DeployIf { items, .. }
             | Command::Promote { items, .. }

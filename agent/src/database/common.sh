@@ -1,0 +1,144 @@
+#!/bin/sh
+# Runs and administers a managed database inside its replica. The agent puts these variables before this text, and the
+# engine's functions after it: ENGINE, VERSION, VOLUME, EXTENSIONS and ARCHIVES_WAL.
+#
+# An engine defines: initialize DIR, serve, accepts_connections, provision, set_password, info, open_shell, dump,
+# load_import and commit_import. It uses only its own programs, so that it works in an image and as a process.
+set -eu
+umask 077
+
+DATA=$VOLUME/data
+# Records what wrote the data. It is inside the data directory, so that it travels with every backup.
+FORMAT_FILE=optimus-format
+# Sockets, credentials and markers of this run.
+RUN=${TMPDIR:-/tmp}/database
+mkdir -p "$RUN"
+# The path of a socket has a limit of about 100 bytes, so programs reach the directory through a descriptor.
+exec 9<"$RUN"
+export SOCKETS=/proc/self/fd/9
+
+fail() {
+  echo "$*" >&2
+  exit 1
+}
+
+password() { cat "$OPTIMUS_FILES/password"; }
+
+random_password() { od -An -N16 -tx1 /dev/urandom | tr -d ' \n'; }
+
+# Runs a subcommand in a new shell, in which `set -e` applies even though the caller tests the result.
+run() { /bin/sh "$0" "$@"; }
+
+data_format() { echo "$ENGINE $VERSION"; }
+
+stop_signal() { echo TERM; }
+
+is_ready() { [ -e "$RUN/provisioned" ] && accepts_connections; }
+
+create_data() {
+  for entry in "$VOLUME"/*; do
+    case ${entry##*/} in
+      '*' | data.new | lost+found) ;;
+      *) fail "the volume has files of another program, such as ${entry##*/}; move them away, or rename the database" ;;
+    esac
+  done
+  echo "creating an empty $ENGINE $VERSION database"
+  rm -rf "$DATA.new"
+  initialize "$DATA.new"
+  data_format >"$DATA.new/$FORMAT_FILE"
+  sync "$DATA.new/$FORMAT_FILE" "$DATA.new"
+  mv "$DATA.new" "$DATA"
+  sync "$VOLUME"
+}
+
+# Starts the server in the background, and waits until it has recovered. The shell stays as its parent, because
+# PostgreSQL would take the exit of an unknown child for a crash.
+launch() {
+  found=$(cat "$DATA/$FORMAT_FILE" 2>/dev/null) || fail "the volume has no data of a managed database"
+  [ "$found" = "$(data_format)" ] ||
+    fail "the data was written by $found and cannot be opened by $(data_format); move it with \`optimus db dump\` and \`optimus db import\`"
+  signalled=
+  trap 'signalled=1' TERM INT
+  serve &
+  server=$!
+  trap 'signalled=1; stop_server' TERM INT
+  [ -z "$signalled" ] || stop_server
+  until accepts_connections >/dev/null 2>&1; do
+    kill -0 "$server" 2>/dev/null || exit_with_server
+    sleep 0.1 || true
+  done
+}
+
+stop_server() { kill -s "$(stop_signal)" "$server" 2>/dev/null || true; }
+
+exit_with_server() {
+  signalled=1
+  while [ -n "$signalled" ]; do
+    signalled=
+    wait "$server" && status=0 || status=$?
+  done
+  exit "$status"
+}
+
+# Runs a subcommand against the launched server. On failure, its error is the last line of the log.
+run_or_stop() {
+  if ! errors=$(run "$1" 2>&1 >/dev/null); then
+    [ -z "$signalled" ] || exit_with_server
+    stop_server
+    wait "$server" || true
+    fail "$errors"
+  fi
+}
+
+start() {
+  # The server's processes inherit the lock, so it also detects those of an earlier run.
+  exec 8<"$VOLUME"
+  flock -n 8 || fail "another server is using the volume"
+  rm -f "$RUN/provisioned"
+  [ -e "$DATA" ] || create_data
+  rm -f "$VOLUME"/*.tmp
+  launch
+  run_or_stop provision
+  : >"$RUN/provisioned"
+  exit_with_server
+}
+
+# Opens restored data without a network port, and reads all of it.
+check() {
+  unset PORT
+  launch
+  run_or_stop dump
+  stop_server
+  wait "$server"
+}
+
+main() {
+  command=$1
+  shift
+  case $command in
+    start | check | provision | info | dump) "$command" ;;
+    ready) is_ready ;;
+    shell) open_shell "$@" ;;
+    change-password)
+      # The caller must not take the old password, applied again, for the new one.
+      [ "$(cat)" = "$(password)" ] || fail "the replica has not received the new password yet"
+      set_password
+      ;;
+    # An import has two steps, because only the client knows whether the input was complete. $1 identifies the import.
+    import-load)
+      exec 7>"$RUN/import.lock"
+      flock -n 7 || fail "another import is in progress"
+      rm -f "$RUN/import"
+      load_import "$2"
+      echo "$1" >"$RUN/import"
+      ;;
+    import-commit)
+      exec 7>"$RUN/import.lock"
+      flock -w 5 7 || fail "another import is in progress"
+      [ "$(cat "$RUN/import" 2>/dev/null)" = "$1" ] || fail "the database restarted or another import began; import again"
+      rm "$RUN/import"
+      commit_import
+      ;;
+    *) fail "unknown command $command" ;;
+  esac
+}

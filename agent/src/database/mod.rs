@@ -1,0 +1,42 @@
+//! The files with which a replica runs a managed database: its script, its settings and its password.
+//!
+//! The script is `common.sh` followed by the engine's file. The control plane and the CLI know only its subcommands.
+
+mod settings;
+
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::{Database, Engine, SCRIPT_FILE};
+
+/// Returns the name and content of each file of a database, or none for another workload. `volume_variable` names the
+/// environment variable with the path of its volume.
+pub fn files(spec: &WorkloadSpec, volume_variable: &str) -> Vec<(&'static str, String)> {
+    let Some(database) = spec.database.as_deref() else {
+        return vec![];
+    };
+    let mut files = vec![
+        (SCRIPT_FILE, script(spec, database, volume_variable)),
+        ("settings", settings::render(spec, database)),
+    ];
+    // Without the secret, the driver refuses to start the replica.
+    let password = spec.secret_values.get(&database.password_secret);
+    files.extend(password.map(|value| ("password", value.reveal().to_owned())));
+    files
+}
+
+/// Validation restricts the interpolated values to characters that need no quoting.
+fn script(spec: &WorkloadSpec, database: &Database, volume_variable: &str) -> String {
+    let functions = match database.engine {
+        Engine::Postgres => include_str!("postgres.sh"),
+        Engine::Mariadb => include_str!("mariadb.sh"),
+        Engine::Valkey | Engine::Redis => include_str!("valkey.sh"),
+    };
+    let archives_wal = spec.backup.iter().any(|policy| policy.continuous.is_some());
+    format!(
+        "ENGINE={}\nVERSION={}\nVOLUME=${{{volume_variable}:?the replica has no volume}}\nEXTENSIONS='{}'\nARCHIVES_WAL={}\n{}{functions}main \"$@\"\n",
+        database.engine,
+        database.version,
+        database.extensions.join(" "),
+        if archives_wal { "1" } else { "" },
+        include_str!("common.sh"),
+    )
+}

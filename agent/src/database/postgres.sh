@@ -1,0 +1,156 @@
+#!/bin/sh
+# PostgreSQL. The superuser can connect only through the socket. See common.sh.
+
+export PGHOST="$SOCKETS" PGPORT="${PORT:-5432}" PGTZ=UTC TZ=UTC
+
+admin() { psql -X -q -At -v ON_ERROR_STOP=1 -U postgres -d postgres "$@"; }
+
+# The order of text in indexes depends on the C library.
+data_format() {
+  if ls /lib/ld-musl-* >/dev/null 2>&1 && ! getconf GNU_LIBC_VERSION >/dev/null 2>&1; then
+    echo "$ENGINE $VERSION (musl)"
+  else
+    echo "$ENGINE $VERSION"
+  fi
+}
+
+# A fast shutdown, which does not wait for clients to disconnect.
+stop_signal() { echo INT; }
+
+initialize() {
+  found=$(postgres --version)
+  case $found in
+    *") $VERSION"[!0-9]*) ;;
+    *) fail "the database needs PostgreSQL $VERSION, but the program is $found" ;;
+  esac
+  # C.UTF-8 sorts by code point, which no update of the operating system changes.
+  [ "$VERSION" -lt 17 ] || set -- "$1" --locale-provider=builtin --builtin-locale=C.UTF-8
+  initdb --username=postgres --encoding=UTF8 --locale=C.UTF-8 --data-checksums --auth-local=trust --auth-host=scram-sha-256 \
+    --pgdata "$@" >/dev/null
+}
+
+# shellcheck disable=SC2016 # PostgreSQL's shell expands $OPTIMUS_WAL.
+serve() {
+  printf '%s\n' 'local all all trust' 'host all postgres all reject' 'host all all all scram-sha-256' >"$RUN/pg_hba.conf"
+  # The lock on the volume proves that no server runs, while the recorded PID may now belong to any process.
+  rm -f "$DATA/postmaster.pid"
+  chmod 700 "$DATA"
+  if [ -z "$ARCHIVES_WAL" ]; then
+    set -- -c archive_mode=off
+  elif [ -n "${OPTIMUS_WAL:-}" ]; then
+    set -- -c archive_mode=on -c 'archive_command=cp %p "$OPTIMUS_WAL/.%f" && sync "$OPTIMUS_WAL/.%f" && mv "$OPTIMUS_WAL/.%f" "$OPTIMUS_WAL/%f"'
+  else
+    set -- -c archive_mode=on -c 'archive_command=optimus wal push %p'
+  fi
+  # Without hot standby, the server accepts no connection until a restore has finished.
+  exec postgres -D "$DATA" -c config_file="$OPTIMUS_FILES/settings" -c hba_file="$RUN/pg_hba.conf" \
+    -c ident_file="$DATA/pg_ident.conf" -c listen_addresses="${PORT:+127.0.0.1}" -c port="$PGPORT" \
+    -c unix_socket_directories="$SOCKETS" -c hot_standby=off "$@"
+}
+
+# Reads the status from the lock file first, because every rejected connection is logged.
+accepts_connections() {
+  grep -q '^ready' "$DATA/postmaster.pid" && pg_isready -q -t 25 -U postgres -d postgres
+}
+
+set_password() {
+  admin <<SQL
+set log_statement = none;
+set log_min_error_statement = panic;
+set log_min_duration_statement = -1;
+set password_encryption = 'scram-sha-256';
+alter role app login password '$(password)';
+SQL
+}
+
+provision() {
+  export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0 -c default_transaction_read_only=off'
+  admin <<'SQL'
+select 'create role app createdb' where not exists (select from pg_roles where rolname = 'app') \gexec
+select 'create database app owner app' where not exists (select from pg_database where datname = 'app') \gexec
+drop database if exists app_import;
+SQL
+  set_password
+  # Databases that are created later, for tests or an import, inherit the extensions of the template.
+  for extension in $EXTENSIONS; do
+    [ -n "$(admin -c "select 1 from pg_available_extensions where name = '$extension'")" ] ||
+      fail "extension $extension is not installed with this PostgreSQL; remove it from \`extensions\`, or use an \`image\` that has it"
+    for database in app template1; do
+      admin -d "$database" -c "create extension if not exists \"$extension\" cascade"
+    done
+  done
+}
+
+info() {
+  admin -F ' ' -c "select pg_database_size('app'), count(*), current_setting('max_connections')
+    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()"
+}
+
+open_shell() {
+  user=app
+  [ "$1" = app ] || user=postgres
+  shift
+  exec psql -v ON_ERROR_STOP=1 -U "$user" -d app "$@"
+}
+
+dump() {
+  PGOPTIONS='-c statement_timeout=0' pg_dump -U postgres --no-owner --no-privileges app
+}
+
+# Removes from a dump what refers to its origin: owners, privileges and the database itself. Fails if it is truncated.
+adapt_dump() {
+  LC_ALL=C awk '
+    copying { print; copying = $0 != "\\."; next }
+    NR < 5 && /^-- PostgreSQL database cluster dump/ { error = "this is the output of pg_dumpall; dump one database with pg_dump"; exit }
+    NR < 5 && /^-- PostgreSQL database dump/ { error = "the dump is truncated"; is_dump = 1; in_preamble = 1 }
+    !is_dump { print; next }
+    /^-- PostgreSQL database dump complete/ { error = "" }
+    /^-- (Data for )?Name: .*; Type: / {
+      in_preamble = 0
+      skipping = /; Type: (ACL|DEFAULT ACL|DATABASE|DATABASE PROPERTIES);/ || /Name: public; Type: SCHEMA;/ ||
+        /Name: (EXTENSION .*|DATABASE .*|SCHEMA "?public"?); Type: COMMENT;/
+    }
+    skipping && !/^(SET|SELECT pg_catalog.set_config)/ { next }
+    in_preamble && /^(DROP|ALTER) / { next }
+    /^ALTER [A-Z ]+ .* OWNER TO [^ ].*;$/ || /^SET transaction_timeout = / || /^\\(un)?restrict / { next }
+    /^COPY .* FROM stdin;$/ { copying = 1 }
+    { print }
+    END { if (error) { print error > "/dev/stderr"; exit 1 } }'
+}
+
+# Loads the input into a separate database, so that a failure changes nothing.
+load_import() {
+  export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
+  admin -c 'drop database if exists app_import with (force)' -c 'create database app_import owner app'
+  rm -f "$RUN/import.failed"
+  {
+    if [ "$1" = archive ]; then pg_restore --no-owner --no-privileges -f -; else cat; fi || : >"$RUN/import.failed"
+  } | {
+    adapt_dump || : >"$RUN/import.failed"
+  } | psql -X -q -v ON_ERROR_STOP=1 -U app -d app_import >/dev/null || : >"$RUN/import.failed"
+  if [ -e "$RUN/import.failed" ]; then
+    admin -c 'drop database app_import with (force)'
+    exit 1
+  fi
+  admin -d app_import -c analyze
+}
+
+commit_import() {
+  export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
+  old=$(admin -c "select oid from pg_database where datname = 'app'")
+  tables=$(admin -d app -c 'select count(*) from pg_stat_user_tables')
+  admin -c 'drop database if exists app_before_import with (force)'
+  # The rename blocks new connections, and waits five seconds for the open ones to end.
+  admin -1 -c 'alter database app rename to app_before_import' -c 'alter database app_import rename to app' &
+  rename=$!
+  while kill -0 "$rename" 2>/dev/null; do
+    admin -c "select pg_terminate_backend(pid) from pg_stat_activity where datid = $old" >/dev/null
+    sleep 0.1
+  done
+  wait "$rename"
+  if [ "$tables" = 0 ]; then
+    admin -c 'drop database app_before_import with (force)'
+  else
+    echo "the previous data is in the database app_before_import, until you drop it or import again" >&2
+  fi
+}

@@ -1,0 +1,149 @@
+//! Applies the rotation of a database's password, and keeps track of the data that a removed database leaves.
+//!
+//! A rotation has two commands. The first stores the password and gives it to the database's replica. The leader then
+//! has the replica apply it, and retries until that succeeds. The second command gives it to the clients.
+
+use optimus_common::spec::Kind;
+use optimus_common::spec::database::{password_owner, password_secret};
+use optimus_common::{DeploymentId, Name};
+
+use super::*;
+use crate::databases;
+
+impl Applier<'_> {
+    pub(super) fn change_database(
+        &mut self,
+        key: WorkloadKey,
+        change: DatabaseChange,
+    ) -> ApplyResult {
+        if databases::release(self.state, &key).is_none() {
+            return ApplyResult::Refused(DatabaseError::NotADatabase(key).into());
+        }
+        match change {
+            DatabaseChange::RotatePassword {
+                sealed,
+                data_key,
+                deployment,
+            } => self.rotate_password(key, sealed, data_key, deployment),
+            DatabaseChange::PasswordChanged {
+                version,
+                deployments,
+            } => self.finish_rotation(&key, version, &deployments),
+            DatabaseChange::RevealUrl => self.done(),
+        }
+    }
+
+    fn rotate_password(
+        &mut self,
+        key: WorkloadKey,
+        sealed: Vec<u8>,
+        data_key: WrappedDataKey,
+        deployment: DeploymentId,
+    ) -> ApplyResult {
+        if self.state.databases.rotations.contains_key(&key) {
+            return self.unchanged();
+        }
+        let is_settled = self
+            .state
+            .workload(&key)
+            .is_some_and(|row| !row.stopped && self.running_deployment(row).is_none());
+        if !is_settled || databases::ready_replica(self.state, &key).is_none() {
+            return ApplyResult::Refused(DatabaseError::NotReady(key).into());
+        }
+        let secret = SecretKey::for_workload(&key, &password_secret(&key.workload));
+        if let refused @ ApplyResult::Refused(_) = self.set_secret(secret.clone(), sealed, data_key)
+        {
+            return refused;
+        }
+        let version = self.state.secrets.get(&secret).map_or(0, |row| row.newest);
+        self.restart(key.clone(), deployment, false);
+        self.repin(&key, &secret.name, version);
+        let rotation = PasswordRotation {
+            version,
+            since: self.at,
+        };
+        self.state.databases.rotations.insert(key, rotation);
+        self.done()
+    }
+
+    fn finish_rotation(
+        &mut self,
+        key: &WorkloadKey,
+        version: u64,
+        deployments: &[(Name, DeploymentId)],
+    ) -> ApplyResult {
+        let rotation = self.state.databases.rotations.get(key);
+        if rotation.is_none_or(|rotation| rotation.version != version) {
+            return self.unchanged();
+        }
+        self.state.databases.rotations.remove(key);
+        let message = "the database accepts its new password".to_owned();
+        self.event(EventKind::SecretSet, &key.to_string(), &message, None);
+        let secret = password_secret(&key.workload);
+        let workloads = self.state.workloads_in(&key.project, &key.environment);
+        for row in workloads.cloned().collect::<Vec<_>>() {
+            // A job's next run gets the new password, and a stopped workload must stay stopped.
+            let is_running = !row.stopped
+                && self
+                    .state
+                    .release(&row.key, row.release)
+                    .is_some_and(|release| {
+                        release.spec.kind != Kind::Job
+                            && release
+                                .secrets
+                                .get(&secret)
+                                .is_some_and(|pinned| *pinned != version)
+                    });
+            let deployment = deployments
+                .iter()
+                .find(|(name, _)| *name == row.key.workload);
+            if let Some((_, id)) = deployment.filter(|_| is_running) {
+                self.restart(row.key.clone(), *id, false);
+            }
+            self.repin(&row.key, &secret, version);
+        }
+        self.done()
+    }
+
+    /// Pins a password in all releases of a workload, because a rollback to the old one would lock it out.
+    fn repin(&mut self, key: &WorkloadKey, secret: &str, version: u64) {
+        let outdated = self.state.releases_of(key).filter(|release| {
+            release
+                .secrets
+                .get(secret)
+                .is_some_and(|pinned| *pinned != version)
+        });
+        for number in outdated.map(|release| release.number).collect::<Vec<_>>() {
+            if let Some(release) = self.state.releases.get_mut(&(key.clone(), number)) {
+                Arc::make_mut(release)
+                    .secrets
+                    .insert(secret.to_owned(), version);
+            }
+        }
+    }
+
+    /// Remembers the format of the data that a database leaves behind. Call it before the workload's rows are deleted.
+    pub(super) fn retain_database(&mut self, key: &WorkloadKey) {
+        if let Some(format) = databases::data_format(self.state, key) {
+            self.state.databases.retained.insert(key.clone(), format);
+        }
+        // The next start applies the newest password, so only the clients still need it.
+        if let Some(rotation) = self.state.databases.rotations.get(key).copied() {
+            self.finish_rotation(key, rotation.version, &[]);
+        }
+    }
+
+    /// Forgets the format of the data in a deleted volume.
+    pub(super) fn forget_database(&mut self, volume: &VolumeKey) {
+        retain(&mut self.state.databases.retained, |key, _| {
+            databases::volume_key(key).as_ref() != Some(volume)
+        });
+    }
+
+    /// Deletes the passwords of an environment that has no workloads. A new database sets its own on retained data.
+    pub(super) fn remove_database_passwords(&mut self, scope: &SecretScope) {
+        retain(&mut self.state.secrets, |secret, _| {
+            secret.scope != *scope || password_owner(&secret.name).is_none()
+        });
+    }
+}

@@ -1,0 +1,123 @@
+//! Decisions about managed databases. To the scheduler, the ingress and backups, they are ordinary services.
+
+use std::sync::Arc;
+
+use optimus_common::WorkloadKey;
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::{DatabaseDriver, volume_name};
+
+use crate::scheduler::check_constraints;
+use crate::state::{Alloc, DataFormat, DatabaseError, Node, Release, State, VolumeKey};
+
+/// Returns the target release of a database, or `None` if the workload is not one.
+pub fn release<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s Arc<Release>> {
+    let row = state.workload(key).filter(|row| !row.removing)?;
+    state
+        .release(key, row.release)
+        .filter(|release| release.spec.database.is_some())
+}
+
+pub fn ready_replica<'s>(state: &'s State, key: &'s WorkloadKey) -> Option<&'s Arc<Alloc>> {
+    let is_reachable = |alloc: &Alloc| state.nodes.get(&alloc.node).is_some_and(|node| node.up);
+    state
+        .allocs_of(key)
+        .find(|alloc| alloc.run && alloc.is_ready() && is_reachable(alloc))
+}
+
+/// Returns the workloads whose target release refers to a database in `env`.
+pub fn clients<'s>(
+    state: &'s State,
+    key: &'s WorkloadKey,
+) -> impl Iterator<Item = &'s WorkloadKey> {
+    let workloads = state.workloads_in(&key.project, &key.environment);
+    workloads
+        .filter(|row| {
+            let release = state
+                .release(&row.key, row.release)
+                .filter(|_| !row.removing);
+            release
+                .is_some_and(|release| release.spec.bindings.databases.contains_key(&key.workload))
+        })
+        .map(|row| &row.key)
+}
+
+pub(crate) fn volume_key(key: &WorkloadKey) -> Option<VolumeKey> {
+    Some(VolumeKey {
+        project: key.project.clone(),
+        environment: key.environment.clone(),
+        name: volume_name(&key.workload)?,
+    })
+}
+
+fn stable_spec<'s>(state: &'s State, key: &WorkloadKey) -> Option<&'s WorkloadSpec> {
+    Some(&state.release(key, state.workload(key)?.stable?)?.spec)
+}
+
+/// Returns the format of the data in a database's volume. It is unknown until a deployment has succeeded, so that a wrong
+/// version or driver can still be corrected. The replica checks the data itself too.
+pub(crate) fn data_format(state: &State, key: &WorkloadKey) -> Option<DataFormat> {
+    let format = stable_spec(state, key).and_then(DataFormat::of);
+    let format = format.or_else(|| state.databases.retained.get(key).cloned())?;
+    state
+        .volumes
+        .contains_key(&volume_key(key)?)
+        .then_some(format)
+}
+
+/// Chooses a database's driver and the kind of its port. Both stay the same once the database has data.
+pub fn adapt_to_cluster(state: &State, key: &WorkloadKey, spec: &mut WorkloadSpec) {
+    let Some(required) = spec.database.as_ref().map(|database| database.driver) else {
+        return;
+    };
+    let has_names = |node: &Arc<Node>| {
+        node.facts
+            .proxy
+            .as_ref()
+            .is_some_and(|proxy| proxy.service_names)
+    };
+    let driver = required
+        .or(data_format(state, key).map(|format| format.driver))
+        .unwrap_or_else(|| {
+            let mut container = spec.clone();
+            container.set_database_driver(DatabaseDriver::Container);
+            let mut nodes = state
+                .nodes
+                .values()
+                .filter(|node| node.up && has_names(node));
+            match nodes.any(|node| check_constraints(node, &container).is_ok()) {
+                true => DatabaseDriver::Container,
+                false => DatabaseDriver::Process,
+            }
+        });
+    spec.set_database_driver(driver);
+    let is_private = match stable_spec(state, key) {
+        Some(stable) => stable.ports.is_empty(),
+        None => {
+            driver == DatabaseDriver::Container
+                || state.nodes.is_empty()
+                || state.nodes.values().any(has_names)
+        }
+    };
+    spec.set_database_port(is_private);
+}
+
+/// Refuses a spec that could not open the data of the workload that it replaces.
+pub(crate) fn check_deploy(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+) -> Result<(), DatabaseError> {
+    if stable_spec(state, key)
+        .is_some_and(|stable| stable.database.is_some() != spec.database.is_some())
+    {
+        return Err(DatabaseError::KindChanged(key.clone()));
+    }
+    match DataFormat::of(spec).and_then(|to| Some((data_format(state, key)?, to))) {
+        Some((from, to)) if from != to => Err(DatabaseError::FormatChanged {
+            key: key.clone(),
+            from,
+            to,
+        }),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,123 @@
+//! What the cluster stores about managed databases, beyond their specs.
+
+use imbl::OrdMap;
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::database::{DatabaseDriver, Engine};
+use optimus_common::{DeploymentId, Name, Timestamp, WorkloadKey};
+use serde::{Deserialize, Serialize};
+
+use super::WrappedDataKey;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Databases {
+    /// The formats of removed databases, until their volumes are deleted.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub retained: OrdMap<WorkloadKey, DataFormat>,
+    /// The databases that have not confirmed their new password yet.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub rotations: OrdMap<WorkloadKey, PasswordRotation>,
+}
+
+impl Databases {
+    pub fn is_empty(&self) -> bool {
+        self.retained.is_empty() && self.rotations.is_empty()
+    }
+}
+
+/// The properties of a database that its data files depend on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFormat {
+    pub engine: Engine,
+    pub version: String,
+    pub driver: DatabaseDriver,
+}
+
+impl DataFormat {
+    /// Returns `None` unless the workload is a database.
+    pub fn of(spec: &WorkloadSpec) -> Option<Self> {
+        let database = spec.database.as_ref()?;
+        Some(DataFormat {
+            engine: database.engine,
+            version: database.version.clone(),
+            driver: DatabaseDriver::of(spec),
+        })
+    }
+}
+
+impl std::fmt::Display for DataFormat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let title = self.engine.facts().title;
+        write!(f, "{title} {} as a {}", self.version, self.driver.as_str())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PasswordRotation {
+    /// The version of the password's secret.
+    pub version: u64,
+    pub since: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum DatabaseChange {
+    /// Stores a new password, and sends it to the database's replica.
+    RotatePassword {
+        sealed: Vec<u8>,
+        data_key: WrappedDataKey,
+        deployment: DeploymentId,
+    },
+    /// The database accepts `version` of its password, so its clients are restarted.
+    PasswordChanged {
+        version: u64,
+        deployments: Vec<(Name, DeploymentId)>,
+    },
+    /// Changes nothing. It commits the audit entry before a user gets the password.
+    RevealUrl,
+}
+
+/// The reason why a database, or a reference in `env`, is refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum DatabaseError {
+    #[error("{0} is not a database")]
+    NotADatabase(WorkloadKey),
+    #[error(
+        "database {key} holds data of {from}, which cannot be opened by {to}. To move the data: add a second [database.NEW] \
+         and deploy, stop the clients, run `optimus db dump {name} | optimus db import NEW --yes`, then refer to NEW in `env` and \
+         deploy again",
+        name = key.workload
+    )]
+    FormatChanged {
+        key: WorkloadKey,
+        from: DataFormat,
+        to: DataFormat,
+    },
+    #[error(
+        "{0} cannot change between a database and an ordinary workload; use another name, and move the data with \
+         `optimus db dump` or `optimus db import`"
+    )]
+    KindChanged(WorkloadKey),
+    #[error(
+        "{0} is a database, which has one replica; to give it more capacity, raise `cpu` or `memory`"
+    )]
+    NotScalable(WorkloadKey),
+    #[error(
+        "database {0} is not ready, or is being deployed; try again when `optimus status` shows it as ready"
+    )]
+    NotReady(WorkloadKey),
+    #[error(
+        "`env` of {key} refers to database {name}, which does not exist in that environment; add a [database.{name}] section"
+    )]
+    NoSuchDatabase { key: WorkloadKey, name: Name },
+    #[error("`env` of {key} refers to service {name}, which does not exist in that environment")]
+    NoSuchService { key: WorkloadKey, name: Name },
+    #[error(
+        "`env` of {key} refers to the public URL of {name}, which has none; give {name} a `domain`, or give it a `port` and set a \
+         base domain (see `optimus help domains`)"
+    )]
+    NoPublicUrl { key: WorkloadKey, name: Name },
+    #[error(
+        "`env` of {key} refers to `own_port` of {name}, which has no port or gets another one in each replica; to connect to \
+         it, use `{{{{ services.{name}.port }}}}`"
+    )]
+    NoOwnPort { key: WorkloadKey, name: Name },
+}
