@@ -156,6 +156,7 @@ async fn run_async(
         }
         Command::Projects(args) => commands::projects::run(&args, &global, terminal).await,
         Command::Env(args) => commands::env::run(&args, &global, terminal).await,
+        Command::Db(args) => commands::db::run(&args, &global, terminal).await,
         Command::Volume(args) => commands::volume::run(&args, &global, terminal).await,
         Command::Backup(args) => commands::backup::run(&args, &global, terminal).await,
         Command::Builds(args) => commands::builds::run(&args, &global, terminal).await,

@@ -193,6 +193,9 @@ pub enum Command {
     /// List, configure and compare environments
     #[command(after_help = env::EXAMPLES)]
     Env(env::Args),
+    /// List, create and administer databases
+    #[command(after_help = super::db::EXAMPLES)]
+    Db(super::db::Args),
     /// List, create, move and remove volumes
     #[command(after_help = volume::EXAMPLES)]
     Volume(volume::Args),

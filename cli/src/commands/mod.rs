@@ -15,6 +15,7 @@ pub mod console;
 pub mod context;
 pub mod council;
 pub mod cp;
+pub mod db;
 pub mod deploy;
 pub mod deployments;
 pub mod device_login;

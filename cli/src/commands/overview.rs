@@ -75,6 +75,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "config",
             "env",
             "domains",
+            "db",
             "volume",
             "backup",
         ],

@@ -32,7 +32,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let session = Session::open(global, &args.scope, terminal)?;
     let key = resolve_workload(&session, &args.workload, "rm").await?;
-    confirm_required(&terminal, args.yes, &warning(&key.to_string())).map_err(|failure| {
+    let database = super::db::fetch(&session, &key).await.ok();
+    let mut warning = warning(&key.to_string());
+    if let Some(clients) = database.as_ref().map(|database| &database.clients) {
+        warning += " The database's data and backups are kept.";
+        for client in clients {
+            warning += &format!(" {client} uses it, and will fail.");
+        }
+    }
+    confirm_required(&terminal, args.yes, &warning).map_err(|failure| {
         Failure::new(failure.exit, format!("cancelled; {key} was not removed"))
     })?;
     let response = session
@@ -43,6 +51,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.json_document(&response.value)?;
     }
     terminal.note(&format!("removed {key}; its replicas are stopping"));
+    if database.is_some() {
+        terminal.note(&format!(
+            "Its data and backups are kept, and a database of the same name will use them. To delete the data: optimus volume rm {key}-data --files"
+        ));
+    }
     Ok(())
 }
 

@@ -32,7 +32,9 @@ enum Form {
 
 fn form_of(path: &str, command: &Command) -> Option<Form> {
     Some(match path.trim_start() {
-        "alerts rules" | "backup" | "council" | "env" | "quota" | "secret" | "volume" => Form::List,
+        "alerts rules" | "backup" | "council" | "db" | "env" | "quota" | "secret" | "volume" => {
+            Form::List
+        }
         "env ls" | "quota ls" | "projects" | "policy show" | "policy allow" | "policy forbid" => {
             Form::Project
         }

@@ -8,6 +8,7 @@ mod bootstrap;
 mod builds;
 mod config_file;
 mod config_files;
+mod databases;
 mod doctor;
 #[path = "../../../agent/tests/agent/container/engine.rs"]
 mod engine;

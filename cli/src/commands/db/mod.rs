@@ -1,0 +1,243 @@
+//! `optimus db`: lists, creates and administers managed databases.
+
+mod create;
+mod rotate;
+mod transfer;
+
+use futures_util::{StreamExt, stream};
+use optimus_api_types::v1::{Database, DatabaseUrl};
+use optimus_common::spec::database::command;
+use optimus_common::{Bytes, Name, WorkloadKey};
+
+use super::exec::{self, Start, TerminalArgs};
+use super::scale::resolve_workload;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::change_report;
+use crate::ui::error::Failure;
+use crate::ui::format::ago;
+use crate::ui::output::{Terminal, now};
+
+pub const EXAMPLES: &str = "Examples:
+  optimus db                                # List databases
+  optimus db shell db                       # Open the engine's client
+  optimus db dump db --file shop.sql
+  optimus db import db shop.sql
+  optimus db rotate-password db";
+
+/// Number of databases that are asked for their size at the same time.
+const USAGE_REQUESTS_MAX: usize = 4;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// List databases with their size, connections and recovery point
+    #[command(after_help = "Examples:\n  optimus db ls --env prod")]
+    Ls(ScopeArgs),
+    /// Create a database without a project file
+    #[command(after_help = "Examples:\n  optimus db create db --engine postgres --version 17")]
+    Create(create::Args),
+    /// Open psql, mariadb or valkey-cli in a database
+    #[command(
+        after_help = "Examples:\n  optimus db shell db\n  optimus db shell db -- -c 'select count(*) from orders'\n  optimus db shell cache -- get key"
+    )]
+    Shell {
+        #[command(flatten)]
+        database: DatabaseArgs,
+        /// Connect as the administrator instead of the application's user
+        #[arg(long)]
+        admin: bool,
+        #[command(flatten)]
+        with: TerminalArgs,
+        /// Arguments for the engine's client
+        #[arg(last = true, value_name = "ARGUMENTS")]
+        arguments: Vec<String>,
+    },
+    /// Print the connection URL with its password; the audit log records it
+    #[command(after_help = "Examples:\n  optimus db url db")]
+    Url(DatabaseArgs),
+    /// Write a consistent dump: SQL, or an RDB file for Valkey and Redis
+    #[command(
+        after_help = "Examples:\n  optimus db dump db --file shop.sql\n  optimus db dump db | gzip > shop.sql.gz"
+    )]
+    Dump(transfer::DumpArgs),
+    /// Replace the data by a dump; a failed import keeps the current data
+    #[command(
+        after_help = "Examples:\n  optimus db import db shop.sql.gz\n  optimus db dump prod/db | optimus db import staging/db --yes"
+    )]
+    Import(transfer::ImportArgs),
+    /// Change the password in the database, then restart the workloads that use it
+    #[command(after_help = "Examples:\n  optimus db rotate-password db")]
+    RotatePassword(rotate::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct DatabaseArgs {
+    /// `db`, `env/db` or `project/env/db`
+    database: String,
+    #[command(flatten)]
+    scope: ScopeArgs,
+}
+
+impl DatabaseArgs {
+    async fn open(
+        &self,
+        global: &GlobalArgs,
+        terminal: Terminal,
+        command: &str,
+    ) -> Result<(Session, Database), Failure> {
+        let session = Session::open(global, &self.scope, terminal)?;
+        let key = resolve_workload(&session, &self.database, &format!("db {command}")).await?;
+        let database = fetch(&session, &key).await?;
+        Ok((session, database))
+    }
+}
+
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    match &args.action {
+        None => list(&Session::open(global, &ScopeArgs::default(), terminal)?).await,
+        Some(Action::Ls(scope)) => list(&Session::open(global, scope, terminal)?).await,
+        Some(Action::Create(args)) => create::run(args, global, terminal).await,
+        Some(Action::Shell {
+            database,
+            admin,
+            with,
+            arguments,
+        }) => {
+            let (session, Database { key, .. }) = database.open(global, terminal, "shell").await?;
+            let mut words = vec!["shell", if *admin { "admin" } else { "app" }];
+            words.extend(arguments.iter().map(String::as_str));
+            let (path, query) = exec_request(&session, &key, &words).await?;
+            let headline = format!("cannot open a shell in {key}");
+            exec::attach(&session, &path, query, with, Start::AtOnce, &headline).await
+        }
+        Some(Action::Url(database)) => {
+            let (session, Database { key, .. }) = database.open(global, terminal, "url").await?;
+            let headline = format!("cannot read the URL of {key}");
+            let path = format!("{}:url", path(&key));
+            let response = session
+                .client
+                .post::<DatabaseUrl>(&path, &serde_json::json!({}), &headline)
+                .await?;
+            if terminal.json {
+                return Ok(terminal.json_document(&response.value)?);
+            }
+            if terminal.stdout_tty {
+                terminal.note(&format!("The database is private. To connect from elsewhere, run `optimus port-forward {key}`."));
+            }
+            Ok(terminal.line(&response.value.url)?)
+        }
+        Some(Action::Dump(args)) => transfer::dump(args, global, terminal).await,
+        Some(Action::Import(args)) => transfer::import(args, global, terminal).await,
+        Some(Action::RotatePassword(args)) => rotate::run(args, global, terminal).await,
+    }
+}
+
+fn path(key: &WorkloadKey) -> String {
+    format!(
+        "/v1/projects/{}/envs/{}/databases/{}",
+        key.project, key.environment, key.workload
+    )
+}
+
+pub(super) async fn fetch(session: &Session, key: &WorkloadKey) -> Result<Database, Failure> {
+    let headline = format!("cannot read database {key}");
+    Ok(session.client.get(&path(key), &[], &headline).await?.value)
+}
+
+/// Returns the path and query that run a subcommand of the database's script.
+async fn exec_request(
+    session: &Session,
+    key: &WorkloadKey,
+    words: &[&str],
+) -> Result<(String, Vec<(&'static str, String)>), Failure> {
+    let (replica, _) = session.resolve_replica(&key.to_string()).await?;
+    let argv = serde_json::to_string(&command(words)).map_err(anyhow::Error::from)?;
+    Ok((format!("{replica}:exec"), vec![("command", argv)]))
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let terminal = &session.terminal;
+    let mut page = session
+        .client
+        .list::<Database>(
+            "/v1/databases",
+            &session.scope.query(),
+            "cannot list databases",
+        )
+        .await?;
+    // A database may be removed in between, so a failure leaves its row as listed.
+    let with_usage =
+        |listed: Database| async move { fetch(session, &listed.key).await.unwrap_or(listed) };
+    page.items = stream::iter(page.items)
+        .map(with_usage)
+        .buffered(USAGE_REQUESTS_MAX)
+        .collect()
+        .await;
+    if terminal.json {
+        return Ok(terminal.json_document(&page)?);
+    }
+    if page.items.is_empty() {
+        terminal.note("No databases. Add a [database.NAME] section to optimus.toml, or run `optimus db create`.");
+        return Ok(());
+    }
+    let header = [
+        "DATABASE",
+        "ENGINE",
+        "STATUS",
+        "SIZE",
+        "CONNECTIONS",
+        "RECOVERY POINT",
+        "USED BY",
+    ];
+    terminal.table(&header, page.items.iter().map(row).collect())?;
+    for database in &page.items {
+        if let Some(concern) = &database.backup_concern {
+            change_report::warn(terminal, &format!("{}: {concern}", database.key));
+        }
+    }
+    if page
+        .items
+        .iter()
+        .any(|database| database.backups_local_only)
+    {
+        terminal.note("A backup marked (local) is lost with its node. To keep it elsewhere, see `optimus explain backup.to`.");
+    }
+    Ok(())
+}
+
+fn row(database: &Database) -> Vec<String> {
+    let or_dash = |text: Option<String>| {
+        text.filter(|text| !text.is_empty())
+            .unwrap_or_else(|| "-".to_owned())
+    };
+    let location = if database.backups_local_only {
+        " (local)"
+    } else {
+        ""
+    };
+    let recovery_point = match database.recovery_point {
+        None => "no backup".to_owned(),
+        Some(_) if database.archive_up_to_date => format!("now{location}"),
+        Some(at) => format!("{}{location}", ago(at, now())),
+    };
+    let clients: Vec<&str> = database.clients.iter().map(Name::as_str).collect();
+    vec![
+        database.key.to_string(),
+        format!("{} {}", database.engine, database.version),
+        format!("{:?}", database.phase).to_lowercase(),
+        or_dash(database.usage.map(|usage| Bytes(usage.bytes).human())),
+        or_dash(
+            database
+                .usage
+                .map(|usage| format!("{}/{}", usage.connections, usage.max_connections)),
+        ),
+        recovery_point,
+        or_dash(Some(clients.join(", "))),
+    ]
+}

@@ -1,0 +1,251 @@
+//! The life of a database, for each engine.
+
+use std::process::Command;
+
+use super::*;
+use crate::engine::Engine;
+
+/// How to talk to an engine.
+struct Dialect {
+    /// A shell line that sends `$1` to the database, as an application would.
+    client: &'static str,
+    create: &'static str,
+    /// Stores the value that replaces `VALUE`.
+    write: &'static str,
+    read: &'static str,
+    /// Arguments with which the engine's shell runs `read`.
+    shell: &'static [&'static str],
+    /// An input that has the right format, but cannot be loaded.
+    invalid: &'static str,
+}
+
+const POSTGRES: Dialect = Dialect {
+    client: r#"psql -At "$URL" -c "$1""#,
+    create: "create table notes (body text); insert into notes values (''); create index on notes using gin (body gin_trgm_ops)",
+    write: "update notes set body = 'VALUE'",
+    read: "select body from notes",
+    shell: &["-At", "-c", "select body from notes"],
+    invalid: "create table notes (body text); insert into missing values (1);",
+};
+
+const MARIADB: Dialect = Dialect {
+    client: r#"mariadb -N -h "$HOST" -P "$DB_PORT" -u "$DB_USER" "$NAME" -e "$1""#,
+    create: "create table notes (body text); insert into notes values (''); create view all_notes as select * from notes",
+    shell: &["-N", "-e", "select body from all_notes"],
+    ..POSTGRES
+};
+
+const VALKEY: Dialect = Dialect {
+    client: r#"redis-cli -e --no-auth-warning -u "$URL" $1"#,
+    create: "ping",
+    write: "set note VALUE",
+    read: "get note",
+    shell: &["get", "note"],
+    invalid: "REDIS0009 but nothing else",
+};
+
+/// Creates, writes, restarts, backs up, restores, dumps, imports and rotates.
+fn exercise(sandbox: &Sandbox, section: &str, dialect: &Dialect) {
+    let file = format!("[database.db]\n{section}\n{CLIENT}");
+    deploy(sandbox, &file).expect(0);
+    let send = |request: &str| in_client(sandbox, dialect.client, request).expect(0).stdout;
+    let write = |value: &str| send(&dialect.write.replace("VALUE", value));
+    let read = || send(dialect.read).trim().to_owned();
+    send(dialect.create);
+    write("first");
+    assert!(
+        deploy(sandbox, &file)
+            .expect(0)
+            .all()
+            .contains("up to date")
+    );
+    sandbox.run(&["restart", "db"]).expect(0);
+    assert_eq!(read(), "first");
+    let shell = sandbox.run(&[&["db", "shell", "db", "--"], dialect.shell].concat());
+    assert_eq!(shell.expect(0).stdout.trim(), "first");
+    wait_for_first_backup(sandbox);
+    let listed = database(sandbox);
+    assert!(
+        listed["usage"]["bytes"].as_u64() > Some(0) && listed["clients"][0] == "web",
+        "{listed}"
+    );
+
+    sandbox.run(&["backup", "run", "db"]).expect(0);
+    write("second");
+    let path = sandbox.path("dump");
+    sandbox
+        .run(&["db", "dump", "db", "--file", path.to_str().unwrap()])
+        .expect(0);
+    let dump = fs::read(&path).unwrap();
+    write("third");
+    assert_fails(
+        &import(sandbox, &dump[..dump.len() - 150.min(dump.len() / 4)]),
+        "cannot import",
+    );
+    assert_fails(
+        &import(sandbox, dialect.invalid.as_bytes()),
+        "cannot import",
+    );
+    assert_eq!(read(), "third");
+    assert!(Command::new("gzip").arg(&path).status().unwrap().success());
+    let compressed = fs::read(path.with_extension("gz")).unwrap();
+    assert_fails(
+        &import(sandbox, &compressed[..compressed.len() - 4]),
+        "cannot read the input",
+    );
+    assert_eq!(read(), "third");
+    import(sandbox, &compressed).expect(0);
+    assert_eq!(read(), "second");
+
+    let password = || {
+        in_client(sandbox, "echo $MYSQL_PWD", "")
+            .expect(0)
+            .stdout
+            .trim()
+            .to_owned()
+    };
+    let old = password();
+    let server = pid_of(&sandbox.ready_replicas("db", 1)[0]);
+    sandbox.run(&["db", "rotate-password", "db"]).expect(0);
+    let new = password();
+    assert_ne!(new, old);
+    assert_eq!(read(), "second");
+    assert_eq!(
+        pid_of(&sandbox.ready_replicas("db", 1)[0]),
+        server,
+        "the database restarted"
+    );
+    assert!(
+        sandbox
+            .run(&["db", "url", "db"])
+            .expect(0)
+            .stdout
+            .contains(&format!(":{new}@db:"))
+    );
+    let with_old = format!(
+        "URL=$(echo $URL | sed s/$MYSQL_PWD/{old}/) MYSQL_PWD={old}; {}",
+        dialect.client
+    );
+    assert!(
+        !in_client(sandbox, &with_old, dialect.read)
+            .stdout
+            .contains("second")
+    );
+    sandbox.run(&["restart", "db"]).expect(0);
+    assert_eq!(read(), "second");
+
+    // The backup has the old password.
+    sandbox.run(&["backup", "restore", "db", "--yes"]).expect(0);
+    assert_eq!(read(), "first");
+    for args in [
+        &["api", "GET", "/v1/workloads"][..],
+        &["logs", "db"],
+        &["events", "--json"],
+        &["audit", "--json"],
+    ] {
+        let shown = sandbox.run(args).expect(0).all();
+        assert!(!shown.contains(&new), "{args:?} shows the password");
+    }
+}
+
+fn exercise_process(section: &str, dialect: &Dialect) {
+    let mut sandbox = Sandbox::new();
+    dev(&mut sandbox);
+    exercise(&sandbox, &format!("{section}\ndriver = 'process'"), dialect);
+}
+
+/// Returns the directory of Debian's PostgreSQL, and its version.
+pub(super) fn debian_postgres() -> (String, String) {
+    let dir = fs::read_dir("/usr/lib/postgresql")
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .max()
+        .unwrap();
+    (
+        dir.display().to_string(),
+        dir.file_name().unwrap().display().to_string(),
+    )
+}
+
+/// Returns the first `parts` numbers of the version that a program prints after `marker`.
+fn installed_version(program: &str, marker: &str, parts: usize) -> String {
+    let output = Command::new(program).arg("--version").output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.split_once(marker)
+        .unwrap()
+        .1
+        .split('.')
+        .take(parts)
+        .collect::<Vec<_>>()
+        .join(".")
+}
+
+#[test]
+fn postgres_as_a_process() {
+    exercise_process(
+        "engine = 'postgres'\nversion = 17\nextensions = ['pg_trgm', 'pg_stat_statements']",
+        &POSTGRES,
+    );
+}
+
+#[test]
+fn mariadb_as_a_process() {
+    let version = installed_version("/usr/sbin/mariadbd", "Ver ", 2);
+    exercise_process(
+        &format!("engine = 'mariadb'\nversion = '{version}'"),
+        &MARIADB,
+    );
+}
+
+#[test]
+fn valkey_as_a_process() {
+    exercise_process("engine = 'valkey'\nversion = 9", &VALKEY);
+}
+
+#[test]
+fn redis_as_a_process() {
+    let version = installed_version("redis-server", "v=", 1);
+    exercise_process(&format!("engine = 'redis'\nversion = {version}"), &VALKEY);
+}
+
+#[test]
+fn postgres_as_a_container() {
+    let engine = Engine::new();
+    let sandbox = crate::images::cluster(&engine, 4);
+    let (dir, version) = debian_postgres();
+    let tar = sandbox.path("image.tar");
+    let built = Command::new(repo_root().join("tests/tests/e2e/databases/image"))
+        .arg(&dir)
+        .stdout(fs::File::create(&tar).unwrap())
+        .status();
+    assert!(built.unwrap().success());
+    let path = format!("ENV PATH=/usr/bin:/bin:{dir}/bin");
+    let image = format!("postgres:{version}-trixie");
+    let settings = [
+        &path,
+        "VOLUME /var/lib/postgresql/data",
+        "ENTRYPOINT [\"docker-entrypoint.sh\"]",
+        "CMD [\"postgres\"]",
+    ];
+    let settings = settings.into_iter().flat_map(|line| ["--change", line]);
+    engine.docker(
+        &["import"]
+            .into_iter()
+            .chain(settings)
+            .chain([tar.to_str().unwrap(), &image])
+            .collect::<Vec<_>>(),
+    );
+
+    exercise(
+        &sandbox,
+        &format!("engine = 'postgres'\nversion = {version}\nextensions = ['pg_trgm']"),
+        &POSTGRES,
+    );
+    assert_eq!(database(&sandbox)["driver"], "container");
+    super::postgres::restore_to_a_point_in_time(&sandbox);
+    assert_eq!(
+        engine.docker(&["volume", "ls", "-q"]).trim(),
+        "",
+        "data is in an anonymous volume"
+    );
+}
