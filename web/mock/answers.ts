@@ -188,6 +188,8 @@ export class Answers {
       if (field === "next_page_token") continue;
       // Few nodes of a list are drained.
       if (field === "drain" && depth > 1 && (n % 3 !== 2 || this.#usual(n))) continue;
+      // Only the workload `db` is a database.
+      if (field === "database" && this.#given.workload !== "db") continue;
       const must = schema.required?.includes(field);
       if (must || this.#whole(depth)) object[field] = this.#value(of, field, depth + 1, n);
     }

@@ -10,7 +10,7 @@ import { breakAcme } from "../ingress.mjs";
 import { editorText, setEditorText } from "./editor.mjs";
 
 /** Checks the accessibility and the width of the current view, on a dark phone. With screenshots, it also checks a light desktop. */
-async function inspect(page, name) {
+export async function inspect(page, name) {
   await settled(page);
   for (const [theme, width] of [["dark", 375], ["light", 1440]]) {
     await page.setViewportSize({ width, height: 900 });

@@ -7,6 +7,7 @@ import { restoreAndDeleteBackup, scheduleBackups } from "./backups.mjs";
 import { addNodeShowsJoinCommand, grantedRoleIsCheckedAndAudited, nodeMapAndQuotaShowReplicas, webhookReceivesTestEvent } from "./cluster.mjs";
 import { editOneService, settingsForms, settingsSurvivePush } from "./configure.mjs";
 import { overrideVeto } from "./council.mjs";
+import { createAndConnectDatabase } from "./databases.mjs";
 import { canaryPromotion, environmentRules } from "./deployments.mjs";
 import { projectFileEditor } from "./editor.mjs";
 import { domainAndTraffic, loginThroughIngress } from "./ingress.mjs";
@@ -54,6 +55,7 @@ const FLOWS = [
   privatePreview,
   newFromGit,
   newFromImage,
+  createAndConnectDatabase,
   newFromFileWithoutBaseDomain,
 ];
 

@@ -9,10 +9,11 @@ import { applyDraft, draftOf, uncoveredMounts } from "./policy";
 import { DestinationFields, RetentionFields, ScheduleFields } from "./schedule-fields";
 
 function ScheduleForm({ edit }: FormProps) {
-  const { backup, container, volumes: mounted } = edit.base.values;
+  const { container, engine, volumes: mounted } = edit.base.values;
+  const backup = edit.base.values.backup || undefined;
   const { draft, update } = useDraft(draftOf(backup));
   const { fields, volumes } = useNewVolume(edit);
-  const needsVolume = !backup && !mounted?.length;
+  const needsVolume = !backup && !mounted?.length && !engine;
   const set = { backup: applyDraft(backup, draft) };
   return (
     <>
@@ -24,7 +25,8 @@ function ScheduleForm({ edit }: FormProps) {
           {fields}
         </fieldset>
       )}
-      <ScheduleFields draft={draft} onChange={update} policy={backup} />
+      {/* The policy of a database gets the default schedule if it has none. */}
+      <ScheduleFields draft={draft} onChange={update} policy={backup} needsSchedule={!!engine} />
       <RetentionFields draft={draft} onChange={update} />
       <DestinationFields draft={draft} onChange={update} />
       <ChangePreview edit={edit} change={needsVolume ? volumes && { set: { volumes, ...set } } : { set }} />
@@ -36,5 +38,5 @@ function ScheduleForm({ edit }: FormProps) {
 export const scheduleAction = (target: Key | Scope, exists = false) =>
   settingsAction(target, { title: "Backup schedule", ...(exists ? { label: "Edit schedule", icon: "edit" } : { label: "Schedule backups", icon: "backups" }) }, (edit) => <ScheduleForm edit={edit} />);
 
-export const removePolicyAction = (workload: Key) =>
-  confirmAction(workload, { label: "Remove backup policy", icon: "trash", danger: true }, `${workload.workload} will no longer be backed up. Its existing backups will be kept.`, { unset: ["backup"] });
+export const removePolicyAction = (workload: Key, isDatabase: boolean) =>
+  confirmAction(workload, { label: "Remove backup policy", icon: "trash", danger: true }, `${workload.workload} will no longer be backed up. Its existing backups will be kept.`, isDatabase ? { set: { backup: false } } : { unset: ["backup"] });

@@ -25,7 +25,7 @@ function usePreview({ cron, timezone }: Draft, window: string | undefined, now: 
   }, [cron, timezone, window, now]);
 }
 
-export function ScheduleFields({ draft, onChange, policy }: FieldsProps & { policy?: BackupTable }) {
+export function ScheduleFields({ draft, onChange, policy, needsSchedule }: FieldsProps & { policy?: BackupTable; needsSchedule?: boolean }) {
   const now = useNow();
   const { runs, error } = usePreview(draft, policy?.window, now - (now % 60_000));
   const [custom, setCustom] = useState(false);
@@ -48,7 +48,7 @@ export function ScheduleFields({ draft, onChange, policy }: FieldsProps & { poli
                 </option>
               ))}
               <option value="custom">Custom</option>
-              <option value="manual">Manual only</option>
+              {!needsSchedule && <option value="manual">Manual only</option>}
             </Select>
           </Field>
           {draft.scheduled && (

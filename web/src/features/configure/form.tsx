@@ -51,7 +51,7 @@ export function FieldRow({ children }: { children: ReactNode }) {
   return <div className="grid grid-cols-1 gap-3 sm:auto-cols-fr sm:grid-flow-col sm:grid-cols-none">{children}</div>;
 }
 
-function SettingsForm({ workload, render, takesFocus }: { workload: Key; render: RenderForm; takesFocus?: boolean }) {
+export function SettingsForm({ workload, render, takesFocus }: { workload: Key; render: RenderForm; takesFocus?: boolean }) {
   const { edit, query } = useEdit(workload);
   const container = useRef<HTMLDivElement>(null);
   const focuses = takesFocus && !!edit;

@@ -22,27 +22,29 @@ function describeLimit(name: string, range?: string | number) {
 }
 
 function Sections({ workload, settings }: { workload: Workload; settings: Settings }) {
-  const { kind, build } = workload.spec;
+  const { kind, build, database } = workload.spec;
   const { image, replicas = workload.copies_wanted, cpu, memory, health, volumes = [], backup } = settings.values;
   const of = (...fields: string[]) => overridesOf(settings, ...fields);
   const form = (label: string, render: (edit: Edit) => ReactNode) => settingsAction(workload, { label, icon: "edit" }, render);
+  // Optimus defines the port, health check, replica and volume of a database.
+  const isServer = kind !== "job" && !database;
   const scaling = String(replicas).includes("..") ? `Autoscaling from ${splitRange(replicas).join(" to ")}` : String(replicas);
   return (
     <>
-      {kind !== "job" && <DomainsCard workload={workload} settings={settings} />}
+      {isServer && <DomainsCard workload={workload} settings={settings} />}
       {(!!workload.urls?.length || settings.values.domain) && <IngressCard workload={workload} settings={settings} />}
       <Card flush title="Runtime">
         <ul className="divide-y divide-line">
           {image && !build && <Row title="Image" lines={[`\`${image}\``]} overrides={of("image")} action={form("Edit image", (edit) => <ImageForm edit={edit} />)} />}
-          {kind === "service" && <Row title="Replicas" lines={[scaling]} overrides={of("replicas", "autoscale")} action={form("Edit replicas", (edit) => <ReplicasForm edit={edit} count={workload.copies_wanted} />)} />}
+          {kind === "service" && !database && <Row title="Replicas" lines={[scaling]} overrides={of("replicas", "autoscale")} action={form("Edit replicas", (edit) => <ReplicasForm edit={edit} count={workload.copies_wanted} />)} />}
           <Row title="Limits" lines={[describeLimit("CPU cores", cpu), describeLimit("Memory", memory)]} overrides={of("cpu", "memory")} action={form("Edit limits", (edit) => <LimitsForm edit={edit} />)} />
-          {kind !== "job" && <Row title="Health check" lines={[describeHealth(healthDraft(health))]} overrides={of("health")} action={form("Edit health check", (edit) => <HealthForm edit={edit} />)} />}
+          {isServer && <Row title="Health check" lines={[describeHealth(healthDraft(health))]} overrides={of("health")} action={form("Edit health check", (edit) => <HealthForm edit={edit} />)} />}
         </ul>
       </Card>
       <Card flush title="Storage">
         <ul className="divide-y divide-line">
-          <Row title="Volumes" lines={volumes.length > 0 ? volumes.map((volume) => `\`${volume}\``) : ["None"]} overrides={of("volumes")} action={addVolumeAction(workload)} menu={volumes.map((volume) => unmountAction(workload, volume))} />
-          <Row title="Backups" lines={[describeSchedule(backup)]} overrides={of("backup")} action={scheduleAction(workload, !!backup)} menu={[backup && removePolicyAction(workload)]} />
+          {!database && <Row title="Volumes" lines={volumes.length > 0 ? volumes.map((volume) => `\`${volume}\``) : ["None"]} overrides={of("volumes")} action={addVolumeAction(workload)} menu={volumes.map((volume) => unmountAction(workload, volume))} />}
+          <Row title="Backups" lines={[describeSchedule(backup || undefined)]} overrides={of("backup")} action={scheduleAction(workload, !!backup)} menu={[backup && removePolicyAction(workload, !!database)]} />
         </ul>
       </Card>
       <OverridesCard workload={workload} settings={settings} />

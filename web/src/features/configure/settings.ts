@@ -28,10 +28,13 @@ export interface Values extends Table {
   cpu?: number | string;
   memory?: string;
   image?: string;
+  /** Set only for a database. */
+  engine?: string;
   health?: "none" | Table;
   volumes?: string[];
   container?: { mounts?: string[] };
-  backup?: BackupTable;
+  /** A database has a policy by default, so `false` turns it off. */
+  backup?: BackupTable | false;
 }
 
 export type Settings = Omit<WorkloadSettings, "values"> & { values: Values };

@@ -4,15 +4,14 @@ import type { DeployAnswer, Page, Plan, ReadFile, Secret } from "../../api/types
 import { useScope } from "../../app/scope";
 import { parseEnvFile } from "../../lib/env-file";
 import { is } from "../../lib/filter";
-import { Disclosure, Field, formText, Input, optionalText, PATTERNS, Select, Textarea } from "../../ui/form";
+import { Disclosure, Field, formText, Input, optionalText, Select, Textarea } from "../../ui/form";
 import { READ_PATH } from "../deploy/project-editor";
 import { secretPath } from "../secrets/actions";
 import { type Access, imageFile, imageName } from "./image-file";
-import { type Send, SourceForm } from "./source-form";
+import { NAME_INPUT, type Send, SourceForm } from "./source-form";
 import { progressLink } from "./sources";
 
 const GRID = "grid grid-cols-1 gap-3 sm:grid-cols-3";
-const NAME = { required: true, pattern: PATTERNS.name, title: "Lowercase letters, digits and hyphens, starting with a letter" };
 
 function entriesOf(form: FormData, field: string) {
   const { entries, errors } = parseEnvFile(formText(form, field));
@@ -58,13 +57,13 @@ export function ImagePage() {
       </Field>
       <div className={GRID}>
         <Field label="Service name">
-          <Input name="name" {...NAME} value={name} onChange={(event) => setName(event.target.value)} />
+          <Input name="name" {...NAME_INPUT} value={name} onChange={(event) => setName(event.target.value)} />
         </Field>
         <Field label="Project">
-          <Input name="project" {...NAME} value={project} onChange={(event) => setProject(event.target.value)} />
+          <Input name="project" {...NAME_INPUT} value={project} onChange={(event) => setProject(event.target.value)} />
         </Field>
         <Field label="Environment">
-          <Input name="environment" {...NAME} defaultValue={scope.environment ?? "prod"} />
+          <Input name="environment" {...NAME_INPUT} defaultValue={scope.environment ?? "prod"} />
         </Field>
         <Field label="Access" hint={access === "private" && "For services in the same environment."}>
           <Select name="access" value={access} onChange={(event) => setAccess(event.target.value as Access)}>

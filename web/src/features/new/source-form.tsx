@@ -5,8 +5,12 @@ import { type Call, sendSurely } from "../../api/client";
 import { Banner, ErrorBanner } from "../../ui/banner";
 import { Button } from "../../ui/button";
 import { Card } from "../../ui/card";
+import { PATTERNS } from "../../ui/form";
 import { PageHeader } from "../../ui/page-header";
 import { NEW_BREADCRUMB } from "./sources";
+
+/** The attributes of an input for the name of a project, environment or workload. */
+export const NAME_INPUT = { required: true, pattern: PATTERNS.name, title: "Lowercase letters, digits and hyphens, starting with a letter" };
 
 /** Sends a change, and retries it while no server is available and the user stays on the page. */
 export type Send = <T>(call: Call) => Promise<T>;
@@ -15,13 +19,14 @@ interface SourceFormProps {
   title: string;
   description: string;
   submitLabel: string;
+  disabledReason?: string | false;
   /** Returns the next page, or nothing to stay on the form. */
   submit: (form: FormData, send: Send) => Promise<LinkOptions | undefined>;
   children: ReactNode;
 }
 
 /** The page of a source that is described by a form. After an error, the form keeps its values. */
-export function SourceForm({ title, description, submitLabel, submit, children }: SourceFormProps) {
+export function SourceForm({ title, description, submitLabel, disabledReason, submit, children }: SourceFormProps) {
   const navigate = useNavigate();
   const client = useQueryClient();
   const [retrying, setRetrying] = useState(false);
@@ -47,13 +52,13 @@ export function SourceForm({ title, description, submitLabel, submit, children }
           className="space-y-4"
           onSubmit={(event) => {
             event.preventDefault();
-            if (!isPending) mutate(new FormData(event.currentTarget), { onSuccess: (next) => next && void navigate(next) });
+            if (!isPending && !disabledReason) mutate(new FormData(event.currentTarget), { onSuccess: (next) => next && void navigate(next) });
           }}
         >
           {children}
           {retrying && <Banner tone="warn" role="status" title="Waiting for a server" />}
           {error && <ErrorBanner error={error} />}
-          <Button type="submit" variant="primary" loading={isPending}>
+          <Button type="submit" variant="primary" loading={isPending} disabledReason={disabledReason}>
             {submitLabel}
           </Button>
         </form>

@@ -9,6 +9,7 @@ export const SOURCES: { label: string; description: string; icon: IconName; link
   { label: "Git repository", description: "Build from source, and deploy every push. No project file is needed.", icon: "pipelines", link: { to: "/new/git" } },
   { label: "Image", description: "Run a container image from a registry.", icon: "services", link: { to: "/new/image" } },
   { label: "Project file", description: "Upload a folder, open an optimus.toml or start from a sample.", icon: "folder", link: { to: "/deploy" } },
+  { label: "Database", description: "Run PostgreSQL, MariaDB, Valkey or Redis, with backups.", icon: "databases", link: { to: "/new/database" } },
 ];
 
 export const NEW_ACTION: Action = { label: "New", icon: "plus", link: { to: "/new" } };

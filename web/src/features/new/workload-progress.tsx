@@ -1,4 +1,5 @@
 /** Follows one workload until it can be visited, and offers the fixes if it fails. */
+import { useNavigate } from "@tanstack/react-router";
 import { address, workloadPath } from "../../api/client";
 import type { Deployment, Key, Workload } from "../../api/types";
 import { type Action, ActionButton } from "../../ui/action";
@@ -14,6 +15,7 @@ import { stages } from "../deployments/progress";
 import { FailedReplicas } from "../deployments/replicas";
 import { StageStepper } from "../deployments/stepper";
 import { WorkloadProblems } from "../problems/parts";
+import { deleteAction } from "../workloads/actions";
 import { isUnschedulable } from "../workloads/health";
 import { HealthBadge } from "../workloads/health-badge";
 import { workloadLink } from "../workloads/links";
@@ -37,12 +39,19 @@ export function WorkloadProgress({ target, deploymentId }: { target: Key; deploy
   return deploymentId ? <Loaded of={requested}>{card}</Loaded> : card();
 }
 
-const fixActions = (workload: Workload): Action[] => [addVariableAction(workload), importEnvAction(workload), { label: "Change settings", icon: "settings", link: workloadLink(workload, { tab: "settings" }) }];
+function useFixActions(workload: Workload): Action[] {
+  const navigate = useNavigate();
+  const settings: Action = { label: "Change settings", icon: "settings", link: workloadLink(workload, { tab: "settings" }) };
+  // A database has no variables, and its settings cannot correct the engine or version.
+  return workload.spec.database ? [settings, deleteAction(workload, () => void navigate({ to: "/databases" }))] : [addVariableAction(workload), importEnvAction(workload), settings];
+}
 
 function Outcome({ workload, deployment, isCurrent }: { workload: Workload; deployment: Deployment; isCurrent: boolean }) {
   const done = deployment.phase === "done";
   const needsFix = done ? workload.phase === "degraded" : workload.restarts > 0 || isUnschedulable(workload) || ["failed", "rolled_back", "cancelled"].includes(deployment.phase);
   const isAtBuild = stages(deployment, Date.now()).some(({ phase, state }) => phase === "building" && state !== "passed");
+  const fixActions = useFixActions(workload);
+  const { kind, database } = workload.spec;
   const { primary } = primaryAndMenu(deployment, workload);
   return (
     <>
@@ -52,10 +61,10 @@ function Outcome({ workload, deployment, isCurrent }: { workload: Workload; depl
           {done && isCurrent && <VisitBanner workload={workload} />}
           {!done && <StageStepper deployment={deployment} />}
           <div className="flex flex-wrap gap-2">
-            {needsFix && !isAtBuild && fixActions(workload).map((action) => <ActionButton key={action.label} action={action} />)}
-            {done && workload.endpoints.length > 0 && <ActionButton action={addDomainAction(workload)} />}
+            {needsFix && !isAtBuild && fixActions.map((action) => <ActionButton key={action.label} action={action} />)}
+            {done && !database && workload.endpoints.length > 0 && <ActionButton action={addDomainAction(workload)} />}
             {primary && <ActionButton action={primary} />}
-            <ActionButton action={{ label: workload.spec.kind === "job" ? "Open job" : "Open service", link: workloadLink(workload) }} />
+            <ActionButton action={{ label: database ? "Open database" : kind === "job" ? "Open job" : "Open service", link: workloadLink(workload) }} />
             <ActionButton action={{ label: "View deployment", link: deploymentLink(deployment.id) }} variant="ghost" />
           </div>
         </div>

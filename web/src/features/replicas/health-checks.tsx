@@ -14,7 +14,8 @@ const MAX_ROWS = 10;
 
 const resultKey = ({ at, check }: CheckResults["items"][number]) => `${at} ${check}`;
 
-export function HealthChecks({ replica }: { replica: Allocation }) {
+/** `builtIn` hides the command of a check that Optimus defined. */
+export function HealthChecks({ replica, builtIn }: { replica: Allocation; builtIn?: boolean }) {
   const checks = useGet<CheckResults>(`${replicaPath(replica)}:checks`, {}, REFRESH_MS);
   const results = checks.data?.items ?? [];
   const history = results.length > 0 && (
@@ -37,7 +38,7 @@ export function HealthChecks({ replica }: { replica: Allocation }) {
               { header: "Time", cell: ({ at }) => <Time at={at} />, width: "6rem" },
               { header: "Result", cell: ({ good }) => <StatusBadge status={good ? "passed" : "failed"} tone={good ? "good" : "bad"} /> },
               { header: "Type", cell: ({ check }) => <span className="capitalize">{check}</span>, showFrom: "xl" },
-              { header: "Probe", cell: ({ asked }) => <code className="text-xs">{asked}</code>, showFrom: "md" },
+              { header: "Probe", cell: ({ asked }) => (builtIn ? "Built-in check" : <code className="text-xs">{asked}</code>), showFrom: "md" },
               { header: "Response", cell: ({ answer }) => answer },
               { header: "Duration", cell: ({ took }) => `${milliseconds(took)} ms`, showFrom: "md", align: "right" },
             ]}

@@ -147,7 +147,7 @@ function Details({ workload, replica }: { workload: Workload; replica: Allocatio
         />
       </Card>
       <LastExit replica={replica} />
-      {replica.phase === "running" && <HealthChecks replica={replica} />}
+      {replica.phase === "running" && <HealthChecks replica={replica} builtIn={!!workload.spec.database} />}
     </>
   );
 }

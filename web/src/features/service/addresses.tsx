@@ -2,12 +2,12 @@ import type { Workload } from "../../api/types";
 import { CopyButton, Message } from "../../ui/code";
 import { Endpoints } from "./endpoints";
 
-export const hasAddresses = ({ urls, endpoints, spec }: Workload) => !!(urls?.length || endpoints.length || spec.network?.expose?.length);
+export const hasAddresses = ({ urls, endpoints, spec }: Workload) => !!(urls?.length || (endpoints.length && !spec.database) || spec.network?.expose?.length);
 
 /** A workload's URLs, or else its replicas' endpoints, followed by its exposed and published ports. */
 export function Addresses({ workload: { workload: name, urls = [], url_warning, endpoints, spec } }: { workload: Workload }) {
   const { expose = [], publish = {} } = spec.network ?? {};
-  const links = urls.length > 0 ? urls : endpoints;
+  const links = urls.length > 0 || spec.database ? urls : endpoints;
   return (
     <div className="flex flex-wrap items-center gap-x-5 gap-y-1">
       {links.length > 0 && <Endpoints urls={links} />}

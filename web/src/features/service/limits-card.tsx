@@ -78,7 +78,7 @@ function Slider({ label, scale, value, onChange }: { label: string; scale: Scale
   );
 }
 
-const hasFixedCount = ({ spec, autoscaling }: Workload) => spec.kind === "service" && !autoscaling;
+const hasFixedCount = ({ spec, autoscaling }: Workload) => spec.kind === "service" && !spec.database && !autoscaling;
 
 function applyAction(workload: Workload, current: Limits, next: Limits): Action {
   const name = address(workload);

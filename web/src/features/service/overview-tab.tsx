@@ -8,6 +8,7 @@ import { buttonClass } from "../../ui/button";
 import { Card, Stat, StatGrid } from "../../ui/card";
 import { Time } from "../../ui/time";
 import { Suggestions } from "../council/open-recommendations";
+import { DatabaseCard } from "../databases/database-card";
 import { RolloutCard } from "../deployments/rollout-card";
 import { ActivityFeed } from "../events/activity-feed";
 import { WorkloadTotals } from "../metrics/workload-totals";
@@ -40,6 +41,7 @@ export function OverviewTab({ workload }: { workload: Workload }) {
   return (
     <>
       <WorkloadProblems workload={workload} />
+      {workload.spec.database && <DatabaseCard workload={workload} />}
       <Stats workload={workload} />
       {needsDiagnosis && !unschedulable && <LikelyCause workload={workload} />}
       {placement && <FailedChecks placement={placement} limit={MAX_CHECKS} />}

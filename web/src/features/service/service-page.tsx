@@ -42,6 +42,7 @@ const TABS = [
   { value: "recommendations", label: "Recommendations" },
   { value: "diagnosis", label: "Diagnosis" },
 ] as const;
+const DATABASE_TABS = [TABS[0], ...TABS.slice(1).filter(({ value }) => value !== "variables")] as const;
 
 const PANELS: Record<WorkloadTab, ComponentType<{ workload: Workload }>> = {
   overview: OverviewTab,
@@ -60,9 +61,11 @@ const PANELS: Record<WorkloadTab, ComponentType<{ workload: Workload }>> = {
 };
 const OrphanedBackups = lazy(async () => ({ default: (await import("../backups/workload-backups")).OrphanedBackups }));
 
-const breadcrumb = ({ project, environment }: Key): Crumb[] => [
-  { label: "Services", link: { to: "/services" } },
-  { label: `${project}/${environment}`, link: { to: "/services", search: { project, environment } } },
+const listPath = (isDatabase: boolean) => (isDatabase ? "/databases" : "/services");
+
+const breadcrumb = ({ project, environment }: Key, isDatabase: boolean): Crumb[] => [
+  { label: isDatabase ? "Databases" : "Services", link: { to: listPath(isDatabase) } },
+  { label: `${project}/${environment}`, link: { to: listPath(isDatabase), search: { project, environment } } },
 ];
 
 export function ServicePage() {
@@ -73,8 +76,10 @@ export function ServicePage() {
 function Service({ workloadKey: key }: { workloadKey: Key }) {
   const navigate = useNavigate();
   const search = useSearch({ from: ROUTE });
-  const tab = selectedOption<WorkloadTab>(TABS, search.tab);
   const query = useGet<Workload>(workloadPath(key));
+  const isDatabase = !!query.data?.spec.database;
+  const tabs = isDatabase ? DATABASE_TABS : TABS;
+  const tab = selectedOption<WorkloadTab>(tabs, search.tab);
   // A refetch clears the error for a moment, so the last outcome is remembered.
   const [missing, setMissing] = useState(false);
   if (!missing && isMissing(query.error)) setMissing(true);
@@ -86,7 +91,7 @@ function Service({ workloadKey: key }: { workloadKey: Key }) {
     <>
       <PageHeader
         title={key.workload}
-        breadcrumb={breadcrumb(key)}
+        breadcrumb={breadcrumb(key, isDatabase)}
         status={
           <>
             {workload && <HealthBadge workload={workload} />}
@@ -109,7 +114,7 @@ function Service({ workloadKey: key }: { workloadKey: Key }) {
       ) : (
         <Loaded of={query}>
           {(loaded) => (
-            <Tabs<WorkloadTab> label="Service" options={TABS} value={tab} onChange={(next) => void navigate({ ...workloadLink(key, { tab: next }), resetScroll: false })}>
+            <Tabs<WorkloadTab> label="Service" options={tabs} value={tab} onChange={(next) => void navigate({ ...workloadLink(key, { tab: next }), resetScroll: false })}>
               <Suspense key={tab} fallback={<Skeleton className="h-64" />}>
                 <Panel workload={loaded} />
               </Suspense>
@@ -140,7 +145,7 @@ function useActions(workload?: Workload, replica?: string) {
     rollbackAction(workload),
     running && terminalAction(running, mayExec, workload),
     stopAction(workload),
-    deleteAction(workload, () => void navigate({ to: "/services" })),
+    deleteAction(workload, () => void navigate({ to: listPath(!!workload.spec.database) })),
   ];
   return { primary, actions: actions.filter((action) => action !== primary) };
 }

@@ -12,7 +12,7 @@ import { withoutScheme } from "../workloads/network";
 import { ReplicaCount } from "../workloads/replica-count";
 
 /** The fields that the columns use. A whole spec is too large for a long list. */
-export const FIELDS = `${HEALTH_FIELDS},copies_running,release,restarts,updated_at,spec.resources,usage,urls`;
+export const FIELDS = `${HEALTH_FIELDS},copies_running,release,restarts,updated_at,spec.resources,spec.database.engine,usage,urls`;
 
 /** Shows the total usage of a workload's replicas, with a sparkline of the last 30 minutes. */
 function Usage({ name, values = [], reserved, unit }: { name: string; values?: (number | null)[]; reserved: number; unit: (typeof UNITS)["cores" | "bytes"] }) {

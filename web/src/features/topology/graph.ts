@@ -42,13 +42,15 @@ export interface GraphEdge extends Edge {
 }
 
 const SERVICE_REFERENCE = /\{\{\s*services\.([\w-]+)(?:\.host|\.port)?\s*\}\}/g;
+const DATABASE_REFERENCE = /\{\{\s*databases\.([\w-]+)\.\w+\s*\}\}/g;
 const MAX_DOMAINS = 3;
 
 function dependenciesOf({ workload, spec }: GraphWorkload): GraphEdge[] {
   const kinds = new Map<string, GraphEdge["kind"]>();
   for (const name of spec.update?.after ?? []) kinds.set(name, "after");
   for (const file of Object.values(spec.inside?.files ?? {})) for (const name of file.services ?? []) kinds.set(name, "template");
-  for (const [, name = ""] of Object.values(spec.env ?? {}).join().matchAll(SERVICE_REFERENCE)) kinds.set(name.replaceAll("_", "-"), "template");
+  const values = Object.values(spec.env ?? {}).join();
+  for (const [, name = ""] of [...values.matchAll(SERVICE_REFERENCE), ...values.matchAll(DATABASE_REFERENCE)]) kinds.set(name.replaceAll("_", "-"), "template");
   kinds.delete(workload);
   return [...kinds].map(([to, kind]) => ({ from: workload, to, kind }));
 }

@@ -5,7 +5,7 @@ import type { Action } from "../../ui/action";
 import { ConfirmName, Field, Input } from "../../ui/form";
 import { isProduction, workloadLink } from "./links";
 
-type Target = Key & Pick<Workload, "phase" | "copies_wanted" | "autoscaling"> & { spec: Pick<Workload["spec"], "kind"> };
+type Target = Key & Pick<Workload, "phase" | "copies_wanted" | "autoscaling"> & { spec: Pick<Workload["spec"], "kind" | "database"> };
 
 export const lifecycleRequest = (workload: Key, command: "restart" | "stop") => ({ path: `${workloadPath(workload)}:${command}`, cli: `optimus ${command} ${address(workload)}` });
 
@@ -22,7 +22,7 @@ export function scaleAction(workload: Target, label = "Scale"): Action {
     submitLabel: "Scale",
     icon: "scale",
     title: `Scale ${name}`,
-    hidden: workload.spec.kind !== "service" || workload.phase === "stopped",
+    hidden: workload.spec.kind !== "service" || !!workload.spec.database || workload.phase === "stopped",
     needs: ["scale", workload],
     dialog: (
       <Field label="Replicas" hint={`Currently ${workload.copies_wanted}.`}>
@@ -74,7 +74,7 @@ export function stopAction(workload: Target): Action {
   };
 }
 
-export function deleteAction(workload: Key, onSuccess?: () => void): Action {
+export function deleteAction(workload: Key & { spec?: Partial<Target["spec"]> }, onSuccess?: () => void): Action {
   const name = address(workload);
   return {
     label: "Delete",
@@ -85,6 +85,7 @@ export function deleteAction(workload: Key, onSuccess?: () => void): Action {
     dialog: (
       <>
         <p>This will stop all replicas of {workload.workload} and delete its releases and history. This cannot be undone.</p>
+        {workload.spec?.database && <p>Its data and backups will be kept, and a new database of the same name will use them. Services that are connected to it will fail.</p>}
         <ConfirmName name={workload.workload} />
       </>
     ),

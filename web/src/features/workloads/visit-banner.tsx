@@ -30,7 +30,7 @@ export function VisitBanner({ workload }: { workload: Workload }) {
           <Message>{capitalize(note)}</Message>
         </p>
       )}
-      {!url && !note && (hasAddresses(workload) ? <Addresses workload={workload} /> : "It has no port, so it has no URL.")}
+      {!url && !note && (hasAddresses(workload) ? <Addresses workload={workload} /> : spec.database ? "It accepts connections from its own node." : "It has no port, so it has no URL.")}
     </Banner>
   );
 }

@@ -1,0 +1,89 @@
+import { useSearch } from "@tanstack/react-router";
+import { address } from "../../api/client";
+import type { Database } from "../../api/types";
+import { useScope, useSetSearch } from "../../app/scope";
+import { has } from "../../lib/filter";
+import { type Action, ActionButton, type ActionList } from "../../ui/action";
+import { Button } from "../../ui/button";
+import { Card, Toolbar } from "../../ui/card";
+import { Code, Message } from "../../ui/code";
+import type { Column } from "../../ui/columns";
+import { EmptyState } from "../../ui/empty-state";
+import { SearchInput } from "../../ui/form";
+import { PageHeader } from "../../ui/page-header";
+import { List } from "../../ui/virtual-list";
+import { capitalize } from "../events/events";
+import { HealthBadge } from "../workloads/health-badge";
+import { NameCell, ScopeLabel, WorkloadLink, workloadLink } from "../workloads/links";
+import { revealUrlAction, rotatePasswordAction } from "./actions";
+import { connectAction } from "./connect";
+import { engineLabel } from "./databases";
+import { Clients, connectionsText, RecoveryPoint, sizeText, useDatabase } from "./parts";
+
+const CREATE_ACTION: Action = { label: "Create database", icon: "plus", link: { to: "/new/database" } };
+
+/** The list has no usage, so each rendered row requests its own. */
+function Usage({ database, format }: { database: Database; format: typeof sizeText }) {
+  const query = useDatabase(database);
+  return query.isSuccess && query.data.usage ? format(query.data.usage) : <span className="text-soft">–</span>;
+}
+
+function Recovery({ database }: { database: Database }) {
+  const { backup_concern: concern, backups_local_only } = database;
+  const local = backups_local_only && "Only on its own node";
+  return (
+    <>
+      <RecoveryPoint database={database} /> {concern && local && <span className="text-xs text-soft">{local}</span>}
+      <span title={concern ?? undefined} className={`block truncate text-xs ${concern ? "text-warn" : "text-soft"}`}>
+        {concern ? <Message>{capitalize(concern)}</Message> : local}
+      </span>
+    </>
+  );
+}
+
+const COLUMNS: Column<Database>[] = [
+  {
+    header: "Name",
+    sortBy: "workload",
+    cell: (database) => (
+      <NameCell scope={database}>
+        <WorkloadLink workload={database} />
+        <span className="block truncate text-xs text-soft">{engineLabel(database)}</span>
+      </NameCell>
+    ),
+  },
+  { header: "Environment", showFrom: "md", width: "9rem", cell: (database) => <ScopeLabel scope={database} /> },
+  { header: "Status", width: "9rem", cell: (database) => <HealthBadge workload={{ ...database, spec: { kind: "service" }, copies_wanted: 1 }} /> },
+  { header: "Size", showFrom: "md", align: "right", width: "5.5rem", cell: (database) => <Usage database={database} format={sizeText} /> },
+  { header: "Connections", showFrom: "xl", align: "right", width: "7.5rem", cell: (database) => <Usage database={database} format={connectionsText} /> },
+  { header: "Recovery point", showFrom: "md", cell: (database) => <Recovery database={database} /> },
+  { header: "Used by", showFrom: "xl", cell: (database) => <Clients database={database} /> },
+];
+
+const rowActions = (database: Database): ActionList => [connectAction(database), revealUrlAction(database), { label: "View backups", icon: "backups", link: workloadLink(database, { tab: "backups" }) }, rotatePasswordAction(database)];
+
+export function DatabasesPage() {
+  const { find, order } = useSearch({ from: "/shell/databases" });
+  const setSearch = useSetSearch();
+  const scope = useScope();
+  const empty = find ? (
+    <EmptyState icon="search" title="No matching databases" action={<Button onClick={() => setSearch({ find: undefined })}>Clear search</Button>} />
+  ) : (
+    <EmptyState icon="databases" title="No databases yet" action={<ActionButton action={CREATE_ACTION} />}>
+      <p>
+        Create a PostgreSQL, MariaDB, Valkey or Redis database here, or add a <Code>[database.NAME]</Code> section to the project file.
+      </p>
+    </EmptyState>
+  );
+  return (
+    <>
+      <PageHeader title="Databases" primary={CREATE_ACTION} cli="optimus db ls" />
+      <Toolbar>
+        <SearchInput label="Search by name" value={find} onChange={(next) => setSearch({ find: next })} />
+      </Toolbar>
+      <Card flush>
+        <List<Database> label="Databases" path="/v1/databases" query={{ ...scope, filter: has("workload", find) }} rowKey={address} columns={COLUMNS} rowMenu={{ name: address, actions: rowActions }} order={order} onOrderChange={(next) => setSearch({ order: next })} empty={empty} />
+      </Card>
+    </>
+  );
+}

@@ -1,0 +1,37 @@
+/** The engines, and the requests that create a database and connect a service to it. */
+import { workloadPath } from "../../api/client";
+import type { Database, Key } from "../../api/types";
+import type { Values } from "../configure/settings";
+import { variablesChange } from "../configure/variables";
+
+export type Engine = Database["engine"];
+
+/** Each engine's name, and its default version, memory and variable. */
+export const ENGINES: Record<Engine, { title: string; version: string; memory: string; variable: string }> = {
+  postgres: { title: "PostgreSQL", version: "17", memory: "256M..1G", variable: "DATABASE_URL" },
+  mariadb: { title: "MariaDB", version: "11.8", memory: "256M..1G", variable: "DATABASE_URL" },
+  valkey: { title: "Valkey", version: "9", memory: "64M..512M", variable: "REDIS_URL" },
+  redis: { title: "Redis", version: "8", memory: "64M..512M", variable: "REDIS_URL" },
+};
+
+export const engineLabel = ({ engine, version }: Pick<Database, "engine" | "version">) => `${ENGINES[engine].title} ${version}`;
+
+export const databasePath = (key: Key) => workloadPath(key).replace(/workloads(?=\/[^/]+$)/, "databases");
+
+export function databaseFile(name: string, fields: { engine: Engine; version: string; memory?: string }): string {
+  // JSON's strings are also TOML.
+  const lines = Object.entries(fields).flatMap(([key, value]) => (value === undefined ? [] : `${key} = ${JSON.stringify(value)}\n`));
+  return `[database.${name}]\n${lines.join("")}`;
+}
+
+const urlReference = (database: string) => `{{ databases.${database}.url }}`;
+
+/** Returns the change that passes a database's URL to a service. */
+export const connectChange = (values: Values, variable: string, database: string) => variablesChange(values, [{ name: variable, value: urlReference(database), secret: false }]);
+
+/** Returns a warning if connecting will replace one of the service's variables or secrets. */
+export function replacementWarning({ env = {}, secrets = [] }: Values, variable: string, database: string): string | undefined {
+  const consequence = "This will replace it with the database's URL, and no data will be copied.";
+  if (secrets.includes(variable)) return `The service already uses the secret \`${variable}\`. ${consequence} The secret will stay in the environment.`;
+  return Object.hasOwn(env, variable) && env[variable] !== urlReference(database) ? `The service already has the variable \`${variable}\`. ${consequence}` : undefined;
+}
