@@ -1,7 +1,5 @@
 //! The life of a database, for each engine.
 
-use std::process::Command;
-
 use super::*;
 use crate::engine::Engine;
 
@@ -165,19 +163,6 @@ pub(super) fn debian_postgres() -> (String, String) {
         dir.display().to_string(),
         dir.file_name().unwrap().display().to_string(),
     )
-}
-
-/// Returns the first `parts` numbers of the version that a program prints after `marker`.
-fn installed_version(program: &str, marker: &str, parts: usize) -> String {
-    let output = Command::new(program).arg("--version").output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    text.split_once(marker)
-        .unwrap()
-        .1
-        .split('.')
-        .take(parts)
-        .collect::<Vec<_>>()
-        .join(".")
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod engines;
 mod postgres;
 
 use std::fs;
+use std::process::Command;
 
 use optimus_tests::harness::*;
 use serde_json::Value;
@@ -16,6 +17,19 @@ fn dev(sandbox: &mut Sandbox) -> usize {
     let config = format!("[toolchains]\ndirs = [\"{INSTALLS}\"]\n");
     sandbox.project("dev/agent", &[("node.toml", &config)]);
     sandbox.dev(&[])
+}
+
+/// Returns the first `parts` numbers of the version that a program prints after `marker`.
+pub(crate) fn installed_version(program: &str, marker: &str, parts: usize) -> String {
+    let output = Command::new(program).arg("--version").output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.split_once(marker)
+        .unwrap()
+        .1
+        .split('.')
+        .take(parts)
+        .collect::<Vec<_>>()
+        .join(".")
 }
 
 fn deploy(sandbox: &Sandbox, file: &str) -> CliOutput {

@@ -70,7 +70,12 @@ fn deliveries_create_and_remove_a_preview() {
         ])
         .json();
     let secret = connection["webhook_secret"].as_str().unwrap();
-    let commit = fixture.commit_version("proposed");
+    let cache = format!(
+        "env.CACHE = '{{{{ databases.cache.url }}}}'\nenv.SITE = '{{{{ services.web.public_url }}}}'\nenv.TOKEN = '{{{{ secret.TOKEN }}}}'\n\
+         [secret.TOKEN]\ngenerate = 20\n[database.cache]\nengine = 'redis'\nversion = {}\ndriver = 'process'\n",
+        crate::databases::installed_version("redis-server", "v=", 1)
+    );
+    let commit = fixture.commit_app("proposed", &[SERVICE, SECRETS, &cache, TEST, DEPLOY]);
     fixture.host.push_ref("refs/pull/7/head");
     let deliver = |action: &str, state: &str| {
         let request = json!({
@@ -100,9 +105,15 @@ fn deliveries_create_and_remove_a_preview() {
         Some("key of preview")
     );
     assert!(fixture.deployments("prod").is_empty());
+    let line = r#"echo $SITE ${#TOKEN} $(redis-cli --no-auth-warning -u "$CACHE" ping)"#;
+    let seen = fixture
+        .cli(&["exec", "shop/pr-7/web", "--", "sh", "-c", line])
+        .stdout;
+    assert_eq!(seen.trim(), format!("{} 20 PONG", url_of("pr-7")));
 
     deliver("closed", "closed");
     wait_for_removal(&fixture, "pr-7");
+    assert!(fixture.list("/v1/volumes").is_empty());
 }
 
 #[test]
