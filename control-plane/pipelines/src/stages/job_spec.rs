@@ -159,14 +159,20 @@ pub(super) fn remove_unavailable(
     removed
 }
 
-/// Returns the workload that a command runs in: the named one, the only one, or the only one that has source code.
+/// Returns the workload that a command runs in: the named one, the only one that is not a database, or the only one that
+/// has source code.
 pub(super) fn select_workload<'p>(
     project: &'p ProjectSpec,
     named: Option<&Name>,
 ) -> Result<(&'p Name, &'p WorkloadSpec), String> {
+    let applications = project
+        .workloads
+        .values()
+        .filter(|spec| spec.database.is_none())
+        .count();
     let is_candidate = |(name, spec): &(&Name, &WorkloadSpec)| match named {
         Some(named) => *name == named,
-        None => project.workloads.len() == 1 || spec.artifact.is_some(),
+        None => spec.database.is_none() && (applications == 1 || spec.artifact.is_some()),
     };
     let candidates: Vec<_> = project.workloads.iter().filter(is_candidate).collect();
     let names = project
@@ -296,6 +302,17 @@ port = "auto"
                 .unwrap_err()
                 .contains("no workload api")
         );
+        let mut managed = project.clone();
+        let database = optimus_common::spec::database::Database {
+            engine: optimus_common::spec::database::Engine::Redis,
+            version: "7".into(),
+            password_secret: String::new(),
+            driver: None,
+            settings: BTreeMap::new(),
+            extensions: vec![],
+        };
+        managed.workloads.get_mut(&name("db")).unwrap().database = Some(Box::new(database));
+        assert_eq!(select_workload(&managed, None).unwrap().0.as_str(), "web");
         project.workloads.get_mut(&name("web")).unwrap().artifact = Some(Digest([1; 32]));
         assert_eq!(select_workload(&project, None).unwrap().0.as_str(), "web");
         assert_eq!(
