@@ -39,12 +39,18 @@ pub async fn serve(
 ) -> AttachExit {
     let done = match request {
         AttachRequest::Exec { argv, terminal } => {
+            let advice = match argv.starts_with(&optimus_common::spec::database::command(&[])) {
+                true => "raise `memory` of the database",
+                false => {
+                    "use `optimus run WORKLOAD -- COMMAND` to give the command a replica of its own"
+                }
+            };
             return run_command(&*run, argv, terminal, channels, |kill| {
                 let what = match kill {
                     OomKill::Replica { limit } => format!("the replica was killed because it and the command together exceeded its memory limit of {limit}"),
                     OomKill::Command => "a process was killed because the replica and the command together exceeded the replica's memory limit".to_owned(),
                 };
-                format!("{what}; use `optimus run WORKLOAD -- COMMAND` to give the command a replica of its own")
+                format!("{what}; {advice}")
             }).await;
         }
         AttachRequest::OneOff {

@@ -37,10 +37,15 @@ is_ready() {
   fail "an import is in progress"
 }
 
-set_password() {
+use_password() {
   admin <<SQL
-alter user app@'%' identified by '$(password)';
+alter user app@'%' identified by '$1';
 SQL
+}
+
+set_password() {
+  [ ! -e "$INCOMPLETE" ] || fail "an import is in progress"
+  use_password "$(password)"
 }
 
 provision() {
@@ -51,11 +56,11 @@ grant all on app.* to app@'%';
 grant all on `app\_%`.* to app@'%';
 grant all on `test\_app%`.* to app@'%';
 SQL
-  set_password
   if [ -d /usr/share/zoneinfo ] && [ "$(admin -e 'select count(*) from mysql.time_zone_name')" = 0 ]; then
     mariadb-tzinfo-to-sql /usr/share/zoneinfo 2>/dev/null | admin mysql >/dev/null
   fi
   [ ! -e "$INCOMPLETE" ] || undo_import
+  set_password
 }
 
 info() {
@@ -65,12 +70,17 @@ info() {
     @@max_connections)"
 }
 
-as_application() { MYSQL_PWD=$(password) mariadb --no-defaults --socket="$SOCKETS/socket" --default-character-set=utf8mb4 -u app "$@"; }
+# $1 is the password.
+as_application() {
+  secret=$1
+  shift
+  MYSQL_PWD=$secret mariadb --no-defaults --socket="$SOCKETS/socket" --default-character-set=utf8mb4 -u app "$@" app
+}
 
 open_shell() {
   role=$1
   shift
-  if [ "$role" = app ]; then as_application app "$@"; else mariadb --defaults-file="$RUN/admin.cnf" app "$@"; fi
+  if [ "$role" = app ]; then as_application "$(password)" "$@"; else mariadb --defaults-file="$RUN/admin.cnf" app "$@"; fi
 }
 
 dump() {
@@ -84,8 +94,13 @@ load_import() {
   # Definers and the name of the database refer to the origin of the dump.
   # shellcheck disable=SC2016 # The backticks are SQL quotes.
   LC_ALL=C sed -E '/^(\/\*!|CREATE )/s/DEFINER=`[^`]*`@`[^`]*`//; /^(CREATE DATABASE |\/\*![0-9]+ DROP DATABASE |USE `)/d' >"$file"
-  if head -c 300 "$file" | grep -aqE '^-- (MariaDB|MySQL) dump' && ! tail -c 200 "$file" | grep -aq '^-- Dump completed'; then
-    fail "the dump is truncated"
+  # A dump without comments still saves the session's settings at its start, and restores them at its end.
+  if head -c 300 "$file" | grep -aqE '^-- (MariaDB|MySQL) dump'; then
+    tail -c 200 "$file" | grep -aq '^-- Dump completed' || fail "the dump is truncated"
+  elif head -c 2000 "$file" | grep -aq '@OLD_CHARACTER_SET_CLIENT=@@'; then
+    tail -c 1000 "$file" | grep -aq 'CHARACTER_SET_CLIENT=@OLD_' || fail "the dump is truncated"
+  else
+    echo "warning: the input is not from mariadb-dump, so a truncated file cannot be detected" >&2
   fi
   [ "$(grep -a '^-- Current Database: ' "$file" | sort -u | wc -l)" -le 1 ] || fail "the dump has several databases; dump only one"
   trap - EXIT
@@ -95,26 +110,45 @@ empty_database() {
   admin -e "kill user 'app'; drop database if exists app; create database app"
 }
 
+count_tables() { admin -e "select count(*) from information_schema.tables where table_schema = 'app'"; }
+
 undo_import() {
   empty_database
   admin --max-allowed-packet=1G app <"$PREVIOUS"
-  rm "$INCOMPLETE"
+  end_import
+}
+
+end_import() {
+  use_password "$(password)"
+  rm -f "$INCOMPLETE" "$VOLUME/import.tmp"
   sync "$VOLUME"
 }
 
 commit_import() {
-  [ ! -e "$INCOMPLETE" ] || undo_import
-  dump >"$PREVIOUS"
-  sync "$PREVIOUS"
+  [ ! -e "$INCOMPLETE" ] || fail "an earlier import is being undone; try again when the database is ready"
+  tables=$(count_tables)
+  dump >"$PREVIOUS.tmp"
+  sync "$PREVIOUS.tmp"
+  mv "$PREVIOUS.tmp" "$PREVIOUS"
   : >"$INCOMPLETE"
   sync "$VOLUME"
+  # A temporary password keeps clients away from incomplete data.
+  temporary=$(random_password)
+  use_password "$temporary"
   empty_database
-  if ! as_application --binary-mode --max-allowed-packet=1G app <"$VOLUME/import.tmp" >/dev/null; then
-    rm "$VOLUME/import.tmp"
+  # The last statement runs only if all others have succeeded.
+  last=$(printf '\n%s\n' ';' "select concat('open transactions: ', @@in_transaction);" | cat "$VOLUME/import.tmp" - |
+    as_application "$temporary" --batch --skip-column-names --binary-mode --max-allowed-packet=1G | tail -n 1)
+  case $last,$(count_tables) in
+    'open transactions: 0,0') [ "$tables" = 0 ] && error= || error='the input creates no table' ;;
+    'open transactions: 0,'*) error= ;;
+    'open transactions: '*) error='the input ends inside a transaction, and may be truncated' ;;
+    *) error='the input could not be loaded' ;;
+  esac
+  if [ -n "$error" ]; then
     undo_import
-    fail "the previous data was restored"
+    fail "$error; the previous data was restored"
   fi
-  rm "$INCOMPLETE" "$VOLUME/import.tmp"
-  sync "$VOLUME"
+  end_import
   echo "the previous data is in the file ${PREVIOUS##*/} in the volume, until you import again" >&2
 }

@@ -93,52 +93,116 @@ open_shell() {
   exec psql -v ON_ERROR_STOP=1 -U "$user" -d app "$@"
 }
 
+# Prints SQL that gives any database the settings of this one, which pg_dump omits.
+database_settings() {
+  admin <<'SQL'
+select format('DO %L;', format(
+  $$BEGIN PERFORM set_config(%1$L, %2$L, true); EXECUTE format('ALTER DATABASE %%I SET %%I FROM CURRENT', current_database(), %1$L);
+  EXCEPTION WHEN OTHERS THEN RAISE WARNING 'a setting of the database was not imported: %%', SQLERRM; END$$,
+  split_part(setting, '=', 1), substr(setting, strpos(setting, '=') + 1)))
+from pg_db_role_setting, unnest(setconfig) setting
+where setdatabase = (select oid from pg_database where datname = 'app') and setrole in (0, 'app'::regrole) order by setrole
+SQL
+}
+
 dump() {
-  PGOPTIONS='-c statement_timeout=0' pg_dump -U postgres --no-owner --no-privileges app
+  export PGOPTIONS='-c statement_timeout=0'
+  settings=$(database_settings)
+  [ -z "$settings" ] || printf '%s\n' -- '-- PostgreSQL database dump' -- "$settings" ''
+  pg_dump -U postgres --no-owner --no-privileges app
 }
 
 # Removes from a dump what refers to its origin: owners, privileges and the database itself. Fails if it is truncated.
+# Other SQL, data and everything in quotes pass unchanged.
 adapt_dump() {
   LC_ALL=C awk '
-    copying { print; copying = $0 != "\\."; next }
+    # Sets `quote` to the quotation mark or dollar tag that is open at the end of the line.
+    function scan(    parts, count, i, rest, at) {
+      count = split(line, parts, "\047")
+      for (i = 1; i <= count; i++) {
+        if (i > 1 && (quote == "" || quote == "\047")) quote = quote == "" ? "\047" : ""
+        for (rest = parts[i]; quote != "\047"; rest = substr(rest, at)) {
+          if (quote != "") {
+            if (!(at = index(rest, quote))) break
+            at += length(quote)
+            quote = ""
+          } else {
+            if (!match(rest, /"|--|[$]([A-Za-z_][A-Za-z0-9_]*)?[$]/)) break
+            if (substr(rest, RSTART, 2) == "--") return
+            quote = substr(rest, RSTART, RLENGTH)
+            at = RSTART + RLENGTH
+          }
+        }
+      }
+    }
+    copying { print; copying = $0 != "\\." && $0 != "\\.\r"; next }
     NR < 5 && /^-- PostgreSQL database cluster dump/ { error = "this is the output of pg_dumpall; dump one database with pg_dump"; exit }
     NR < 5 && /^-- PostgreSQL database dump/ { error = "the dump is truncated"; is_dump = 1; in_preamble = 1 }
     !is_dump { print; next }
-    /^-- PostgreSQL database dump complete/ { error = "" }
-    /^-- (Data for )?Name: .*; Type: / {
+    { line = $0; sub(/\r$/, "", line); was_quoted = quote != ""; scan() }
+    was_quoted { if (!skipping) print; next }
+    line ~ /^-- PostgreSQL database dump complete/ { error = "" }
+    line ~ /^-- (Data for )?Name: .*; Type: / {
       in_preamble = 0
       skipping = /; Type: (ACL|DEFAULT ACL|DATABASE|DATABASE PROPERTIES);/ || /Name: public; Type: SCHEMA;/ ||
         /Name: (EXTENSION .*|DATABASE .*|SCHEMA "?public"?); Type: COMMENT;/
     }
-    skipping && !/^(SET|SELECT pg_catalog.set_config)/ { next }
-    in_preamble && /^(DROP|ALTER) / { next }
-    /^ALTER [A-Z ]+ .* OWNER TO [^ ].*;$/ || /^SET transaction_timeout = / || /^\\(un)?restrict / { next }
-    /^COPY .* FROM stdin;$/ { copying = 1 }
+    line ~ /^(RE)?SET SESSION AUTHORIZATION/ || line ~ /^SET transaction_timeout = / || line ~ /^\\(un)?restrict / { next }
+    skipping && quote == "" && sub(/^ALTER DATABASE ("([^"]|"")*"|[^ ]+) SET /, "", line) {
+      print "DO $optimus$BEGIN ALTER DATABASE app_import SET " line " EXCEPTION WHEN OTHERS THEN"
+      print "RAISE WARNING \047a setting of the database was not imported: %\047, SQLERRM; END$optimus$;"
+      next
+    }
+    skipping && line !~ /^(SET|SELECT pg_catalog.set_config)/ { next }
+    in_preamble && line ~ /^(DROP |ALTER |SELECT pg_catalog.lo_unlink)/ { next }
+    quote == "" && line ~ /^ALTER [A-Z ]+ .* OWNER TO ("([^"]|"")*"|[^ \047]+);$/ { next }
+    line ~ /^COPY .* FROM stdin;$/ { copying = 1 }
     { print }
-    END { if (error) { print error > "/dev/stderr"; exit 1 } }'
+    END {
+      if (error) { print error > "/dev/stderr"; exit 1 }
+      if (!is_dump) print "warning: the input is not from pg_dump, so a truncated file cannot be detected" > "/dev/stderr"
+    }'
+}
+
+count_tables() { admin -d "$1" -c 'select count(*) from pg_stat_user_tables'; }
+
+discard_import() {
+  admin -c 'drop database app_import with (force)'
+  [ $# = 0 ] || echo "$1" >&2
+  exit 1
 }
 
 # Loads the input into a separate database, so that a failure changes nothing.
 load_import() {
   export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
   admin -c 'drop database if exists app_import with (force)' -c 'create database app_import owner app'
+  database_settings | admin -d app_import
   rm -f "$RUN/import.failed"
-  {
-    if [ "$1" = archive ]; then pg_restore --no-owner --no-privileges -f -; else cat; fi || : >"$RUN/import.failed"
-  } | {
-    adapt_dump || : >"$RUN/import.failed"
-  } | psql -X -q -v ON_ERROR_STOP=1 -U app -d app_import >/dev/null || : >"$RUN/import.failed"
+  # The last statement shows that the input has left no quotation, COPY or transaction open.
+  last=$(
+    {
+      if [ "$1" = archive ]; then pg_restore --create --no-owner --no-privileges -f -; else cat; fi || : >"$RUN/import.failed"
+    } | {
+      adapt_dump || : >"$RUN/import.failed"
+      printf '%s\n' ';' "select 'committed: ' || (now() = statement_timestamp());"
+    } | {
+      psql -X -q -At -v ON_ERROR_STOP=1 -U app -d app_import 2>"$RUN/import.log" || : >"$RUN/import.failed"
+    } | tail -n 1
+  )
+  cat "$RUN/import.log" >&2
   if [ -e "$RUN/import.failed" ]; then
-    admin -c 'drop database app_import with (force)'
-    exit 1
+    ! grep -q 'ERROR: .*extension' "$RUN/import.log" || discard_import "add the extension to \`extensions\` of the database, and deploy"
+    discard_import
   fi
+  [ "$last" = 'committed: true' ] || discard_import "the input ends inside a transaction or a statement; it may be truncated"
+  [ "$(count_tables app_import)" != 0 ] || [ "$(count_tables app)" = 0 ] || discard_import "the input creates no table"
   admin -d app_import -c analyze
 }
 
 commit_import() {
   export PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0'
   old=$(admin -c "select oid from pg_database where datname = 'app'")
-  tables=$(admin -d app -c 'select count(*) from pg_stat_user_tables')
+  tables=$(count_tables app)
   admin -c 'drop database if exists app_before_import with (force)'
   # The rename blocks new connections, and waits five seconds for the open ones to end.
   admin -1 -c 'alter database app rename to app_before_import' -c 'alter database app_import rename to app' &

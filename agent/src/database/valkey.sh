@@ -58,12 +58,19 @@ dump() {
   cat "$file"
 }
 
+TOO_LARGE="the data does not fit into \`maxmemory\`; raise \`memory\` of the database"
+
+exceeds_limit() { [ "$(statistic maxmemory)" != 0 ] && [ "$1" -gt "$(statistic maxmemory)" ]; }
+
 load_import() {
   file=$VOLUME/import.tmp
   trap 'rm -f "$file"' EXIT
   cat >"$file"
   output=$("$ENGINE-check-rdb" "$file" 2>&1) ||
     fail "the input is not a complete RDB file that $ENGINE $VERSION can read: $(echo "$output" | grep -A1 'RDB ERROR' | tail -n 1)"
+  # The size on the origin is only an estimate, but data of twice the limit would get the server killed.
+  size=$(echo "$output" | sed -n "s/.*AUX FIELD used-mem = '\([0-9]*\)'.*/\1/p")
+  ! exceeds_limit $((${size:-0} / 2)) || fail "$TOO_LARGE"
   trap - EXIT
 }
 
@@ -74,10 +81,10 @@ wait_for_rewrite() {
   done
 }
 
-# Replaces the data in memory by dump.rdb. The same transaction starts a rewrite of the log, from which a restart loads.
+# Replaces the data in memory by dump.rdb. The same connection starts a rewrite of the log, from which a restart loads.
+# A transaction would be refused when the server is full.
 reload() {
-  output=$(printf '%s\n' multi 'debug reload nosave' bgrewriteaof exec | admin 2>&1)
-  [ "$(echo "$output" | grep -c '^OK')" = 2 ]
+  printf '%s\n' 'debug reload nosave' bgrewriteaof | admin 2>&1 | grep -c '^OK' >/dev/null
 }
 
 commit_import() {
@@ -85,11 +92,19 @@ commit_import() {
   admin -e save >/dev/null
   mv "$DATA/dump.rdb" "$VOLUME/before-import.rdb"
   mv "$VOLUME/import.tmp" "$DATA/dump.rdb"
+  evicted=$(statistic evicted_keys)
+  error=
   if ! reload; then
+    error='the server could not load the input'
+  elif exceeds_limit "$(statistic used_memory)" || [ "$(statistic evicted_keys)" != "$evicted" ]; then
+    error=$TOO_LARGE
+  fi
+  if [ -n "$error" ]; then
     cp "$VOLUME/before-import.rdb" "$DATA/dump.rdb"
     wait_for_rewrite
-    reload || fail "the server could not load the input or the previous data, which is in before-import.rdb in the volume"
-    fail "the server could not load the input; the previous data was restored"
+    reload || fail "$error; the previous data could not be restored, and is in before-import.rdb in the volume"
+    wait_for_rewrite
+    fail "$error; the previous data was restored"
   fi
   wait_for_rewrite
   rm -f "$DATA/dump.rdb"

@@ -130,7 +130,11 @@ pub async fn import(
         &mut io::sink(),
         &headline,
     )
-    .await?;
+    .await
+    .map_err(|failure| match failure.detail.iter().any(|line| line.contains("previous data")) {
+        true => failure,
+        false => failure.hint("once it is ready, the database has either all of its previous data or all of the input"),
+    })?;
     if terminal.json {
         terminal.json_document(&super::fetch(&session, &key).await?)?;
     }
@@ -171,7 +175,16 @@ fn open_input(
         plain => plain,
     };
     let is_rdb = magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY");
-    let is_archive = magic.starts_with(b"PGDMP");
+    let is_archive = magic.starts_with(b"PGDMP") || magic == b"toc.da";
+    let other_compressions: [&[u8]; 4] = [b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
+    if other_compressions
+        .iter()
+        .any(|start| magic.starts_with(start))
+    {
+        return Err(io::Error::other(
+            "it is compressed, but not with gzip; decompress it and pipe it to this command",
+        ));
+    }
     let is_text = match std::str::from_utf8(&magic) {
         Ok(text) => !text.contains(|c: char| c.is_control() && !c.is_whitespace()),
         Err(error) => error.error_len().is_none(),
@@ -284,7 +297,10 @@ async fn run_script(
                     messages.drain(..messages.len().saturating_sub(MESSAGES_MAX));
                 }
                 Ok(ReplicaMessage::End(exit)) => return Ok(exit),
-                Err(cause) => return Err(Failure::new(Exit::Unreachable, headline).because(cause)),
+                Err(_) => {
+                    return Err(Failure::new(Exit::Unreachable, headline)
+                        .because("the connection to the server was lost"));
+                }
             }
         }
     };

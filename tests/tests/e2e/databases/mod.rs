@@ -1,6 +1,7 @@
 //! End-to-end tests of managed databases, with the real servers.
 
 mod engines;
+mod imports;
 mod postgres;
 
 use std::fs;

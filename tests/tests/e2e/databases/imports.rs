@@ -1,0 +1,168 @@
+//! Imports that must not change, drop or expose data.
+
+use std::process::Stdio;
+
+use super::*;
+
+fn start(section: &str) -> Sandbox {
+    let mut sandbox = Sandbox::new();
+    dev(&mut sandbox);
+    deploy(
+        &sandbox,
+        &format!("[database.db]\ndriver = 'process'\nbackup = false\n{section}\n{CLIENT}"),
+    )
+    .expect(0);
+    sandbox
+}
+
+#[track_caller]
+fn shell(sandbox: &Sandbox, arguments: &[&str]) -> String {
+    let output = sandbox.run(&[&["db", "shell", "db", "--"], arguments].concat());
+    output.expect(0).stdout.trim().to_owned()
+}
+
+const OPEN_TRANSACTION: &[u8] = b"create table t (i int);\nbegin;\ninsert into t values (1);\n";
+
+#[test]
+fn postgres_dumps_keep_their_text_and_settings() {
+    let sandbox = start("engine = 'postgres'\nversion = 17");
+    let sql = |query: &str| shell(&sandbox, &["-At", "-c", query]);
+    let text = "it's -- $a$\nALTER TABLE t OWNER TO bob;\nSET transaction_timeout = 0;\nCOPY t FROM stdin;\n\"last";
+    sql(&format!(
+        "create schema biz; create table biz.\"t'\" (body text); insert into biz.\"t'\" values ($x${text}$x$); select lo_create(42);
+         create function biz.f() returns text language sql as $f$select $x${text}$x$ $f$;
+         comment on schema biz is $x${text}$x$; alter database app set search_path = biz, public"
+    ));
+    let facts = || {
+        sql(
+            "select body, f(), obj_description('biz'::regnamespace), current_setting('search_path') from \"t'\"",
+        )
+    };
+    let expected = format!("{text}|{text}|{text}|biz, public");
+    let pg_dump = |options: &str| {
+        let line = format!("{INSTALLS}/postgres/bin/pg_dump {options} \"$URL\"");
+        sandbox
+            .command(&["exec", "web", "--", "sh", "-c", &line])
+            .output()
+            .unwrap()
+            .stdout
+    };
+    let own = sandbox
+        .run(&["db", "dump", "db"])
+        .expect(0)
+        .stdout
+        .into_bytes();
+    for dump in [
+        own,
+        pg_dump("--inserts --create"),
+        pg_dump("-Fc --inserts"),
+        pg_dump("-Ft"),
+    ] {
+        sql("alter database app reset search_path");
+        import(&sandbox, &dump).expect(0);
+        assert_eq!(facts(), expected);
+    }
+    for options in ["--clean", "--use-set-session-authorization"] {
+        import(&sandbox, &pg_dump(options)).expect(0);
+        assert_eq!(facts(), expected, "{options}");
+    }
+
+    for (input, message) in [
+        (OPEN_TRANSACTION, "inside a transaction"),
+        (b"-- nothing\n", "creates no table"),
+        (b"create extension pg_stat_statements;", "`extensions`"),
+        (b"\x28\xb5\x2f\xfd....", "decompress it"),
+    ] {
+        assert_fails(&import(&sandbox, input), message);
+    }
+    assert_eq!(facts(), expected);
+}
+
+#[test]
+fn mariadb_never_serves_an_incomplete_import() {
+    let version = installed_version("/usr/sbin/mariadbd", "Ver ", 2);
+    let sandbox = start(&format!("engine = 'mariadb'\nversion = '{version}'"));
+    let count = || {
+        in_client(
+            &sandbox,
+            r#"mariadb -N -h "$HOST" -u app app -e "$1""#,
+            "select count(*) from t",
+        )
+        .stdout
+    };
+    shell(
+        &sandbox,
+        &[
+            "-e",
+            "create table t (i int); insert into t values (1), (2), (3)",
+        ],
+    );
+    let dump = in_client(
+        &sandbox,
+        r#"mariadb-dump --skip-comments -h "$HOST" -u app app"#,
+        "",
+    )
+    .expect(0)
+    .stdout;
+    let cut = &dump[..dump.find("INSERT").unwrap()];
+    assert_fails(&import(&sandbox, cut.as_bytes()), "truncated");
+    assert_fails(&import(&sandbox, OPEN_TRANSACTION), "inside a transaction");
+    assert_fails(&import(&sandbox, b"-- nothing\n"), "creates no table");
+    assert_eq!(count(), "3\n");
+    import(&sandbox, dump.as_bytes()).expect(0);
+
+    let path = sandbox.path("slow.sql");
+    fs::write(
+        &path,
+        "create table t (i int); insert into t values (1); select sleep(600);",
+    )
+    .unwrap();
+    let mut command = sandbox.command(&["db", "import", "db", path.to_str().unwrap(), "--yes"]);
+    let mut importer = command.stderr(Stdio::null()).spawn().unwrap();
+    wait_for("the first row of the import", || {
+        let reply = sandbox.run(&[
+            "db",
+            "shell",
+            "db",
+            "--admin",
+            "--",
+            "-N",
+            "-e",
+            "select count(*) from t",
+        ]);
+        (reply.stdout == "1\n").then_some(())
+    });
+    assert_eq!(count(), "");
+    importer.kill().unwrap();
+    importer.wait().unwrap();
+    assert_eq!(
+        wait_for("the database to serve again", || Some(count())
+            .filter(|count| !count.is_empty())),
+        "3\n"
+    );
+}
+
+#[test]
+fn rdb_file_that_does_not_fit_is_refused() {
+    let sandbox = start("engine = 'valkey'\nversion = 9\nsettings.maxmemory = '12mb'");
+    let dump = |size: &str| {
+        shell(&sandbox, &["config", "set", "maxmemory", "0"]);
+        shell(&sandbox, &["setrange", "large", size, "x"]);
+        let dump = sandbox
+            .command(&["db", "dump", "db"])
+            .output()
+            .unwrap()
+            .stdout;
+        shell(&sandbox, &["del", "large"]);
+        shell(&sandbox, &["config", "set", "maxmemory", "12mb"]);
+        dump
+    };
+    let dumps = [dump("14000000"), dump("60000000")];
+    shell(&sandbox, &["set", "kept", "1"]);
+    for dump in dumps {
+        assert_fails(&import(&sandbox, &dump), "raise `memory`");
+        assert_eq!(shell(&sandbox, &["keys", "*"]), "kept");
+    }
+    sandbox.run(&["restart", "db"]).expect(0);
+    assert_eq!(shell(&sandbox, &["keys", "*"]), "kept");
+}
